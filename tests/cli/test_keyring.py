@@ -90,12 +90,12 @@ def test_install_prints_progress_and_result(
 def test_rejected_command_prints_reason_and_nodes(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    refused = {"text": "these nodes do not hold it yet", "missing": [2, 3]}
+    refused = {"text": "these nodes do not have the key yet", "missing": [2, 3]}
     stub_responses(monkeypatch, KeyringResponse(True, CsError.BAD_OPERATION, refused))
     assert keyring.run(["use", "0a0b0c0d", "--force"]) == 1
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert captured.err == "unisono keyring: these nodes do not hold it yet: nodes 2, 3\n"
+    assert captured.err == "unisono keyring: these nodes do not have the key yet: nodes 2, 3\n"
 
 
 def test_unsupported_transport_error_mentions_ust(

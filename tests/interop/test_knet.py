@@ -239,7 +239,7 @@ def test_tools_when_asked_then_they_show_knet_as_corosync_does(
 def test_node_when_it_hears_another_transport_then_one_line_says_what_to_write(
     laboratory: Callable[..., Lab], own: str, other: str
 ) -> None:
-    line = '"transport: knet" into the totem section'
+    line = '"transport: knet" in the totem section'
     lab = laboratory("uu", "knet", totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
     for n, transport in enumerate((own, other), 1):
         give_key(lab, n)

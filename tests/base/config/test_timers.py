@@ -43,7 +43,7 @@ def test_full_packet_when_sent_over_either_family_then_it_fits_netmtu(
     queue.push(b"g", bytes(4 * limit), safe=False)
     packet = queue.next_packet()
     assert packet is not None
-    assert limit - 40 < headers + MCAST_HEADER_BYTES + sum(map(len, packet.pieces)) <= limit
+    assert limit - 40 < headers + MCAST_HEADER_BYTES + sum(map(len, packet.buffers)) <= limit
 
 
 @in_one_test(

@@ -1,4 +1,4 @@
-"""The one loop over effects: in order, to the end, and not beyond the end of the machine."""
+"""Tests for the loop that executes a state machine's effects."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from unisono._engine.core import run_effects
 
 
 class Counter:
-    """Wants 1, 2 and 3 done, and 4 once 2 is."""
+    """A machine with the effects 1, 2 and 3, which emits 4 when 2 is handled."""
 
     def __init__(self) -> None:
         self.effects = [1, 2, 3]
@@ -22,18 +22,18 @@ class Counter:
             self.effects.append(4)
 
 
-def test_effects_when_one_leads_to_another_then_it_follows_those_that_were_there() -> None:
+def test_new_effects_run_after_pending_ones() -> None:
     machine = Counter()
     run_effects(machine.drain, machine.handle)
     assert machine.done == [1, 2, 3, 4]
 
 
-def test_effects_when_the_machine_ends_in_between_then_the_rest_is_not_carried_out() -> None:
+def test_remaining_effects_are_skipped_once_machine_stops() -> None:
     machine = Counter()
     run_effects(machine.drain, machine.handle, lambda: machine.done != [1, 2])
     assert machine.done == [1, 2]
 
 
-def test_effects_when_they_never_end_then_that_is_an_error_of_ours() -> None:
+def test_endless_effects_raise_assertion_error() -> None:
     with pytest.raises(AssertionError, match="next is 7"):
         run_effects(lambda: [7], lambda _: None)

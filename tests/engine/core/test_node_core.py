@@ -1,4 +1,4 @@
-"""The node core without a network: whom it waits for, and what it hands out in which order."""
+"""Tests for the node core's back-pressure and effect ordering, using stubs."""
 
 from typing import Any, NamedTuple
 
@@ -35,7 +35,7 @@ BOUNDS = Bounds(slow_bytes=100, far_bytes=200, client_bytes=1_000, all_bytes=4_0
 
 
 class Unread(NamedTuple):
-    """What a client has not read, and what it has."""
+    """A client's output queue, with its unread and read byte counts."""
 
     client: ClientId
     output_bytes: int
@@ -43,7 +43,7 @@ class Unread(NamedTuple):
 
 
 class Ring:
-    """Takes what fits, and hands out what a test puts there."""
+    """A stub ring that records requests and returns the effects that the test sets."""
 
     def __init__(self) -> None:
         self.queue_level = 0.0
@@ -73,7 +73,7 @@ class Ring:
 
 
 class Services:
-    """Tells its one client whatever is delivered, and multicasts what it is asked."""
+    """Stub services that notify one client of deliveries and turn requests into multicasts."""
 
     def __init__(self) -> None:
         self.accepting = self.agreed = True
@@ -101,18 +101,18 @@ class Services:
 
 
 def ask(core: NodeCore, number: int) -> bool:
-    """A request that becomes a multicast with this number."""
+    """Submit a request that results in a multicast of `number`."""
     who = Credentials(Pid(1), 0, 0)
     return core.submit(ClientConnected(ClientId(number), Service.STREAM, who), Nanos(0))
 
 
 def turn(core: NodeCore) -> list[Any]:
-    """Effects after something may have happened in the ring."""
+    """Run the core's timers and return its effects."""
     core.expire(Nanos(0))
     return core.drain(Nanos(0))
 
 
-def test_core_when_a_message_comes_back_then_own_clients_hear_of_it_before_it_leaves() -> None:
+def test_local_delivery_precedes_sending() -> None:
     ring = Ring()
     core = NodeCore(ring, Services())
     delivered = Delivered(NodeId(1), b"g", memoryview(b"text"), RING, Seq(1))
@@ -121,7 +121,7 @@ def test_core_when_a_message_comes_back_then_own_clients_hear_of_it_before_it_le
     assert kinds.index(Notify) < kinds.index(SendAll)
 
 
-def test_core_when_the_ring_refuses_messages_then_clients_wait_and_the_order_stays() -> None:
+def test_refused_messages_pause_clients_and_keep_their_order() -> None:
     ring = Ring()
     core = NodeCore(ring, Services())
     assert ResumeClients() in turn(core)
@@ -129,14 +129,14 @@ def test_core_when_the_ring_refuses_messages_then_clients_wait_and_the_order_sta
     assert ask(core, 1)
     assert PauseClients() in turn(core)
     assert core.refused == 1
-    assert not ask(core, 2)  # nothing else may be submitted before the driver has looked
+    assert not ask(core, 2)  # the driver must drain before submitting more
     turn(core)
     ring.is_full = False
     assert ResumeClients() in turn(core)
     assert [each.payload for each in ring.taken] == [b"\1", b"\2"]
 
 
-def test_core_when_the_members_agree_again_then_questions_are_answered_meanwhile() -> None:
+def test_queries_are_answered_during_sync() -> None:
     ring, services = Ring(), Services()
     services.accepting = services.agreed = False
     core = NodeCore(ring, services)
@@ -156,7 +156,7 @@ def test_core_when_the_members_agree_again_then_questions_are_answered_meanwhile
     assert ResumeClients() in turn(core)
 
 
-def test_core_when_it_is_to_leave_then_the_services_say_goodbye_first() -> None:
+def test_services_finish_before_ring_leaves() -> None:
     class Polite(Services):
         def submit(self, request: Any, now: Nanos) -> None:
             self.effects += [Multicast(b"g", b"goodbye"), request]
@@ -169,12 +169,12 @@ def test_core_when_it_is_to_leave_then_the_services_say_goodbye_first() -> None:
     assert ring.taken == [Multicast(b"g", b"goodbye"), Leave()]
 
 
-def test_core_when_a_client_falls_behind_then_the_ring_is_slowed_within_milliseconds() -> None:
+def test_lagging_client_throttles_ring_promptly() -> None:
     ring, unread = Ring(), [Unread(CLIENT, 10)]
     services = Services()
     core = NodeCore(ring, services, queues=lambda: unread, bounds=BOUNDS)
     core.submit(ClientBehind(CLIENT), Nanos(0))
-    core.expire(Nanos(0))  # little: the next look is a second away
+    core.expire(Nanos(0))  # small backlog, so the next poll is in a second
     assert not ring.taken
     unread[0] = Unread(CLIENT, 500)
     core.submit(ClientBehind(CLIENT), Nanos(1 * MS))
@@ -192,7 +192,7 @@ def test_core_when_a_client_falls_behind_then_the_ring_is_slowed_within_millisec
     assert services.behind == [{CLIENT}, frozenset()]
 
 
-def test_core_when_a_client_becomes_slow_just_after_a_look_then_others_wait_at_once() -> None:
+def test_slow_client_is_handled_without_waiting_for_next_poll() -> None:
     unread, services = [Unread(CLIENT, 90)], Services()
     core = NodeCore(Ring(), services, queues=lambda: unread, bounds=BOUNDS)
     core.submit(ClientBehind(CLIENT), Nanos(0))
@@ -202,7 +202,7 @@ def test_core_when_a_client_becomes_slow_just_after_a_look_then_others_wait_at_o
     assert services.behind == [{CLIENT}]
 
 
-def test_core_when_a_client_tells_again_and_again_then_it_is_not_looked_at_each_time() -> None:
+def test_client_polling_is_rate_limited() -> None:
     looks = []
 
     def queues() -> list[Unread]:

@@ -183,7 +183,7 @@ async def test_command_lists_nodes_that_have_not_acknowledged(ring):
     assert "totem.key" in node.texts(LogEvent.KEYS_NOT_STORED)[0]
     status, _, errors = await keyring(ring, 2, "use")
     assert status == 1
-    assert "do not hold it yet" in errors
+    assert "do not have the key yet" in errors
 
 
 async def test_json_output_contains_only_fingerprints(ring):

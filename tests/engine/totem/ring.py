@@ -1,4 +1,4 @@
-"""A ring of machines without services."""
+"""A test harness that runs Totem state machines, without services, in virtual time."""
 
 from collections.abc import Callable
 from typing import Any
@@ -34,7 +34,7 @@ SETTINGS = RingSettings(
 
 
 class Ring(Harness[Totem]):
-    """Machines 1..n; `lose(source, target, message)` decides what is dropped on the way."""
+    """A ring of nodes 1 to n. Set `lose(source, target, message)` to drop datagrams."""
 
     def __init__(
         self, count: int, *, settings: RingSettings = SETTINGS, all_unisono: bool = False
@@ -52,7 +52,7 @@ class Ring(Harness[Totem]):
             self.start(number, settings=settings)
 
     def start(self, number: int, *, settings: RingSettings = SETTINGS) -> None:
-        """Start machine `number` with what it stored before."""
+        """Start or restart a node from its stored ring sequence number."""
         self.stored[number] = self.stored.get(number, 0)
         self.machines[number] = Totem(settings, NodeId(number), self.stored[number] + 1)
         for records in (self.deliveries, self.views, self.events, self.effects, self.log_events):
@@ -60,7 +60,7 @@ class Ring(Harness[Totem]):
         self.machines[number].submit(Start(), self.now)
 
     def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
-        """Multicast `text` from machine `number`."""
+        """Multicast `text` from node `number`."""
         guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
         answer = self.machines[number].submit(Multicast(b"g", text, guarantee), self.now)
         self.carry_out(number)
@@ -100,16 +100,16 @@ class Ring(Harness[Totem]):
             self.hand(target, what)
 
     def hand(self, number: int, datagram: bytes) -> None:
-        """Give machine `number` one datagram now."""
+        """Deliver a datagram to node `number` immediately."""
         self.machines[number].receive(datagram, None, self.now)
         self.carry_out(number)
 
     def form(self) -> None:
-        """Run until all machines share one regular configuration and the first exchange is over."""
+        """Run until all nodes have installed the same regular configuration."""
         self.run_until(self.is_formed)
 
     def is_formed(self) -> bool:
-        """Whether all machines that live are one ring."""
+        """Return True if all running nodes are on the same ring."""
         last = [self.views[number][-1:] for number in sorted(self.machines)]
         return all(
             views
@@ -120,11 +120,11 @@ class Ring(Harness[Totem]):
         )
 
     def all_have(self, count: int) -> Callable[[], bool]:
-        """A condition: every machine delivered `count` messages."""
+        """Return a predicate that is true once every node has delivered `count` messages."""
         return lambda: all(len(self.deliveries[n]) >= count for n in self.machines)
 
     def times_repeated(self, number: int) -> int:
-        """How often machine `number` has sent a token again."""
+        """Return how often node `number` has retransmitted a token."""
         return len(self.logged(number, LogEvent.TOKEN_RETRANSMITTED))
 
     def describe(self) -> str:

@@ -1,4 +1,4 @@
-"""The ring forms, orders, survives loss and death, and merges; each test names what it shows."""
+"""Tests for Totem's membership, ordering, recovery and token handling."""
 
 from dataclasses import replace
 from itertools import pairwise, product
@@ -58,13 +58,12 @@ from unisono._engine.totem.wire.srp import (
 
 
 def is_token(message: RingMessage) -> bool:
-    """Whether it is a regular token."""
     return isinstance(message, Token)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5, 8])
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_ring_when_all_start_then_one_configuration(count: int, all_unisono: bool) -> None:
+def test_nodes_form_one_ring_at_startup(count: int, all_unisono: bool) -> None:
     ring = Ring(count, all_unisono=all_unisono)
     ring.form()
     assert ring.now < 400 * MS
@@ -73,7 +72,7 @@ def test_ring_when_all_start_then_one_configuration(count: int, all_unisono: boo
 
 
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_order_when_all_send_then_the_same_everywhere(all_unisono: bool) -> None:
+def test_all_members_deliver_in_the_same_order(all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     for number in range(60):
@@ -86,7 +85,7 @@ def test_order_when_all_send_then_the_same_everywhere(all_unisono: bool) -> None
 
 
 @pytest.mark.parametrize("every", [3, 7])
-def test_order_when_messages_are_lost_then_nothing_is_missing(every: int) -> None:
+def test_lost_messages_are_retransmitted(every: int) -> None:
     ring = Ring(3)
     ring.form()
     seen = 0
@@ -106,7 +105,7 @@ def test_order_when_messages_are_lost_then_nothing_is_missing(every: int) -> Non
     assert sum(m.counters["retransmitted"] for m in ring.machines.values()) > 0
 
 
-def test_token_when_lost_once_then_repeated_without_a_new_configuration() -> None:
+def test_lost_token_is_retransmitted_without_membership_change() -> None:
     ring = Ring(3)
     ring.form()
     views = {n: len(ring.views[n]) for n in ring.machines}
@@ -128,7 +127,7 @@ def test_token_when_lost_once_then_repeated_without_a_new_configuration() -> Non
 
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
-def test_node_when_killed_then_the_others_form_a_ring_with_transitional_first(victim: int) -> None:
+def test_crash_delivers_transitional_then_regular_configuration(victim: int) -> None:
     ring = Ring(3)
     ring.form()
     ring.kill(victim)
@@ -145,9 +144,7 @@ def test_node_when_killed_then_the_others_form_a_ring_with_transitional_first(vi
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_silent_when_the_transport_tells_then_the_next_ring_forms_at_once(
-    victim: int, all_unisono: bool
-) -> None:
+def test_node_down_report_forms_new_ring_immediately(victim: int, all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     ring.kill(victim)
@@ -160,7 +157,7 @@ def test_silent_when_the_transport_tells_then_the_next_ring_forms_at_once(
     assert {ring.views[number][-1].members for number in rest} == {rest}
 
 
-def test_silent_when_a_live_member_is_called_so_then_it_comes_back() -> None:
+def test_member_wrongly_reported_down_rejoins() -> None:
     ring = Ring(3)
     ring.form()
     ring.submit(1, NodeDown(NodeId(3)))
@@ -168,7 +165,7 @@ def test_silent_when_a_live_member_is_called_so_then_it_comes_back() -> None:
     ring.run_until(lambda: all(m.members == (1, 2, 3) for m in ring.machines.values()))
 
 
-def test_ring_when_it_forms_then_says_for_whom_it_waits() -> None:
+def test_gather_reports_awaited_nodes() -> None:
     ring = Ring(3)
     ring.form()
     assert ring.machines[1].awaited == []
@@ -181,8 +178,8 @@ def test_ring_when_it_forms_then_says_for_whom_it_waits() -> None:
     assert ring.machines[1].awaited == []
 
 
-def test_token_when_sent_then_it_names_the_node_that_it_is_for() -> None:
-    """knet of Corosync routes by that name."""
+def test_token_header_names_its_target() -> None:
+    """Corosync's knet transport routes by this field."""
     ring = Ring(3)
     ring.form()
     ring.run(10)
@@ -192,7 +189,7 @@ def test_token_when_sent_then_it_names_the_node_that_it_is_for() -> None:
     assert all(srp.target_of(each.datagram) == each.target for each in tokens)
 
 
-def test_ring_when_an_administrator_wants_a_new_one_then_the_same_members_form_it() -> None:
+def test_requested_gather_reforms_ring_with_same_members() -> None:
     ring = Ring(3)
     ring.form()
     before = ring.machines[2].ring
@@ -202,7 +199,7 @@ def test_ring_when_an_administrator_wants_a_new_one_then_the_same_members_form_i
     assert not ring.logged(2, LogEvent.TOKEN_LOST)
 
 
-def test_statistics_when_a_member_dies_then_they_tell_how_the_ring_came_about() -> None:
+def test_statistics_count_membership_changes() -> None:
     ring = Ring(3)
     ring.form()
     one = ring.machines[1]
@@ -222,7 +219,7 @@ def test_statistics_when_a_member_dies_then_they_tell_how_the_ring_came_about() 
     assert after["consensus_timeouts_in_a_row"] == 0
 
 
-def test_statistics_when_the_token_turns_then_they_tell_its_time() -> None:
+def test_statistics_report_token_rotation_time() -> None:
     ring = Ring(2)
     ring.form()
     machine, formed = ring.machines[1], ring.now
@@ -234,7 +231,7 @@ def test_statistics_when_the_token_turns_then_they_tell_its_time() -> None:
     assert facts["token_visits"] == pytest.approx(visits, rel=0.2)
 
 
-def test_silent_when_no_member_is_meant_then_nothing_happens() -> None:
+def test_node_down_report_for_self_or_non_member_is_ignored() -> None:
     ring = Ring(2)
     ring.form()
     views = len(ring.views[1])
@@ -244,8 +241,8 @@ def test_silent_when_no_member_is_meant_then_nothing_happens() -> None:
     assert len(ring.views[1]) == views
 
 
-def test_recovery_when_a_sender_dies_then_survivors_deliver_the_same() -> None:
-    """Node 2 heard messages of node 1 that node 3 did not; after 1's death both have all."""
+def test_survivors_deliver_same_messages_after_sender_crash() -> None:
+    """Node 2 has received messages from node 1 that node 3 missed."""
     ring = Ring(3)
     ring.form()
     ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
@@ -263,10 +260,10 @@ def test_recovery_when_a_sender_dies_then_survivors_deliver_the_same() -> None:
 
 
 @pytest.mark.parametrize("safe", [False, True])
-def test_recovery_when_who_ended_it_dies_at_once_then_the_other_keeps_what_it_was_given(
+def test_recovered_messages_survive_interrupted_recovery(
     safe: bool,
 ) -> None:
-    """It had all when the first one delivered: so the first one could rely on it."""
+    """Node 3 delivered the message on the assumption that node 2 has it too."""
     ring = Ring(3)
     ring.form()
     ring.lose = lambda _s, target, message: target == 2 and isinstance(message, Mcast)
@@ -278,13 +275,13 @@ def test_recovery_when_who_ended_it_dies_at_once_then_the_other_keeps_what_it_wa
     assert (1, b"last words") in ring.deliveries[3]
     assert ring.machines[2].state is State.RECOVERY
     ring.kill(3)
-    ring.in_flight.clear()  # with the token that would have told it
+    ring.in_flight.clear()  # including the token that would complete recovery
     ring.form()
     assert (1, b"last words") in ring.deliveries[2]
 
 
-def test_recovery_when_messages_lie_beyond_a_gap_then_only_survivors_ones_are_delivered() -> None:
-    """Nobody but the dead node has the first message: what it caused must not be delivered."""
+def test_only_survivors_messages_are_delivered_after_a_gap() -> None:
+    """Later messages of the crashed node may causally depend on the missing one."""
     ring = Ring(3)
     ring.form()
     gap: list[int] = []
@@ -311,7 +308,7 @@ def test_recovery_when_messages_lie_beyond_a_gap_then_only_survivors_ones_are_de
     assert all(origin != 1 for origin, _ in ring.deliveries[2])
 
 
-def test_partition_when_healed_then_merge_is_detected_while_idle() -> None:
+def test_idle_rings_merge_after_partition_heals() -> None:
     ring = Ring(4)
     ring.form()
     side = {1: 0, 2: 0, 3: 1, 4: 1}
@@ -325,7 +322,7 @@ def test_partition_when_healed_then_merge_is_detected_while_idle() -> None:
 
 
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_late_join_when_a_large_message_is_under_way_then_joiner_gets_whole_ones_only(
+def test_late_joiner_receives_only_complete_messages(
     all_unisono: bool,
 ) -> None:
     ring = Ring(2, all_unisono=all_unisono)
@@ -345,7 +342,7 @@ def test_late_join_when_a_large_message_is_under_way_then_joiner_gets_whole_ones
         assert joined == [event for event in after if isinstance(event, tuple)]
 
 
-def test_ring_seq_when_formed_then_stored_before_anything_is_sent_with_it() -> None:
+def test_ring_seq_is_stored_before_use() -> None:
     ring = Ring(3)
     ring.form()
     ring.kill(3)
@@ -365,8 +362,7 @@ def test_ring_seq_when_formed_then_stored_before_anything_is_sent_with_it() -> N
                     assert message.ring.seq <= stored
 
 
-def test_restart_when_lowest_returns_before_others_notice_then_ring_ids_differ() -> None:
-    """The restarted node must not speak with the ring id of its former life."""
+def test_quick_restart_does_not_reuse_ring_id() -> None:
     ring = Ring(3)
     ring.form()
     before = ring.machines[2].ring
@@ -379,7 +375,7 @@ def test_restart_when_lowest_returns_before_others_notice_then_ring_ids_differ()
 
 
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_safe_when_a_member_has_not_received_then_nobody_delivers(all_unisono: bool) -> None:
+def test_safe_message_waits_for_all_members(all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
@@ -391,7 +387,7 @@ def test_safe_when_a_member_has_not_received_then_nobody_delivers(all_unisono: b
 
 
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_safe_when_all_receive_then_delivered_everywhere_soon(all_unisono: bool) -> None:
+def test_safe_message_is_delivered_promptly(all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     ring.run(5000)
@@ -402,7 +398,7 @@ def test_safe_when_all_receive_then_delivered_everywhere_soon(all_unisono: bool)
 
 
 def resting_at_two(count: int) -> Ring:
-    """A ring of Unisono members with the token at rest at the second one."""
+    """Return an all-Unisono ring whose token is held by node 2."""
     ring = Ring(count, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
@@ -410,7 +406,7 @@ def resting_at_two(count: int) -> Ring:
     return ring
 
 
-def test_safe_when_the_token_rests_then_receipts_confirm_it_and_the_token_stays() -> None:
+def test_acks_make_message_safe_without_token_rotation() -> None:
     ring = resting_at_two(3)
     visits = [machine.counters["token_visits"] for machine in ring.machines.values()]
     for number in range(2, 5):
@@ -420,7 +416,7 @@ def test_safe_when_the_token_rests_then_receipts_confirm_it_and_the_token_stays(
     assert visits == [machine.counters["token_visits"] for machine in ring.machines.values()]
 
 
-def test_token_when_its_keeper_has_asked_for_receipts_then_comes_at_once_to_who_wants_it() -> None:
+def test_token_held_for_acks_is_requested_immediately() -> None:
     ring = resting_at_two(3)
     ring.send(2, b"question", safe=True)
     ring.run_until(ring.all_have(2))
@@ -432,7 +428,7 @@ def test_token_when_its_keeper_has_asked_for_receipts_then_comes_at_once_to_who_
 
 
 def renumber(ring: Ring, seq: int) -> None:
-    """The ring has sent so many messages; the token rests."""
+    """Advance all sequence numbers to `seq` while the token is held."""
     for machine in ring.machines.values():
         ordering = machine._ordering
         store, token = ordering.store, machine._hold.token
@@ -445,7 +441,7 @@ def renumber(ring: Ring, seq: int) -> None:
             token.seq = token.aru = seq
 
 
-def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_once() -> None:
+def test_ordering_and_fast_path_survive_sequence_wraparound() -> None:
     ring = resting_at_two(3)
     ring.send(1, b"safe, and long ago", safe=True)
     sent = 2
@@ -469,7 +465,7 @@ def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_
     assert len(ring.deliveries[1]) == sent
 
 
-def test_safe_when_a_receipt_is_lost_then_the_token_finds_out() -> None:
+def test_lost_ack_falls_back_to_token_rotation() -> None:
     ring = resting_at_two(3)
     ring.lose = lambda source, _t, message: source == 3 and isinstance(message, Ack)
     start = ring.now
@@ -478,7 +474,7 @@ def test_safe_when_a_receipt_is_lost_then_the_token_finds_out() -> None:
     assert ACK_TIMEOUT_NS < ring.now - start < 20 * MS
 
 
-def test_safe_when_the_ring_is_large_then_nobody_sends_receipts() -> None:
+def test_large_ring_does_not_use_acks() -> None:
     ring = resting_at_two(ACK_MEMBERS_MAX + 1)
     seen: list[RingMessage] = []
     ring.lose = lambda _s, _t, message: seen.append(message) is not None
@@ -487,7 +483,7 @@ def test_safe_when_the_ring_is_large_then_nobody_sends_receipts() -> None:
     assert Ack not in set(map(type, seen))
 
 
-def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
+def test_invalid_acks_are_ignored() -> None:
     ring = resting_at_two(3)
     two = ring.machines[2]
     ring.lose = lambda source, _t, _m: source == 3
@@ -501,7 +497,7 @@ def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
     assert (2, b"ledger") in ring.deliveries[2]
 
 
-def test_safe_when_receipt_cannot_be_confirmed_then_delivered_after_the_transitional() -> None:
+def test_unconfirmed_safe_message_is_delivered_in_transitional_configuration() -> None:
     ring = Ring(3)
     ring.form()
     ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
@@ -517,8 +513,8 @@ def test_safe_when_receipt_cannot_be_confirmed_then_delivered_after_the_transiti
         assert before[-1].members == (1, 2)
 
 
-def test_recovery_when_a_member_claims_to_lack_everything_then_only_what_is_kept_is_sent() -> None:
-    """Over udp anybody may claim that; looking for so many messages would take minutes."""
+def test_forged_aru_does_not_cause_unbounded_recovery_scan() -> None:
+    """udp is unauthenticated, and scanning the whole claimed range would take minutes."""
 
     class Asked(dict[int, Mcast]):
         times = 0
@@ -544,7 +540,7 @@ def test_recovery_when_a_member_claims_to_lack_everything_then_only_what_is_kept
     assert len(recovery.old_messages) == len(old.messages) > 0
 
 
-def test_leave_when_messages_wait_then_they_are_delivered_first_and_others_notice_at_once() -> None:
+def test_leave_flushes_queue_and_is_noticed_immediately() -> None:
     ring = Ring(3)
     ring.form()
     for number in range(30):
@@ -558,8 +554,8 @@ def test_leave_when_messages_wait_then_they_are_delivered_first_and_others_notic
     assert len(ring.deliveries[1]) == len(ring.deliveries[3]) == 30
 
 
-def test_leave_when_corosync_is_on_the_ring_then_the_goodbye_comes_in_place_of_the_token() -> None:
-    """It discards a goodbye that it reads together with a token."""
+def test_leaving_node_keeps_token_on_mixed_ring() -> None:
+    """Corosync discards a leave message that it reads together with a token."""
     ring = Ring(3)
     ring.all_unisono = False
     ring.form()
@@ -575,7 +571,7 @@ def test_leave_when_corosync_is_on_the_ring_then_the_goodbye_comes_in_place_of_t
     assert ring.now - start < 100 * MS
 
 
-def test_leave_when_one_datagram_is_lost_then_the_copy_suffices() -> None:
+def test_leave_survives_one_lost_datagram() -> None:
     ring = Ring(3)
     ring.form()
     lost: set[int] = set()
@@ -595,7 +591,7 @@ def test_leave_when_one_datagram_is_lost_then_the_copy_suffices() -> None:
     assert ring.now - start < 100 * MS
 
 
-def test_failed_to_receive_when_one_hears_no_message_then_it_is_excluded_and_others_go_on() -> None:
+def test_node_that_fails_to_receive_is_excluded() -> None:
     ring = Ring(3, settings=replace(SETTINGS, fail_recv_const=50))
     ring.form()
     deaf = True
@@ -609,7 +605,7 @@ def test_failed_to_receive_when_one_hears_no_message_then_it_is_excluded_and_oth
     ring.form()
 
 
-def test_stale_join_when_ring_is_operational_then_ignored() -> None:
+def test_stale_join_is_ignored() -> None:
     ring = Ring(3)
     ring.form()
     stale = srp.encode_join(Join(NodeId(2), [NodeId(2)], [], RingSeq(1)))
@@ -622,7 +618,7 @@ def test_stale_join_when_ring_is_operational_then_ignored() -> None:
     assert len(ring.logged(1, LogEvent.JOIN_IGNORED)) == 2
 
 
-def test_duplicate_token_when_received_then_it_has_no_effect_at_all() -> None:
+def test_duplicate_token_has_no_effect() -> None:
     ring = Ring(3)
     ring.form()
     tokens = [e for e in ring.effects[1] if isinstance(e, SendTo) and is_token(decode(e.datagram))]
@@ -636,7 +632,7 @@ def test_duplicate_token_when_received_then_it_has_no_effect_at_all() -> None:
     assert len(ring.logged(2, LogEvent.TOKEN_DUPLICATE)) == 1
 
 
-def test_duplicate_commit_token_when_received_then_one_initial_token_only() -> None:
+def test_duplicate_commit_token_creates_only_one_regular_token() -> None:
     ring = Ring(2)
     commits: list[bytes] = []
     keep = ring.apply
@@ -648,7 +644,7 @@ def test_duplicate_commit_token_when_received_then_one_initial_token_only() -> N
                 commits.append(bytes(effect.datagram))
                 ring.transmit(2, effect.target, bytes(effect.datagram))
 
-    ring.apply = spy  # type: ignore[method-assign]  # every commit token of node 2 is doubled
+    ring.apply = spy  # type: ignore[method-assign]  # duplicate node 2's commit tokens
     ring.form()
     assert commits
     initial = [
@@ -660,8 +656,8 @@ def test_duplicate_commit_token_when_received_then_one_initial_token_only() -> N
     assert len({srp.encode_token(token) for token in initial}) == 1
 
 
-def test_commit_token_when_lost_in_its_second_round_then_repeated_to_who_waits_for_it() -> None:
-    """The last member repeats it, too: what it sent in the first round is no sign of the second."""
+def test_commit_token_lost_in_second_rotation_is_retransmitted() -> None:
+    """A duplicate from the first rotation must not be mistaken for the second."""
     ring = Ring(3)
     lost: list[CommitToken] = []
 
@@ -678,7 +674,7 @@ def test_commit_token_when_lost_in_its_second_round_then_repeated_to_who_waits_f
     assert not any(ring.logged(number, LogEvent.TOKEN_LOST) for number in ring.machines)
 
 
-def test_ring_when_tokens_are_lost_while_it_forms_then_they_are_repeated_soon() -> None:
+def test_lost_tokens_are_retransmitted_quickly_during_ring_formation() -> None:
     ring = Ring(3, settings=replace(SETTINGS, forming_retransmit_ns=30 * MS), all_unisono=True)
     ring.auto_sync = False
     seen = 0
@@ -697,7 +693,7 @@ def test_ring_when_tokens_are_lost_while_it_forms_then_they_are_repeated_soon() 
     assert ring.now < 1000 * MS
 
 
-def test_pause_when_a_process_stood_still_then_old_joins_are_discarded() -> None:
+def test_joins_are_discarded_after_process_pause() -> None:
     ring = Ring(2)
     ring.form()
     join = srp.encode_join(Join(NodeId(2), [NodeId(1), NodeId(2)], [], RingSeq(99)))
@@ -708,7 +704,7 @@ def test_pause_when_a_process_stood_still_then_old_joins_are_discarded() -> None
     assert ring.machines[1].state is State.OPERATIONAL
 
 
-def test_hold_when_idle_then_one_rotation_per_hold_period_and_a_waiting_node_wakes_it() -> None:
+def test_representative_holds_idle_token_until_cancelled() -> None:
     ring = Ring(3)
     ring.form()
     ring.run(1000)
@@ -721,7 +717,7 @@ def test_hold_when_idle_then_one_rotation_per_hold_period_and_a_waiting_node_wak
     assert ring.now - start < 5 * MS
 
 
-def test_rest_when_all_unisono_then_the_last_sender_sends_at_once_and_others_can_ask() -> None:
+def test_last_sender_holds_token_until_requested() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
@@ -741,14 +737,14 @@ def test_rest_when_all_unisono_then_the_last_sender_sends_at_once_and_others_can
     assert ring.now - start < 2 * MS
 
 
-def test_rest_when_asked_for_while_the_token_was_on_its_way_then_it_goes_on_once() -> None:
+def test_request_that_overtakes_token_skips_one_hold() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
     ring.run_until(ring.all_have(1))
     two = ring.machines[2]
     ring.run_until(lambda: two._hold.token is not None)
-    ring.run_until(lambda: two._hold.token is None)  # it has rested for long enough, and goes round
+    ring.run_until(lambda: two._hold.token is None)  # the hold has expired
     ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     visits = two.counters["token_visits"]
     ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
@@ -757,7 +753,7 @@ def test_rest_when_asked_for_while_the_token_was_on_its_way_then_it_goes_on_once
     assert two._hold.token is not None
 
 
-def test_rest_when_who_asked_was_heard_meanwhile_then_the_token_rests() -> None:
+def test_satisfied_request_does_not_cancel_hold() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
@@ -779,7 +775,7 @@ def test_rest_when_who_asked_was_heard_meanwhile_then_the_token_rests() -> None:
 
 
 def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
-    """Visits at machine 1 while the others, and it, send so many bytes every half a millisecond."""
+    """Count node 1's token visits while each node sends `sizes[node]` bytes every 0.5 ms."""
     before = ring.machines[1].counters["token_visits"]
     for _ in range(2 * milliseconds):
         for number, size in sizes.items():
@@ -788,7 +784,7 @@ def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
     return ring.machines[1].counters["token_visits"] - before
 
 
-def test_token_when_several_send_much_then_waits_for_more_from_visit_to_visit() -> None:
+def test_heavy_load_enables_batching() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     visits = count_visits(ring, {1: 10_000, 2: 10_000, 3: 10_000}, 100)
@@ -799,7 +795,7 @@ def test_token_when_several_send_much_then_waits_for_more_from_visit_to_visit() 
     assert count_visits(few, {1: 100, 2: 100, 3: 100}, 100) > 3 * visits
 
 
-def test_token_when_one_sends_much_and_the_others_only_answer_then_nobody_waits() -> None:
+def test_single_bulk_sender_does_not_enable_batching() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     for round_number in range(20):
@@ -811,8 +807,8 @@ def test_token_when_one_sends_much_and_the_others_only_answer_then_nobody_waits(
         assert ring.now - start < MS
 
 
-def test_messages_when_all_send_at_random_then_none_waits_for_a_token_that_rests() -> None:
-    """The longest rest is 50 ms, and no packet is lost: nobody has a reason to wait for its end."""
+def test_random_senders_never_wait_for_hold_to_expire() -> None:
+    """Without packet loss, no message should wait for the 50 ms hold timeout."""
     waits = []
     for seed in range(8):
         random = Random(seed)
@@ -834,7 +830,7 @@ def test_messages_when_all_send_at_random_then_none_waits_for_a_token_that_rests
 
 
 def lose_next(ring: Ring, kind: type[RingMessage]) -> list[RingMessage]:
-    """The next message of this kind does not arrive; it is in the list then."""
+    """Drop the next message of type `kind`, and return the list that will receive it."""
     lost: list[RingMessage] = []
 
     def lose(_source: int, _target: int, message: RingMessage) -> bool:
@@ -848,7 +844,7 @@ def lose_next(ring: Ring, kind: type[RingMessage]) -> list[RingMessage]:
 
 
 @pytest.mark.parametrize("kind", [Token, HoldCancel])
-def test_token_when_lost_while_somebody_needs_it_then_sent_again_soon(
+def test_requested_token_is_retransmitted_quickly(
     kind: type[RingMessage],
 ) -> None:
     ring = Ring(3, all_unisono=True)
@@ -862,7 +858,7 @@ def test_token_when_lost_while_somebody_needs_it_then_sent_again_soon(
     assert ring.now - start < 25 * MS  # token_retransmit is 238 ms
 
 
-def test_token_when_it_stays_away_then_is_sent_again_ever_more_rarely() -> None:
+def test_token_retransmission_backs_off() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     sent: list[float] = []
@@ -882,8 +878,8 @@ def test_token_when_it_stays_away_then_is_sent_again_ever_more_rarely() -> None:
     assert pauses[-1] >= 80
 
 
-def test_message_when_lost_in_a_flow_then_sent_again_though_the_token_rests() -> None:
-    """The one sender keeps the token as long as it has more to send."""
+def test_gap_is_repaired_while_sender_holds_token() -> None:
+    """A lone sender would otherwise keep the token for as long as it has messages."""
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(1, b"first")
@@ -897,7 +893,7 @@ def test_message_when_lost_in_a_flow_then_sent_again_though_the_token_rests() ->
     assert ring.now - start < 12 * MS
 
 
-def test_token_when_nothing_is_lost_then_is_never_sent_twice() -> None:
+def test_token_is_not_retransmitted_without_loss() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     random = Random(1)
@@ -908,10 +904,10 @@ def test_token_when_nothing_is_lost_then_is_never_sent_twice() -> None:
 
 
 @pytest.mark.parametrize(("count", "hop_ms"), [(3, 20), (3, 70), (16, 3)])
-def test_token_when_a_rotation_takes_long_then_is_not_sent_again(
+def test_slow_rotation_does_not_trigger_token_retransmission(
     count: int, hop_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Copies of a token that is only slow would follow it around the ring."""
+    """Duplicates of a slow token would follow it around the ring."""
     monkeypatch.setattr("tests.support.harness.HOP_NS", hop_ms * MS)
     ring = Ring(count, all_unisono=True)
     ring.form()
@@ -924,8 +920,8 @@ def test_token_when_a_rotation_takes_long_then_is_not_sent_again(
     assert sum(map(ring.times_repeated, ring.machines)) == repeated
 
 
-def test_token_when_asked_for_after_a_silence_then_has_time_to_come() -> None:
-    """The last one who asked has been heard, but the timer of that time still runs."""
+def test_new_request_restarts_token_retransmit_timeout() -> None:
+    """The timer from an earlier, satisfied request is still running."""
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
@@ -936,8 +932,8 @@ def test_token_when_asked_for_after_a_silence_then_has_time_to_come() -> None:
     assert not any(map(ring.times_repeated, ring.machines))
 
 
-def test_token_when_lost_while_a_safe_message_waits_then_sent_again_soon() -> None:
-    ring = Ring(6, all_unisono=True)  # too many for receipts
+def test_token_is_retransmitted_quickly_while_safe_message_is_pending() -> None:
+    ring = Ring(6, all_unisono=True)  # too large for acks
     ring.form()
     ring.send(2, b"first")
     ring.run(20)
@@ -948,7 +944,7 @@ def test_token_when_lost_while_a_safe_message_waits_then_sent_again_soon() -> No
     assert ring.now - start < 25 * MS
 
 
-def test_token_when_it_waits_for_more_and_nothing_comes_then_goes_on_soon() -> None:
+def test_batching_ends_when_queue_stops_growing() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
@@ -958,7 +954,7 @@ def test_token_when_it_waits_for_more_and_nothing_comes_then_goes_on_soon() -> N
     assert ring.now - start < 2 * MS
 
 
-def test_token_when_it_waits_for_more_and_another_asks_for_it_then_goes_on() -> None:
+def test_hold_cancel_ends_batching() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
@@ -969,7 +965,7 @@ def test_token_when_it_waits_for_more_and_another_asks_for_it_then_goes_on() -> 
     assert one._visit.batching.token is None
 
 
-def test_token_when_slept_over_while_it_waits_for_more_then_is_not_used() -> None:
+def test_batched_token_is_discarded_after_process_pause() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
@@ -983,7 +979,7 @@ def test_token_when_slept_over_while_it_waits_for_more_then_is_not_used() -> Non
     assert (1, b"too late") not in ring.deliveries[1]
 
 
-def test_rest_when_idle_for_long_then_the_ring_still_turns_and_detects_merges() -> None:
+def test_idle_ring_keeps_rotating_and_sends_merge_detects() -> None:
     ring = Ring(2, all_unisono=True)
     ring.form()
     ring.run(3000)
@@ -1000,7 +996,7 @@ def test_rest_when_idle_for_long_then_the_ring_still_turns_and_detects_merges() 
     assert merge
 
 
-def test_pace_when_a_reader_is_slow_then_the_ring_waits_and_loses_nothing() -> None:
+def test_throttle_slows_ring_without_loss() -> None:
     ring = Ring(2, all_unisono=True)
     ring.form()
     ring.machines[2].submit(Throttle(PACE_LEVELS), ring.now)
@@ -1017,8 +1013,8 @@ def test_pace_when_a_reader_is_slow_then_the_ring_waits_and_loses_nothing() -> N
     assert slow > 2 * (ring.now - start)
 
 
-def test_pace_when_it_is_the_slowest_then_one_message_in_a_rotation_and_never_none() -> None:
-    """Two members are behind: what they claim together leaves space for one message."""
+def test_maximum_throttle_allows_one_message_per_rotation() -> None:
+    """The reservations of two throttled members must still leave space for one message."""
     ring = Ring(3, all_unisono=True)
     ring.form()
     for node in (2, 3):
@@ -1032,7 +1028,7 @@ def test_pace_when_it_is_the_slowest_then_one_message_in_a_rotation_and_never_no
     assert 20 <= rotations <= 60
 
 
-def test_submit_when_the_queue_is_full_then_refused_and_the_accepted_is_delivered() -> None:
+def test_full_queue_refuses_messages_and_delivers_accepted_ones() -> None:
     ring = Ring(2)
     ring.form()
     machine = ring.machines[1]
@@ -1046,7 +1042,7 @@ def test_submit_when_the_queue_is_full_then_refused_and_the_accepted_is_delivere
     assert machine.submit(too_long, ring.now) is Submitted.FULL
 
 
-def test_sync_when_unfinished_then_application_messages_wait_and_sync_messages_flow() -> None:
+def test_application_messages_wait_for_sync() -> None:
     ring = Ring(2)
     ring.auto_sync = False
     ring.form()
@@ -1069,7 +1065,7 @@ def test_sync_when_unfinished_then_application_messages_wait_and_sync_messages_f
     ring.run_until(lambda: any(t.startswith(b"queued") for _o, t in ring.deliveries[2]))
 
 
-def test_sync_finished_when_for_an_older_ring_then_ignored() -> None:
+def test_sync_finished_for_old_ring_is_ignored() -> None:
     ring = Ring(2)
     ring.auto_sync = False
     ring.form()
@@ -1077,7 +1073,7 @@ def test_sync_finished_when_for_an_older_ring_then_ignored() -> None:
     assert not ring.machines[1].all_unisono
 
 
-def test_known_when_a_stranger_is_not_listed_then_it_cannot_join() -> None:
+def test_unlisted_node_cannot_join() -> None:
     ring = Ring(2)
     ring.machines[1] = Totem(SETTINGS, NodeId(1), 1, known=[NodeId(1), NodeId(2)])
     ring.machines[1].submit(Start(), 0)
@@ -1087,7 +1083,7 @@ def test_known_when_a_stranger_is_not_listed_then_it_cannot_join() -> None:
     assert len(ring.logged(1, LogEvent.NODE_UNKNOWN)) == 1
 
 
-def test_source_when_the_list_gives_its_address_to_another_node_then_marked() -> None:
+def test_source_address_mismatch_is_logged() -> None:
     ring = Ring(2)
     ring.form()
     join = srp.encode_join(Join(NodeId(1), [NodeId(1)], [], RingSeq(4)))
@@ -1097,7 +1093,7 @@ def test_source_when_the_list_gives_its_address_to_another_node_then_marked() ->
         assert len(ring.logged(2, LogEvent.SOURCE_DIFFERS)) == count
 
 
-def test_ring_seq_when_a_join_claims_an_absurd_one_then_followed_in_steps_only() -> None:
+def test_implausible_ring_seq_is_approached_in_steps() -> None:
     ring = Ring(2)
     ring.form()
     absurd = RingSeq(4 * RING_SEQ_TRUSTED_MAX)
@@ -1109,7 +1105,7 @@ def test_ring_seq_when_a_join_claims_an_absurd_one_then_followed_in_steps_only()
 
 
 @in_one_test("state, what", product(State, Input))
-def test_table_when_a_pair_is_absent_then_nothing_happens(state: State, what: Input) -> None:
+def test_input_without_transition_is_ignored(state: State, what: Input) -> None:
     machine = Totem(SETTINGS, NodeId(1), 1)
     machine._ring.state = state
     if (state, what) in TABLE:
@@ -1124,9 +1120,7 @@ def test_table_when_a_pair_is_absent_then_nothing_happens(state: State, what: In
 
 @settings(max_examples=examples(200))
 @given(st.lists(st.binary(max_size=120), max_size=30), st.integers(0, 3))
-def test_receive_when_bytes_are_random_then_counted_and_never_raised(
-    datagrams: list[bytes], kind: int
-) -> None:
+def test_random_datagrams_never_raise(datagrams: list[bytes], kind: int) -> None:
     ring = Ring(1)
     ring.form()
     for datagram in datagrams:
@@ -1138,10 +1132,10 @@ def test_receive_when_bytes_are_random_then_counted_and_never_raised(
 
 @settings(max_examples=examples(60), deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 255)), max_size=20))
-def test_receive_when_a_live_rings_datagrams_are_bent_then_never_raised(
+def test_corrupted_ring_traffic_never_raises(
     bends: list[tuple[int, int]],
 ) -> None:
-    """Well-formed but wrong: every field of real traffic may lie."""
+    """Any field of a well-formed datagram may be forged."""
     ring = Ring(2)
     recorded: list[bytes] = []
     ring.lose = lambda _s, _t, m: bool(recorded.append(b"") or False)
@@ -1161,7 +1155,7 @@ def test_receive_when_a_live_rings_datagrams_are_bent_then_never_raised(
     assert ring.machines[1].state is not State.LEFT
 
 
-def test_delivered_when_received_then_says_ring_and_sequence() -> None:
+def test_delivery_carries_ring_id_and_sequence_number() -> None:
     ring = Ring(2)
     ring.form()
     ring.send(1, b"numbered")
@@ -1179,8 +1173,8 @@ def test_delivered_when_received_then_says_ring_and_sequence() -> None:
     assert group == b"g"
 
 
-def test_join_when_strangers_blame_each_others_friends_then_the_answers_end() -> None:
-    """Each sees the other's failed list as news, and neither may believe it."""
+def test_conflicting_failed_lists_do_not_cause_join_storm() -> None:
+    """Each node sees the other's failed list as new, but must not adopt it."""
     ring = Ring(2)
     ring.lose = lambda *_: True
     ring.run(110)
@@ -1202,7 +1196,7 @@ def test_join_when_strangers_blame_each_others_friends_then_the_answers_end() ->
     assert all(len(ring.effects[n]) - before[n] < 50 for n in ring.machines)
 
 
-def test_leave_when_synchronisation_is_not_over_then_it_ends_first_and_nothing_spins() -> None:
+def test_leave_during_sync_completes_sync_first() -> None:
     ring = Ring(1)
     ring.auto_sync = False
     ring.form()
@@ -1218,12 +1212,12 @@ def test_leave_when_synchronisation_is_not_over_then_it_ends_first_and_nothing_s
 
 
 def lost(ring: Ring, number: int) -> int:
-    """How often machine `number` said that it has had no ring for long."""
+    """Return how often node `number` has reported `RingLost`."""
     return sum(isinstance(effect, RingLost) for effect in ring.effects[number])
 
 
-def test_node_when_without_a_ring_for_long_then_says_so_once_and_before_the_timeouts_end() -> None:
-    """The others may have had a ring of their own for as long as a datagram takes."""
+def test_ring_loss_is_reported_once_before_timeouts_expire() -> None:
+    """The other nodes may have formed their ring up to one network delay earlier."""
     ring = Ring(3)
     ring.form()
     ring.lose = lambda source, target, _message: (source, target) == (1, 2)
@@ -1238,9 +1232,7 @@ def test_node_when_without_a_ring_for_long_then_says_so_once_and_before_the_time
     assert ring.views[2][-1].members == (2, 3)
 
 
-def test_majority_when_its_ring_changes_then_never_called_lost_however_long_it_synchronises() -> (
-    None
-):
+def test_slow_sync_is_not_reported_as_ring_loss() -> None:
     ring = Ring(4)
     ring.form()
     ring.auto_sync = False
@@ -1251,7 +1243,7 @@ def test_majority_when_its_ring_changes_then_never_called_lost_however_long_it_s
 
 
 @pytest.mark.parametrize("device_ms", [0, 5_000])
-def test_ring_when_its_services_do_not_agree_then_formed_anew_after_waiting_for_a_quorum_device(
+def test_sync_timeout_reforms_ring_and_allows_for_quorum_device(
     device_ms: int,
 ) -> None:
     ring = Ring(2, settings=replace(SETTINGS, device_sync_timeout_ns=device_ms * MS))

@@ -1,4 +1,4 @@
-"""Packing and reassembly are each other's inverse, whatever the sizes."""
+"""Tests for totempg packing, fragmentation and reassembly."""
 
 import pytest
 from hypothesis import given
@@ -23,12 +23,12 @@ SIZES = st.one_of(
 
 
 def payload(number: int, size: int) -> bytes:
-    """`size` bytes that differ from message to message and from place to place."""
+    """Return `size` bytes that depend on both the message number and the position."""
     return bytes((number * 31 + place * 7) & 0xFF for place in range(size))
 
 
 def packets_of(queue: SendQueue) -> list[bytes]:
-    """Everything that waits, as mcast bodies."""
+    """Drain the queue and return its packets as mcast bodies."""
     bodies = []
     while (packet := queue.next_packet()) is not None:
         bodies.append(b"".join(packet.buffers))
@@ -36,7 +36,7 @@ def packets_of(queue: SendQueue) -> list[bytes]:
 
 
 def texts(assembler: Assembler, bodies: list[bytes]) -> list[bytes]:
-    """The payloads that `bodies` complete."""
+    """Feed `bodies` to the assembler and return the completed payloads."""
     found = []
     for body in bodies:
         for text in assembler.accept(ME, memoryview(body)):
@@ -45,14 +45,12 @@ def texts(assembler: Assembler, bodies: list[bytes]) -> list[bytes]:
     return found
 
 
-def test_packet_capacity_when_mtu_is_1500_then_as_corosync() -> None:
+def test_packet_capacity_matches_corosync() -> None:
     assert CAPACITY == 1402
 
 
 @given(st.lists(SIZES, max_size=12), st.integers(min_value=300, max_value=9000), st.booleans())
-def test_packing_when_reassembled_then_every_message_is_whole(
-    sizes: list[int], mtu: int, dense: bool
-) -> None:
+def test_packing_round_trip(sizes: list[int], mtu: int, dense: bool) -> None:
     capacity = packet_capacity(mtu)
     queue = SendQueue(capacity)
     queue.is_dense = dense
@@ -66,10 +64,8 @@ def test_packing_when_reassembled_then_every_message_is_whole(
 
 
 @given(st.lists(SIZES, min_size=1, max_size=6), st.booleans(), st.data())
-def test_reassembly_when_the_beginning_is_missing_then_only_whole_messages_come(
-    sizes: list[int], dense: bool, data: st.DataObject
-) -> None:
-    """A joiner hears the tail of what was begun before its time."""
+def test_orphan_fragments_are_dropped(sizes: list[int], dense: bool, data: st.DataObject) -> None:
+    """A new member receives the tail of a message that began before it joined."""
     queue = SendQueue(CAPACITY)
     queue.is_dense = dense
     messages = [payload(number, size) for number, size in enumerate(sizes)]
@@ -83,7 +79,7 @@ def test_reassembly_when_the_beginning_is_missing_then_only_whole_messages_come(
         assert found == messages
 
 
-def test_packing_when_dense_then_packets_are_full() -> None:
+def test_dense_packing_fills_packets() -> None:
     capacity = packet_capacity(62_400)
     queue = SendQueue(capacity)
     queue.is_dense = True
@@ -94,7 +90,7 @@ def test_packing_when_dense_then_packets_are_full() -> None:
     assert all(len(body) > capacity - FRAGMENT_BYTES_MIN for body in bodies[:-1])
 
 
-def test_reassembly_when_message_starts_again_then_the_half_one_is_dropped() -> None:
+def test_restarted_message_replaces_partial_one() -> None:
     queue = SendQueue(CAPACITY)
     message = payload(1, 5000)
     queue.push(b"a", message, safe=False)
@@ -107,7 +103,7 @@ def test_reassembly_when_message_starts_again_then_the_half_one_is_dropped() -> 
     assert assembler.orphans == 1
 
 
-def test_reassembly_when_fragment_numbers_wrap_then_message_is_whole() -> None:
+def test_reassembly_survives_fragment_number_wraparound() -> None:
     queue = SendQueue(CAPACITY)
     message = bytes(range(256)) * 4096
     queue.push(b"a", message, safe=False)
@@ -116,7 +112,7 @@ def test_reassembly_when_fragment_numbers_wrap_then_message_is_whole() -> None:
     assert texts(Assembler(), bodies) == [message]
 
 
-def test_reassembly_when_a_message_never_ends_then_memory_is_bounded() -> None:
+def test_endless_message_uses_bounded_memory() -> None:
     assembler = Assembler()
     piece = bytes(60_000)
     for number in range(2 * MULTICAST_BYTES_MAX // len(piece)):
@@ -128,7 +124,7 @@ def test_reassembly_when_a_message_never_ends_then_memory_is_bounded() -> None:
     assert assembler.orphans > 0
 
 
-def test_reassembly_when_origins_interleave_then_each_has_its_own_buffer() -> None:
+def test_each_origin_has_its_own_reassembly_buffer() -> None:
     queues = {node: SendQueue(CAPACITY) for node in (NodeId(1), NodeId(2))}
     assembler = Assembler()
     for node, queue in queues.items():
@@ -143,7 +139,7 @@ def test_reassembly_when_origins_interleave_then_each_has_its_own_buffer() -> No
     assert found == {node: payload(node, 4000) for node in queues}
 
 
-def test_send_queue_when_full_then_says_so_and_an_empty_one_takes_any() -> None:
+def test_send_queue_is_bounded_but_accepts_any_first_message() -> None:
     queue = SendQueue(CAPACITY)
     assert queue.has_room(MULTICAST_BYTES_MAX)
     while queue.has_room(100_000):
@@ -152,7 +148,7 @@ def test_send_queue_when_full_then_says_so_and_an_empty_one_takes_any() -> None:
     assert not queue.has_room(100_000)
 
 
-def test_next_packet_when_one_message_is_safe_then_the_packet_is() -> None:
+def test_packet_is_safe_if_any_message_is_safe() -> None:
     queue = SendQueue(CAPACITY)
     queue.push(b"a", b"agreed", safe=False)
     queue.push(b"a", b"safe", safe=True)
@@ -163,7 +159,7 @@ def test_next_packet_when_one_message_is_safe_then_the_packet_is() -> None:
 
 
 @given(st.binary(max_size=80))
-def test_decode_packet_when_bytes_are_random_then_wire_error_only(body: bytes) -> None:
+def test_random_packet_raises_only_wire_error(body: bytes) -> None:
     try:
         _fragmented, _continuation, parts = pg.decode_packet(memoryview(body))
     except WireError:
@@ -172,7 +168,7 @@ def test_decode_packet_when_bytes_are_random_then_wire_error_only(body: bytes) -
 
 
 @given(st.binary(max_size=40))
-def test_decode_prefix_when_bytes_are_random_then_wire_error_only(message: bytes) -> None:
+def test_random_prefix_raises_only_wire_error(message: bytes) -> None:
     try:
         groups, start = pg.decode_prefix(message)
     except WireError:
@@ -181,7 +177,7 @@ def test_decode_prefix_when_bytes_are_random_then_wire_error_only(message: bytes
     assert sum(map(len, groups)) + 2 + 2 * len(groups) == start
 
 
-def test_decode_prefix_when_cut_then_wire_error() -> None:
+def test_truncated_prefix_is_rejected() -> None:
     prefix = pg.encode_prefix(b"unisono")
     for slice in range(len(prefix)):
         with pytest.raises(WireError):
@@ -189,7 +185,7 @@ def test_decode_prefix_when_cut_then_wire_error() -> None:
     assert pg.decode_prefix(prefix + b"x") == ([b"unisono"], len(prefix))
 
 
-def test_repeat_partial_when_a_message_was_begun_then_its_end_is_void_and_it_comes_whole() -> None:
+def test_repeat_partial_finishes_message_then_resends_it() -> None:
     queue = SendQueue(CAPACITY)
     message = payload(1, 5000)
     queue.push(b"a", message, safe=False)
@@ -209,7 +205,7 @@ def test_repeat_partial_when_a_message_was_begun_then_its_end_is_void_and_it_com
     assert queue.bytes_waiting == 0
 
 
-def test_repeat_partial_when_nothing_was_begun_then_nothing_changes() -> None:
+def test_repeat_partial_without_partial_message_does_nothing() -> None:
     queue = SendQueue(CAPACITY)
     queue.push(b"a", b"whole", safe=False)
     queue.repeat_partial()

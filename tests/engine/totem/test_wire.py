@@ -1,4 +1,4 @@
-"""Every captured ring datagram decodes to its recorded fields and encodes to the same bytes."""
+"""Tests of the ring's wire format against datagrams captured from Corosync."""
 
 import json
 from contextlib import suppress
@@ -21,12 +21,12 @@ LITTLE_ENDIAN = [name for name in CAPTURES if name != "synthetic_be.jsonl"]
 
 @cache
 def records(name: str) -> list[dict[str, Any]]:
-    """All records of one capture."""
+    """Load the records of one capture."""
     return [json.loads(line) for line in (VECTORS / name).read_text().splitlines()]
 
 
 def encode(message: srp.RingMessage) -> bytes:
-    """The datagram of any decoded message."""
+    """Encode a message of any type."""
     match message:
         case srp.Token():
             return srp.encode_token(message)
@@ -45,7 +45,7 @@ def encode(message: srp.RingMessage) -> bytes:
 
 
 def encode_body(message: srp.Mcast) -> bytes:
-    """The body again from its decoded parts."""
+    """Decode and re-encode the body of an mcast."""
     body = memoryview(message.datagram)[srp.MCAST_HEADER_BYTES :]
     if message.encapsulated:
         return encode(srp.decode(body))
@@ -55,7 +55,7 @@ def encode_body(message: srp.Mcast) -> bytes:
 
 
 def fields_of(message: srp.RingMessage) -> dict[str, Any]:
-    """The decoded message in the vectors' own field names."""
+    """Return a message's fields under the names that the captures use."""
 
     def ring(value: Any) -> dict[str, int]:
         return {"rep": value.rep, "seq": value.seq}
@@ -113,7 +113,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", LITTLE_ENDIAN)
-def test_decode_when_captured_then_fields_are_as_recorded(name: str) -> None:
+def test_captured_datagrams_decode_to_recorded_fields(name: str) -> None:
     for record in records(name):
         recorded = record["decoded"]
         decoded = fields_of(srp.decode(bytes.fromhex(record["hex"])))
@@ -121,15 +121,15 @@ def test_decode_when_captured_then_fields_are_as_recorded(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LITTLE_ENDIAN)
-def test_encode_when_decoded_then_bytes_are_the_same(name: str) -> None:
+def test_captured_datagrams_round_trip(name: str) -> None:
     for record in records(name):
         datagram = bytes.fromhex(record["hex"])
         assert encode(srp.decode(datagram)) == datagram
 
 
 @pytest.mark.parametrize("name", LITTLE_ENDIAN)
-def test_decode_when_cut_anywhere_then_wire_error_only(name: str) -> None:
-    """A cut message body may still be a well-formed mcast, never a well-formed packet."""
+def test_truncated_datagrams_are_rejected(name: str) -> None:
+    """A truncated datagram can be a valid mcast, but never holds a valid packet."""
     seen: set[tuple[str, int]] = set()
     for record in records(name):
         datagram = bytes.fromhex(record["hex"])
@@ -145,14 +145,14 @@ def test_decode_when_cut_anywhere_then_wire_error_only(name: str) -> None:
 ACK = srp.encode_ack(srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))
 
 
-def test_receipt_when_encoded_then_read_as_it_was_and_refused_when_cut() -> None:
+def test_ack_round_trips_and_is_rejected_if_truncated() -> None:
     assert srp.decode(ACK) == srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77)
     with pytest.raises(WireError):
         srp.decode(ACK[:-1])
 
 
 def one_of_each_kind() -> list[bytes]:
-    """The longest captured datagram of every kind, and ours."""
+    """Return the longest captured datagram of each type, plus an acknowledgement."""
     found: dict[str, bytes] = {}
     for record in records("udpu3.jsonl"):
         datagram = bytes.fromhex(record["hex"])
@@ -162,9 +162,7 @@ def one_of_each_kind() -> list[bytes]:
 
 
 @given(st.sampled_from(one_of_each_kind()), st.integers(0, 1 << 11), st.integers(0, (1 << 32) - 1))
-def test_decode_when_any_field_is_anything_then_a_message_or_wire_error(
-    datagram: bytes, at: int, value: int
-) -> None:
+def test_corrupted_field_raises_only_wire_error(datagram: bytes, at: int, value: int) -> None:
     spoiled = bytearray(datagram)
     at %= len(datagram) - 3
     spoiled[at : at + 4] = value.to_bytes(4, "little")
@@ -173,7 +171,7 @@ def test_decode_when_any_field_is_anything_then_a_message_or_wire_error(
 
 
 def decode_whole(datagram: bytes) -> None:
-    """Decode down to the parts of the innermost packet."""
+    """Decode a datagram down to the parts of its innermost packet."""
     message = srp.decode(datagram)
     if isinstance(message, srp.Mcast):
         body = memoryview(datagram)[srp.MCAST_HEADER_BYTES :]
@@ -183,8 +181,8 @@ def decode_whole(datagram: bytes) -> None:
             pg.decode_packet(body)
 
 
-def test_decode_when_big_endian_then_refused() -> None:
-    """Mixed-endian rings cannot complete synchronisation in Corosync either."""
+def test_big_endian_datagrams_are_rejected() -> None:
+    """Mixed-endian rings cannot complete sync in Corosync either."""
     swapped = records("synthetic_be.jsonl")
     assert swapped
     for record in swapped:

@@ -1,23 +1,22 @@
 """Tests for complete simulator runs and the `unisono-sim` command."""
 
-from collections import Counter
-from collections.abc import Callable
-from collections.abc import Iterable
-from pathlib import Path
-from typing import Any
-from unisono._engine.net.ust.machine import SecureTransport
-from unisono.testing._simulator import run
-from unisono.testing._simulator.main import main
-from unisono.testing._simulator.plan import SECURE
-from unisono.testing._simulator.plan import draw_plan
-from unisono.testing._simulator.report import explain
-from unisono.testing._simulator.run import Request
-from unisono.testing._simulator.run import run_seed
 import os
-import pytest
 import re
 import subprocess
 import sys
+from collections import Counter
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from unisono._engine.net.ust.machine import SecureTransport
+from unisono.testing._simulator import run
+from unisono.testing._simulator.main import main
+from unisono.testing._simulator.plan import SECURE, draw_plan
+from unisono.testing._simulator.report import explain
+from unisono.testing._simulator.run import Request, run_seed
 
 PATHS_MAX = 12
 """The limit on links times ordered node pairs, above which a seed is too slow for `make test`."""

@@ -54,7 +54,7 @@ def fault(time: int, verb: str, *arguments: object, pair: int = 0) -> Fault:
 @pytest.fixture
 def drops_packets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Inject a bug that prevents every third packet from being delivered."""
-    deliver = Delivery._open
+    deliver = Delivery._unpack
 
     def wrong(self: Delivery, message: object) -> None:
         effects = self._effects
@@ -63,7 +63,7 @@ def drops_packets(monkeypatch: pytest.MonkeyPatch) -> None:
         if getattr(message, "seq", 0) % 3 == 0:
             del effects[before:]
 
-    monkeypatch.setattr(Delivery, "_open", wrong)
+    monkeypatch.setattr(Delivery, "_unpack", wrong)
 
 
 def first_failure() -> tuple[Plan, Outcome]:

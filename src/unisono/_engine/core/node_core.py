@@ -87,7 +87,7 @@ class Ring(Protocol):
         """Process a request. Only a `Multicast` can be refused."""
 
     def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
-        """Send an agreed message immediately and return its effects, or None if it must be queued."""
+        """Send an agreed message now and return its effects, or None if it must be queued."""
 
     def try_fast_receive(
         self, datagram: Buffer, source: NodeId | None, now: Nanos
@@ -108,7 +108,7 @@ class FastPath:
     """The policy for using the ring's fast paths; this default uses them whenever possible."""
 
     def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
-        """Return the ring's effects, local delivery first, or None if `request` must be submitted."""
+        """Return the effects, local delivery first, or None if `request` must be submitted."""
         return (
             None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
         )
@@ -162,9 +162,10 @@ class NodeCore:
     """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
-        "_effects", "_has_ring_work", "_is_answering", "_has_pending_request", "_has_service_work", "_is_unfinished",
-        "_left", "_poll_at", "_polled_at", "_queues", "_refused", "_refused_in_sync", "_ring",
-        "_services", "_fast_path", "_observed", "_view", "has_synced", "paused", "readers",
+        "_effects", "_fast_path", "_has_pending_request", "_has_ring_work", "_has_service_work",
+        "_is_answering", "_is_unfinished", "_left", "_observed", "_poll_at", "_polled_at",
+        "_queues", "_refused", "_refused_in_sync", "_ring", "_services", "_view", "has_synced",
+        "paused", "readers",
     )  # fmt: skip
 
     def __init__(
@@ -481,7 +482,7 @@ class NodeCore:
                 self._effects.append(AnswerClients() if is_answering else PauseClients())
 
     def _poll_readers(self, now: Nanos) -> None:
-        """Poll the client output queues, and hold groups or throttle the ring for lagging clients."""
+        """Poll the client output queues and apply back-pressure for lagging clients."""
         self._polled_at = now
         readers, queues = self.readers, self._queues()
         level, awake, asleep = readers.level, readers.awake, readers.asleep
@@ -515,5 +516,7 @@ class NodeCore:
             self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
         surplus = self.readers.surplus
         if surplus is not None:
-            reason = f"client is not reading and unread output of all clients exceeds {_OUTPUT_LIMIT_MIB} MiB"
+            reason = (
+                f"client is not reading and total unread output exceeds {_OUTPUT_LIMIT_MIB} MiB"
+            )
             self._effects.append(Disconnect(surplus, reason, LogEvent.CLIENT_TOO_SLOW))

@@ -243,7 +243,7 @@ class Totem:
         return self._context.counters
 
     def statistics(self, now: Nanos) -> dict[str, int]:
-        """Return the counters together with the mean rotation time and the token's current absence."""
+        """Return the counters, the mean rotation time and the time since the last token visit."""
         interval, silence = self._visit.token_times(now)
         return {
             **self._context.counters,
@@ -280,11 +280,11 @@ class Totem:
         return Submitted.ACCEPTED
 
     def _queue_for_new(self) -> SendQueue:
-        """Return the queue for new messages, according to the sync state that the caller has seen."""
+        """Return the queue for new messages, by the sync state that the caller has seen."""
         return self._ordering.sync_queue if self._delivery.caller_syncing else self._ordering.queue
 
     def _is_closed(self) -> bool:
-        """Return True if this node is leaving; sync messages are exempt, as others wait for them."""
+        """Return True if this node is leaving and no longer has a sync to complete."""
         return self._ordering.is_leaving and not self._ordering.syncing
 
     def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:

@@ -158,7 +158,12 @@ class Ordering:
         store = self.store
         if store is None or not self._is_plausible(token, store):
             self._effects.append(
-                Log(LogEvent.DATAGRAM_MALFORMED, token.sender, token.seq, "token sequence")
+                Log(
+                    LogEvent.DATAGRAM_MALFORMED,
+                    token.sender,
+                    token.seq,
+                    "token has implausible sequence numbers",
+                )
             )
             return False
         return True

@@ -53,10 +53,10 @@ class Ring:
     """The membership state of the ring that this node is on or is forming."""
 
     __slots__ = (
-        "_ringless_ns", "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_logged_mismatches",
-        "_effects", "_failed", "_failed_to_recv", "_jitter", "_me", "_new_members", "_ordering",
-        "_proc", "_regular", "_token_ring_seq", "_visit", "backoff", "id", "known", "members",
-        "pause", "state",
+        "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_failed",
+        "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members", "_ordering",
+        "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known",
+        "members", "pause", "state",
     )  # fmt: skip
 
     def __init__(
@@ -163,7 +163,7 @@ class Ring:
                 self.step(outcome, now)
 
     def _schedule_merge_detect(self, token: Token, now: Nanos) -> None:
-        """Schedule a merge detect if the ring is idle, since idle rings cannot notice each other."""
+        """Schedule a merge detect if the ring is idle, since other rings cannot notice it."""
         if token.seq != self._ordering.last_seq:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
@@ -299,7 +299,7 @@ class Ring:
         return max(RING_SEQ_TRUSTED_MAX, self._token_ring_seq + RING_SEQ_STEP_MAX)
 
     def _is_fresh(self, join: Join) -> bool:
-        """Return False for a stale join, which must not break a ring that formed after it was sent."""
+        """Return False for a stale join, which must not break a ring formed since it was sent."""
         sender = join.system_from
         match self.state:
             case State.GATHER:
@@ -450,7 +450,7 @@ class Ring:
     # -- COMMIT -----------------------------------------------------------------------------------
 
     def on_commit_token(self, commit: CommitToken, now: Nanos) -> None:
-        """Handle a commit token, which is filled in on its first rotation and read on its second."""
+        """Handle a commit token, which is filled in on one rotation and read on the next."""
         if self.state is State.GATHER and self._is_valid_proposal(commit):
             self.step(Input.COMMIT_OFFERED, now, commit)
         elif self.state is State.COMMIT and self._is_complete(commit):

@@ -75,8 +75,8 @@ class SendQueue:
     """A FIFO queue of messages that are waiting for the token, bounded in bytes."""
 
     __slots__ = (
-        "_capacity", "_fragment", "_must_resend", "_offset", "_prefixes", "_messages", "bytes_waiting",
-        "is_dense", "part_bytes_max",
+        "_capacity", "_fragment", "_messages", "_must_resend", "_offset", "_prefixes",
+        "bytes_waiting", "is_dense", "part_bytes_max",
     )  # fmt: skip
 
     def __init__(self, capacity: int) -> None:

@@ -9,21 +9,13 @@ from collections import deque
 from collections.abc import Mapping
 from random import Random
 from typing import Final
-from unisono._base.ids import MS
-from unisono._base.ids import NodeId
-from unisono._base.ids import SECOND
+
+from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
-from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES
-from unisono._engine.net.ust.wire.handshake import HELLO_BYTES
-from unisono._engine.net.ust.wire.header import Flag
-from unisono._engine.net.ust.wire.header import HEADER_BYTES
-from unisono._engine.net.ust.wire.header import MAGIC
-from unisono._engine.net.ust.wire.header import PacketType
-from unisono._engine.net.ust.wire.header import VERSION
-from unisono.testing._simulator.fabric import Fabric
-from unisono.testing._simulator.fabric import packet_type
-from unisono.testing._simulator.linked_node import LinkedNode
-from unisono.testing._simulator.linked_node import Origin
+from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
+from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, VERSION, Flag, PacketType
+from unisono.testing._simulator.fabric import Fabric, packet_type
+from unisono.testing._simulator.linked_node import LinkedNode, Origin
 from unisono.testing._simulator.network import corrupted
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.secure_options import SimulatedKeys

@@ -4,26 +4,21 @@ The choices come from dedicated seeded generators, so they do not disturb any ot
 comparison runs on two copies of the ring's state machine and leaves the original untouched.
 """
 
+import copyreg
 from collections import deque
 from collections.abc import Callable
 from copy import deepcopy
 from enum import Enum
 from random import Random
 from types import MethodType
-from typing import Any
-from typing import Final
-from unisono._base.ids import Nanos
-from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Buffer
-from unisono._base.ring_interface import Delivered
-from unisono._base.ring_interface import Guarantee
-from unisono._base.ring_interface import Log
-from unisono._base.ring_interface import Multicast
+from typing import Any, Final
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Log, Multicast
 from unisono._engine.core.node_core import FastPath
 from unisono._engine.totem import Totem
 from unisono._engine.totem.wire.single import MCAST_START
 from unisono.testing._simulator.checkers import Violation
-import copyreg
 
 COMPARED_SEEDS: Final = 4
 """Only every n-th seed runs comparisons, because copying the state machine is slow."""

@@ -5,41 +5,34 @@ read in batches per link and sender, as from a socket, and effects are executed 
 order. The node never decides to inject a fault itself.
 """
 
-from collections.abc import Callable
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any
-from typing import Final
+from typing import Any, Final
+
 from unisono._base.config.settings import RingSettings
-from unisono._base.ids import MS
-from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Left
-from unisono._base.ring_interface import NodeDown
-from unisono._base.ring_interface import SendAll
-from unisono._base.ring_interface import SendTo
+from unisono._base.ids import MS, NodeId
+from unisono._base.ring_interface import Left, NodeDown, SendAll, SendTo
 from unisono._engine.core import run_effects
 from unisono._engine.core.node_core import Services
-from unisono._engine.net.links.events import ALL_NODES
-from unisono._engine.net.links.events import Begin
-from unisono._engine.net.links.events import FramesReceived
-from unisono._engine.net.links.events import Path
-from unisono._engine.net.links.events import PathLimit
-from unisono._engine.net.links.events import Paused
-from unisono._engine.net.links.events import PeerGone
-from unisono._engine.net.links.events import Shutdown
-from unisono._engine.net.links.events import Transmit
-from unisono._engine.net.links.events import Unreachable
+from unisono._engine.net.links.events import (
+    ALL_NODES,
+    Begin,
+    FramesReceived,
+    Path,
+    PathLimit,
+    Paused,
+    PeerGone,
+    Shutdown,
+    Transmit,
+    Unreachable,
+)
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.fabric import Fabric
-from unisono.testing._simulator.link_options import Addresses
-from unisono.testing._simulator.link_options import LinkOptions
+from unisono.testing._simulator.link_options import Addresses, LinkOptions
 from unisono.testing._simulator.network import Inlet
-from unisono.testing._simulator.node import INBOX_BYTES_MAX
-from unisono.testing._simulator.node import READ_PER_WAKE_MAX
-from unisono.testing._simulator.node import SimulatedNode
-from unisono.testing._simulator.node import World
+from unisono.testing._simulator.node import INBOX_BYTES_MAX, READ_PER_WAKE_MAX, SimulatedNode, World
 
 READ_NS: Final = 20_000
 """The delay between a packet's arrival and the event loop reading it."""

@@ -3,32 +3,31 @@
 It supports key changes and snapshots, and reports every key and encryption to the checkers.
 """
 
+import gc
 from collections.abc import Callable
 from copy import deepcopy
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Any
-from typing import Final
+from typing import Any, Final
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
 from unisono._engine.net.links.events import Paused
 from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.context import Keyring
-from unisono._engine.net.ust.events import KeyReceived
-from unisono._engine.net.ust.events import KeysChanged
-from unisono._engine.net.ust.events import PeerExcluded
-from unisono._engine.net.ust.events import SessionEstablished
+from unisono._engine.net.ust.context import Context, Keyring
+from unisono._engine.net.ust.events import (
+    KeyReceived,
+    KeysChanged,
+    PeerExcluded,
+    SessionEstablished,
+)
 from unisono._engine.net.ust.machine import SecureTransport
 from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.linked_node import LinkedNode
 from unisono.testing._simulator.recording_cipher import RecordingCipher
-from unisono.testing._simulator.secure_options import CLUSTER
-from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.secure_options import SimulatedKeys
-import gc
+from unisono.testing._simulator.secure_options import CLUSTER, SecureOptions, SimulatedKeys
 
 _SHARED: Final = (AESGCM, ChaCha20Poly1305)
 """Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""

@@ -1,4 +1,4 @@
-"""The captured packets of knet, and what opens them without any code of ours."""
+"""Captured knet packets, and an independent implementation of their encryption."""
 
 import hmac
 import json
@@ -20,12 +20,12 @@ KEYS = {
 
 @cache
 def records(name: str) -> list[dict[str, Any]]:
-    """All packets of one capture."""
+    """Load the packets of one capture."""
     return [json.loads(line) for line in (VECTORS / name).read_text().splitlines()]
 
 
 def crypto_of(record: dict[str, Any]) -> PacketCrypto:
-    """The settings under which a packet was sealed."""
+    """Return the crypto settings of a captured packet."""
     mode = record.get("crypto", "none")
     if mode == "none":
         return PacketCrypto()
@@ -34,7 +34,7 @@ def crypto_of(record: dict[str, Any]) -> PacketCrypto:
 
 
 def seal_as_others(crypto: PacketCrypto, packet: bytes, salt: bytes) -> bytes:
-    """The sealed packet, as the text of the format describes it and nothing else."""
+    """Encrypt and authenticate a packet directly from the format's description."""
     if crypto.cipher != "none":
         size = 16 - len(packet) % 16
         key = crypto.key[: CIPHERS[crypto.cipher]]

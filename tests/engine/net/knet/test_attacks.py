@@ -1,4 +1,4 @@
-"""Where libknet would believe a packet, and this machine does not: only a counter changes."""
+"""Tests with forged packets, including some that libknet would accept."""
 
 from collections.abc import Callable
 
@@ -22,26 +22,26 @@ ONE = NodeId(1)
 
 
 def hand(wires: Wires, packet: Packet, node: int | None = 1, link: int = 0) -> None:
-    """Machine 2 gets a packet that somebody made."""
+    """Deliver a forged packet to node 2."""
     wires.hand(2, [encode_packet(packet)], node, link)
 
 
 def is_known(wires: Wires) -> tuple[object, ...]:
-    """What machine 2 believes of machine 1 and its links."""
+    """Return node 2's view of node 1 and its link."""
     entry = wires.statistics(2, 1)
     names = "connected", "mtu", "latency_samples", "up_count", "down_count"
     return *(entry[name] for name in names), len(wires.frames[2])
 
 
 def made(wires: Wires) -> list[Packet]:
-    """Answers to nothing, from another address, about another link, in another's name."""
+    """Return a replayed pong, an unsolicited pong and an unsolicited MTU reply."""
     pongs = [packet for source, _, _, packet in wires.recorded if source == 1]
     old = [one for one in map(decode_packet, pongs) if isinstance(one, Ping) and one.is_answer]
     clock = encode_clock(wires.now)
     return [old[0], Ping(ONE, 0, clock, 0, is_answer=True), MtuReply(ONE, 0, 9_000)]
 
 
-def test_answers_when_nobody_asked_or_again_then_no_link_is_up_nor_carries_more_by_them() -> None:
+def test_unsolicited_replies_do_not_affect_link_state() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     wires.run(1_000)
@@ -50,14 +50,14 @@ def test_answers_when_nobody_asked_or_again_then_no_link_is_up_nor_carries_more_
         hand(wires, packet)
     assert is_known(wires) == before
     wires.kill(1)
-    for _ in range(60):  # a link lives by answers to its own questions only
+    for _ in range(60):  # only replies to outstanding pings keep a link up
         for packet in made(wires):
             hand(wires, packet)
         wires.run(50)
     assert wires.statistics(2, 1)["connected"] == 0
 
 
-def test_data_when_far_from_the_counter_then_dropped_and_true_messages_still_come() -> None:
+def test_data_far_outside_window_is_dropped() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     wires.send(1, b"first")
@@ -79,7 +79,7 @@ def test_data_when_far_from_the_counter_then_dropped_and_true_messages_still_com
         (lambda: Data(ONE, 9, 1, True, 1, 0, b"no zlib"), 1, 0, "malformed"),
     ],
 )
-def test_packet_when_from_elsewhere_or_broken_then_counted_and_unanswered(
+def test_invalid_packet_is_counted_and_not_answered(
     packet: Callable[[], Packet], node: int | None, link: int, reason: str
 ) -> None:
     wires = Wires(3, links=2, crypto=CLEAR)
@@ -91,7 +91,7 @@ def test_packet_when_from_elsewhere_or_broken_then_counted_and_unanswered(
     assert len(wires.logged(2, LogEvent.INVALID_DIGEST)) == (reason == "impostor")
 
 
-def test_packet_when_it_comes_alone_and_is_no_plain_message_then_none() -> None:
+def test_fast_receive_declines_invalid_packets() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     machine = wires.machines[2]
@@ -102,7 +102,7 @@ def test_packet_when_it_comes_alone_and_is_no_plain_message_then_none() -> None:
     assert sealed.try_fast_receive(bytes(80), ONE, 0, wires.now) is None
 
 
-def test_message_when_its_pieces_are_too_many_bytes_then_dropped() -> None:
+def test_oversized_reassembled_message_is_dropped() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     fragments = [Data(ONE, 9, 0, True, 50, fragment, bytes(1_400)) for fragment in range(1, 51)]
@@ -110,7 +110,7 @@ def test_message_when_its_pieces_are_too_many_bytes_then_dropped() -> None:
     assert wires.frames[2] == [] and wires.dropped(2) == {"malformed": 1}
 
 
-def test_packets_when_flipped_or_cut_then_nothing_goes_up() -> None:
+def test_corrupted_packets_are_not_delivered() -> None:
     wires = Wires(2, crypto=SEALED)
     wires.form()
     wires.send(1, b"true")
@@ -127,7 +127,7 @@ def test_packets_when_flipped_or_cut_then_nothing_goes_up() -> None:
     assert len(wires.logged(2, LogEvent.INVALID_DIGEST)) < 5
 
 
-def test_token_when_it_is_for_another_node_then_dropped_however_it_comes() -> None:
+def test_token_for_another_node_is_dropped_on_both_paths() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.form()
     for number, target in enumerate((3, 2, 0), 9):

@@ -1,4 +1,4 @@
-"""Key slots: what is read and sent while settings change, in whatever order the steps come."""
+"""Tests for the crypto settings that are accepted and used during a live change."""
 
 from random import Random
 
@@ -26,7 +26,7 @@ def slots(crypto: PacketCrypto = A) -> KeySlots:
 
 
 def read_by(one: KeySlots) -> set[PacketCrypto]:
-    """The settings whose packets are read."""
+    """Return the settings whose packets are accepted."""
     found = set()
     for crypto in (A, B, C, CLEAR):
         try:
@@ -39,7 +39,7 @@ def read_by(one: KeySlots) -> set[PacketCrypto]:
     return found
 
 
-def test_slots_when_a_change_goes_by_the_book_then_both_are_read_until_the_end() -> None:
+def test_both_settings_are_accepted_until_change_finishes() -> None:
     one = slots()
     one.prepare(B)
     assert read_by(one) == {A, B} and one.crypto == A
@@ -49,7 +49,7 @@ def test_slots_when_a_change_goes_by_the_book_then_both_are_read_until_the_end()
     assert read_by(one) == {B}
 
 
-def test_slots_when_the_next_change_begins_before_the_end_then_it_survives_it() -> None:
+def test_finish_keeps_settings_prepared_for_next_change() -> None:
     one = slots()
     one.prepare(B)
     one.switch()
@@ -60,7 +60,7 @@ def test_slots_when_the_next_change_begins_before_the_end_then_it_survives_it() 
     assert one.switch() and one.crypto == C
 
 
-def test_slots_when_the_former_settings_are_wanted_again_then_taken_back() -> None:
+def test_preparing_active_settings_cancels_change() -> None:
     one = slots()
     one.prepare(B)
     one.prepare(A)
@@ -71,7 +71,7 @@ def test_slots_when_the_former_settings_are_wanted_again_then_taken_back() -> No
     assert one.switch() and one.crypto == A and read_by(one) == {A, B}
 
 
-def test_slots_when_changes_never_end_then_a_bounded_number_is_read() -> None:
+def test_number_of_slots_is_bounded() -> None:
     one = slots()
     for number in range(10):
         one.prepare(PacketCrypto("none", "sha1", bytes((number,)) * 128))
@@ -79,7 +79,7 @@ def test_slots_when_changes_never_end_then_a_bounded_number_is_read() -> None:
     assert len(one._readers) == KNET_CRYPTO_SLOTS_MAX
 
 
-def test_slots_when_others_use_what_was_prepared_then_told_once_it_is_heard() -> None:
+def test_peer_switch_to_prepared_settings_is_detected() -> None:
     one = slots()
     one.prepare(B)
     one.open(sealed(A))
@@ -91,7 +91,7 @@ def test_slots_when_others_use_what_was_prepared_then_told_once_it_is_heard() ->
 
 
 @pytest.mark.parametrize("after", [PacketCrypto("none", "sha256", KEY), CLEAR])
-def test_slots_when_another_cipher_has_the_same_key_and_hash_then_told_apart(
+def test_ciphers_sharing_key_and_hash_are_distinguished(
     after: PacketCrypto,
 ) -> None:
     before = PacketCrypto("aes128", "sha256", KEY)
@@ -104,7 +104,7 @@ def test_slots_when_another_cipher_has_the_same_key_and_hash_then_told_apart(
             assert one.open_batch(run) == (None if crypto is CLEAR else [PACKET, PACKET])
 
 
-def test_slots_when_a_run_goes_over_a_change_to_clear_then_each_packet_is_read_alone() -> None:
+def test_batch_spanning_switch_to_plaintext_is_opened_per_packet() -> None:
     hashed = PacketCrypto("none", "sha256", KEY)
     one = slots(hashed)
     one.prepare(CLEAR)

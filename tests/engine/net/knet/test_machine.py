@@ -1,4 +1,4 @@
-"""The whole machine: several nodes, and everything that may happen on the way between them."""
+"""Tests of the knet state machine with several nodes on a simulated network."""
 
 from random import Random
 
@@ -39,7 +39,7 @@ from unisono._engine.totem.wire.srp import MergeDetect, encode_merge_detect
 @pytest.mark.parametrize("count", [2, 3, 8])
 @pytest.mark.parametrize("links", [1, 2])
 @pytest.mark.parametrize("crypto", [CLEAR, SEALED], ids=["clear", "sealed"])
-def test_machines_when_all_begin_then_messages_reach_everybody(
+def test_messages_reach_all_nodes_after_startup(
     count: int, links: int, crypto: PacketCrypto
 ) -> None:
     wires = Wires(count, links=links, crypto=crypto)
@@ -52,7 +52,7 @@ def test_machines_when_all_begin_then_messages_reach_everybody(
 
 @pytest.mark.parametrize("size", [1_397, 1_398, 10_000, 61_400, 65_536])
 @pytest.mark.parametrize("model", ["none", "zlib"])
-def test_messages_when_large_then_whole_at_the_other_end(size: int, model: str) -> None:
+def test_large_messages_arrive_intact(size: int, model: str) -> None:
     wires = Wires(3, compression=model)
     wires.form()
     messages = [Random(size).randbytes(size), bytes(size)]
@@ -66,7 +66,7 @@ def test_messages_when_large_then_whole_at_the_other_end(size: int, model: str) 
     assert sent["tx_compressed_size_bytes"] == came["rx_compressed_size_bytes"]
 
 
-def test_messages_when_they_come_one_by_one_or_out_of_order_then_whole() -> None:
+def test_reordered_fragments_are_reassembled_once() -> None:
     wires = Wires(2)
     wires.form()
     held = hold(wires)
@@ -81,7 +81,7 @@ def test_messages_when_they_come_one_by_one_or_out_of_order_then_whole() -> None
     assert wires.frames[2] == [(1, message)]
 
 
-def test_datagrams_when_small_and_large_are_sent_together_then_all_come_in_order() -> None:
+def test_mixed_size_datagrams_arrive_in_order() -> None:
     wires = Wires(2)
     wires.form()
     datagrams = [b"a", b"b", bytes(5_000), b"c", b"d"]
@@ -91,7 +91,7 @@ def test_datagrams_when_small_and_large_are_sent_together_then_all_come_in_order
     assert wires.frames[2] == [(1, datagram) for datagram in datagrams]
 
 
-def test_reads_when_nobody_drains_between_them_then_one_effect_has_all_messages() -> None:
+def test_consecutive_reads_merge_into_one_effect() -> None:
     wires = Wires(2)
     wires.form()
     held = hold(wires)
@@ -106,13 +106,13 @@ def test_reads_when_nobody_drains_between_them_then_one_effect_has_all_messages(
 
 
 def hold(wires: Wires) -> list[bytes]:
-    """What is sent to machine 2 from now on, in place of its arrival."""
+    """Intercept packets to node 2, and return the list that collects them."""
     held: list[bytes] = []
     wires.lose = lambda _source, target, _link, packet: target == 2 and not held.append(packet)
     return held
 
 
-def test_message_when_a_piece_is_lost_then_given_up_and_the_next_one_comes() -> None:
+def test_lost_fragment_does_not_block_next_message() -> None:
     wires = Wires(2)
     wires.form()
     wires.lose = lambda *_: len(wires.recorded) % 5 == 0
@@ -121,12 +121,12 @@ def test_message_when_a_piece_is_lost_then_given_up_and_the_next_one_comes() -> 
     wires.send(1, b"next")
     wires.run(1_500)
     assert wires.frames[2] == [(1, b"next")]
-    (peer,) = wires.machines[2].status(wires.now)["peers"]  # type: ignore[misc, attr-defined]  # plain values by contract
-    assert peer["frames"]["lost"] == 1  # type: ignore[has-type]  # the same
+    (peer,) = wires.machines[2].status(wires.now)["peers"]  # type: ignore[misc, attr-defined]  # status holds only JSON values
+    assert peer["frames"]["lost"] == 1  # type: ignore[has-type]  # status holds only JSON values
 
 
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
-def test_links_when_there_are_two_then_used_as_the_mode_says(mode: str) -> None:
+def test_link_mode_selects_links(mode: str) -> None:
     wires = Wires(2, links=2, mode=mode)
     wires.form()
     for number in range(10):
@@ -137,7 +137,7 @@ def test_links_when_there_are_two_then_used_as_the_mode_says(mode: str) -> None:
     assert sent == {"passive": [10, 0], "active": [10, 10], "rr": [5, 5]}[mode]
 
 
-def test_link_when_cut_then_the_other_carries_and_the_first_again_when_it_heals() -> None:
+def test_traffic_fails_over_and_back() -> None:
     wires = Wires(2, links=2)
     wires.form()
     wires.lose = lambda _source, _target, link, _packet: link == 0
@@ -152,7 +152,7 @@ def test_link_when_cut_then_the_other_carries_and_the_first_again_when_it_heals(
     )
 
 
-def test_link_when_this_process_stood_still_then_the_silence_is_not_held_against_it() -> None:
+def test_process_pause_does_not_take_link_down() -> None:
     wires = Wires(2)
     wires.form()
     wires.now = Nanos(wires.now + 10_000 * MS)
@@ -162,7 +162,7 @@ def test_link_when_this_process_stood_still_then_the_silence_is_not_held_against
     assert wires.logged(1, LogEvent.LINK_DOWN) == wires.logged(2, LogEvent.LINK_DOWN) == []
 
 
-def test_link_when_every_second_ping_is_lost_and_answers_are_slower_then_stays_up(
+def test_link_stays_up_with_half_of_pings_lost_and_jitter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     wires = Wires(2, crypto=CLEAR)
@@ -188,7 +188,7 @@ def test_link_when_every_second_ping_is_lost_and_answers_are_slower_then_stays_u
 # -- restarts --------------------------------------------------------------------------------------
 
 
-def test_peer_when_it_restarts_then_its_first_messages_are_not_taken_for_old_ones() -> None:
+def test_restarted_peers_messages_are_not_duplicates() -> None:
     wires = Wires(2)
     wires.form()
     for number in range(50):
@@ -205,7 +205,7 @@ def test_peer_when_it_restarts_then_its_first_messages_are_not_taken_for_old_one
     assert wires.frames[2] == [(1, b"again %d" % number) for number in range(50)]
 
 
-def test_peer_when_it_met_us_late_then_it_hears_of_no_number_before_the_first_message() -> None:
+def test_new_peer_is_pinged_with_seq_zero_until_first_message() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.kill(3)
     wires.run_until(lambda: bool(wires.statistics(1, 2)["connected"]))
@@ -221,7 +221,7 @@ def test_peer_when_it_met_us_late_then_it_hears_of_no_number_before_the_first_me
     assert wires.frames[3] == [(1, b"for both")]
 
 
-def test_peer_when_its_port_is_closed_then_gone_at_once_and_back_when_it_starts() -> None:
+def test_closed_port_marks_peer_gone_until_restart() -> None:
     wires = Wires(3)
     wires.form()
     wires.kill(3)
@@ -231,7 +231,7 @@ def test_peer_when_its_port_is_closed_then_gone_at_once_and_back_when_it_starts(
     wires.run_until(lambda: wires.events[1] == [PeerGone(NodeId(3))])
     assert wires.now - begun < 100 * MS
     assert wires.logged(1, LogEvent.PEER_GONE)
-    for _ in range(20):  # nobody is gone twice
+    for _ in range(20):  # the exit must be reported only once
         wires.submit(1, Unreachable(NodeId(3), 0))
         wires.run(100)
     wires.start(3)
@@ -242,7 +242,7 @@ def test_peer_when_its_port_is_closed_then_gone_at_once_and_back_when_it_starts(
     assert wires.events == {1: [PeerGone(NodeId(3))], 2: [], 3: []}
 
 
-def test_counter_when_it_wraps_then_nothing_is_lost_nor_comes_twice() -> None:
+def test_sequence_wraparound_loses_and_duplicates_nothing() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     wires.machines[1]._sealer.seq = 65_400
@@ -252,7 +252,7 @@ def test_counter_when_it_wraps_then_nothing_is_lost_nor_comes_twice() -> None:
     assert wires.frames[2] == [(1, b"%d" % number) for number in range(300)]
 
 
-def test_counter_when_it_has_advanced_far_then_all_hosts_are_told_before_the_message() -> None:
+def test_large_sequence_advance_is_announced_by_ping() -> None:
     wires = Wires(3, links=2, crypto=CLEAR)
     wires.form()
     wires.send(1, b"first")
@@ -273,7 +273,7 @@ def test_counter_when_it_has_advanced_far_then_all_hosts_are_told_before_the_mes
 
 
 @pytest.mark.long
-def test_counter_when_a_host_hears_nothing_for_a_whole_turn_then_the_next_message_comes() -> None:
+def test_unaddressed_host_keeps_up_with_sequence_wraparound() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.form()
     wires.send(1, b"first")
@@ -295,14 +295,12 @@ def test_counter_when_a_host_hears_nothing_for_a_whole_turn_then_the_next_messag
     [
         CLEAR,
         PacketCrypto("aes128", "sha1", KEY[::-1]),
-        PacketCrypto("aes128", "sha256", KEY),  # the same key and hash as before
+        PacketCrypto("aes128", "sha256", KEY),  # same key and hash as SEALED
         PacketCrypto("none", "sha256", KEY),
     ],
 )
 @pytest.mark.parametrize("before", [CLEAR, SEALED], ids=["clear", "sealed"])
-def test_crypto_when_changed_step_by_step_then_no_message_is_lost(
-    before: PacketCrypto, after: PacketCrypto
-) -> None:
+def test_live_crypto_change_loses_no_messages(before: PacketCrypto, after: PacketCrypto) -> None:
     wires = Wires(3, crypto=before)
     wires.form()
     sent = 0
@@ -322,10 +320,10 @@ def test_crypto_when_changed_step_by_step_then_no_message_is_lost(
 
 
 @pytest.mark.parametrize("after", [CLEAR, PacketCrypto("aes128", "sha1", KEY[::-1])])
-def test_crypto_when_the_others_are_through_before_this_node_has_read_its_file_then_it_follows(
+def test_lagging_node_follows_peers_to_prepared_crypto(
     after: PacketCrypto,
 ) -> None:
-    """Its own order to switch could not reach them any more."""
+    """The peers no longer accept its packets, so it cannot wait for the ordered switch."""
     wires = Wires(3)
     wires.form()
     for step in (PrepareCrypto(after), SwitchCrypto(), FinishCrypto()):
@@ -338,14 +336,14 @@ def test_crypto_when_the_others_are_through_before_this_node_has_read_its_file_t
     wires.run(3)
     assert (1, b"for all") in wires.frames[3]
     assert wires.frames[1] == wires.frames[2][1:] == [(3, b"an answer")]
-    for step in (SwitchCrypto(), FinishCrypto()):  # which come late
+    for step in (SwitchCrypto(), FinishCrypto()):  # these arrive late
         wires.submit(3, step)
     wires.run(3_000)
     assert wires.statistics(1, 3)["connected"] == wires.statistics(3, 1)["connected"] == 1
 
 
-def test_crypto_when_a_peer_is_ahead_then_somebody_is_asked_for_a_newer_configuration() -> None:
-    """The order to reload may be lost on its way, and nothing else can come after it."""
+def test_unknown_peer_crypto_requests_reload() -> None:
+    """The reload message may be lost, and nothing can be decrypted after it."""
     wires = Wires(2)
     wires.form()
     after = PacketCrypto("aes256", "sha256", KEY[::-1])
@@ -360,7 +358,7 @@ def test_crypto_when_a_peer_is_ahead_then_somebody_is_asked_for_a_newer_configur
     assert wires.statistics(1, 2)["connected"] == wires.statistics(2, 1)["connected"] == 1
 
 
-def test_crypto_when_somebody_forges_packets_for_long_then_the_file_is_read_rarely() -> None:
+def test_reload_requests_back_off_under_forged_packets() -> None:
     wires = Wires(2)
     wires.form()
     for _ in range(130):
@@ -383,9 +381,7 @@ def test_crypto_when_somebody_forges_packets_for_long_then_the_file_is_read_rare
         (b"\x01\x01" + bytes(20), ""),
     ],
 )
-def test_packet_when_this_node_has_no_crypto_and_the_peer_something_else_then_told_what(
-    packet: bytes, reason: str
-) -> None:
+def test_plaintext_node_logs_why_peer_packets_are_unreadable(packet: bytes, reason: str) -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     wires.hand(2, [packet], 1)
@@ -395,13 +391,13 @@ def test_packet_when_this_node_has_no_crypto_and_the_peer_something_else_then_to
     assert wires.events[2] == [CryptoDiffers(NodeId(1))] * (reason == "crypto-differs")
 
 
-def test_crypto_when_nobody_orders_to_forget_then_clear_text_is_refused_in_time() -> None:
+def test_old_plaintext_settings_expire_without_finish() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.form()
     for number in (1, 2):
         for step in (PrepareCrypto(SEALED), SwitchCrypto(), FinishCrypto()):
             wires.submit(number, step)
-    wires.submit(3, PrepareCrypto(SEALED))  # it was not there when the change was ordered
+    wires.submit(3, PrepareCrypto(SEALED))  # it missed the ordered switch
     wires.run(OLD_CRYPTO_TIMEOUT_NS // MS + 2_000)
     assert wires.machines[3].status(wires.now)["crypto"] == "aes256/sha256"
     wires.hand(3, [encode_packet(Data(NodeId(1), 1, 0, True, 1, 0, b"made"))], 1)
@@ -409,8 +405,8 @@ def test_crypto_when_nobody_orders_to_forget_then_clear_text_is_refused_in_time(
     assert wires.dropped(3) == {"unreadable": 1}
 
 
-def test_crypto_when_an_old_packet_comes_again_under_the_next_key_then_not_switched() -> None:
-    """The settings may be those of last week, when somebody recorded it."""
+def test_replayed_packet_does_not_trigger_crypto_switch() -> None:
+    """The prepared settings may have been in use before, when the packet was recorded."""
     wires = Wires(2)
     wires.form()
     wires.send(1, b"first")
@@ -424,7 +420,7 @@ def test_crypto_when_an_old_packet_comes_again_under_the_next_key_then_not_switc
         assert wires.machines[2].status(wires.now)["crypto"] == crypto
 
 
-def test_crypto_when_a_change_is_taken_back_then_nothing_is_switched() -> None:
+def test_cancelled_crypto_change_does_not_switch() -> None:
     wires = Wires(2)
     wires.form()
     for number in (1, 2):
@@ -434,7 +430,7 @@ def test_crypto_when_a_change_is_taken_back_then_nothing_is_switched() -> None:
     assert wires.machines[1].status(wires.now)["crypto"] == "aes256/sha256"
 
 
-def test_crypto_when_one_node_did_not_change_then_cut_off_and_told_why() -> None:
+def test_node_with_old_crypto_is_disconnected_and_logs_reason() -> None:
     wires = Wires(3)
     wires.form()
     after = PacketCrypto("aes256", "sha256", KEY[::-1])
@@ -449,7 +445,7 @@ def test_crypto_when_one_node_did_not_change_then_cut_off_and_told_why() -> None
     assert {log.a for log in told} == {1, 2} and "reason=crypto-differs" in told[0].text
 
 
-def test_clear_packets_when_the_cluster_has_a_key_then_dropped_and_named() -> None:
+def test_plaintext_packets_are_dropped_and_logged_if_key_is_set() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.crypto[3] = SEALED
     wires.kill(3)
@@ -460,7 +456,7 @@ def test_clear_packets_when_the_cluster_has_a_key_then_dropped_and_named() -> No
     assert "reason=unencrypted-peer" in wires.logged(3, LogEvent.INVALID_DIGEST)[0].text
 
 
-def test_message_when_its_sender_ended_in_the_middle_then_no_later_one_completes_it() -> None:
+def test_fragments_from_different_incarnations_are_not_joined() -> None:
     wires = Wires(2)
     wires.form()
     first, second = bytes(2_000), bytes([1]) * 2_000
@@ -475,7 +471,7 @@ def test_message_when_its_sender_ended_in_the_middle_then_no_later_one_completes
     assert wires.frames[2] == []
 
 
-def test_messages_when_the_counter_went_round_without_a_link_then_none_is_old() -> None:
+def test_window_resets_after_link_outage() -> None:
     wires = Wires(3, crypto=CLEAR)
     wires.form()
     for _ in range(200):
@@ -498,7 +494,7 @@ def test_messages_when_the_counter_went_round_without_a_link_then_none_is_old() 
 # -- configuration ---------------------------------------------------------------------------------
 
 
-def test_reconfigure_when_nodes_and_links_change_then_the_others_go_on() -> None:
+def test_removing_a_node_does_not_disturb_other_peers() -> None:
     wires = Wires(3, links=2)
     wires.form()
     before = wires.plan(1)
@@ -514,7 +510,7 @@ def test_reconfigure_when_nodes_and_links_change_then_the_others_go_on() -> None
     assert wires.statistics(1, 2, 1)["tx_data_packets"] == 1
 
 
-def test_reconfigure_when_links_come_and_go_then_the_one_that_stays_is_up_throughout() -> None:
+def test_unchanged_link_stays_up_during_reconfigure() -> None:
     wires = Wires(2, links=2)
     wires.form()
     wires.links = wires.links[1:]
@@ -534,7 +530,7 @@ def test_reconfigure_when_links_come_and_go_then_the_one_that_stays_is_up_throug
 
 
 @pytest.mark.parametrize("mode", ["passive", "active"])
-def test_reconfigure_when_the_link_in_use_goes_then_what_it_carried_is_no_error(mode: str) -> None:
+def test_active_link_can_be_removed(mode: str) -> None:
     wires = Wires(2, links=2, mode=mode)
     wires.form()
     wires.send(1, b"over the first")
@@ -546,7 +542,7 @@ def test_reconfigure_when_the_link_in_use_goes_then_what_it_carried_is_no_error(
     assert list(wires.machines[1].link_statistics()) == [(2, 1)]
 
 
-def test_reconfigure_when_the_mtu_is_fixed_then_packets_are_that_large_until_it_is_not() -> None:
+def test_fixed_mtu_can_be_set_and_cleared() -> None:
     wires = Wires(2)
     wires.form()
     wires.submit(1, Reconfigure(wires.plan(1, mtu_bytes=1_300)))
@@ -558,7 +554,7 @@ def test_reconfigure_when_the_mtu_is_fixed_then_packets_are_that_large_until_it_
 
 
 @pytest.mark.parametrize("mode", ["passive", "rr"])
-def test_datagram_when_it_goes_the_short_way_then_as_if_it_went_the_long_one(mode: str) -> None:
+def test_fast_path_matches_general_path(mode: str) -> None:
     wires = Wires(3, mode=mode, crypto=CLEAR)
     wires.form()
     one, two, now = wires.machines[1], wires.machines[2], wires.now
@@ -582,7 +578,7 @@ def test_datagram_when_it_goes_the_short_way_then_as_if_it_went_the_long_one(mod
     assert one.try_fast_send(bytes(2_000), now) is None
 
 
-def test_farewell_when_said_then_silence() -> None:
+def test_nothing_is_sent_after_shutdown() -> None:
     wires = Wires(2)
     wires.form()
     wires.submit(1, Shutdown())
@@ -595,7 +591,7 @@ def test_farewell_when_said_then_silence() -> None:
 
 
 @pytest.mark.parametrize("node", [0, 65_536])
-def test_node_id_when_knet_has_no_space_for_it_then_usage_error(node: int) -> None:
+def test_node_id_must_fit_in_16_bits(node: int) -> None:
     with pytest.raises(UsageError, match=r"1\.\.65535"):
         KnetTransport(LinkConfig({}), KnetContext(NodeId(node), CLEAR, bytes), Nanos(0))
 
@@ -603,7 +599,7 @@ def test_node_id_when_knet_has_no_space_for_it_then_usage_error(node: int) -> No
 # -- statistics ------------------------------------------------------------------------------------
 
 
-def test_statistics_when_read_then_every_key_and_what_was_sent() -> None:
+def test_statistics_have_all_keys_and_count_traffic() -> None:
     wires = Wires(2)
     wires.form()
     wires.run(10_000)

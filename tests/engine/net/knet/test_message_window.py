@@ -1,4 +1,4 @@
-"""Message window: every message once, whatever the counter does."""
+"""Tests for duplicate detection with wrapping 16-bit sequence numbers."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,41 +18,40 @@ HOUR_NS = 3_600 * SECOND
 
 
 def accept(window: MessageWindow, seq: int, now: Nanos = NOW) -> bool:
-    """A message comes."""
     return window.accept(seq, now)
 
 
 def ping(window: MessageWindow, seq: int, now: Nanos = NOW, clock_ns: int | None = None) -> None:
-    """A ping comes; the host's own clock is an hour ahead."""
+    """Deliver a ping from a host whose clock is one hour ahead."""
     window.on_ping(seq, now + HOUR_NS if clock_ns is None else clock_ns, now)
 
 
 def after(*seqs: int) -> MessageWindow:
-    """A window that has seen these."""
+    """Return a window that has accepted `seqs`."""
     window = MessageWindow()
     for seq in seqs:
         assert accept(window, seq)
     return window
 
 
-def test_window_when_new_then_any_number_is_the_first_and_those_just_before_it_may_follow() -> None:
+def test_first_message_positions_window() -> None:
     for first in (1, 500, 65_535):
         window = after(first)
         assert not accept(window, first) and window.has_seen(first)
         assert accept(window, (first - 2) % 65_536) and not accept(window, (first - 2) % 65_536)
 
 
-def test_window_when_the_counter_wraps_then_goes_on() -> None:
+def test_window_survives_wraparound() -> None:
     window = after(65_534, 65_535, 1, 2)
     assert window.has_seen(65_535) and not accept(window, 1)
 
 
-def test_window_when_a_message_is_too_old_then_refused() -> None:
+def test_message_behind_window_is_rejected() -> None:
     window = after(10_000)
     assert not window.has_seen(10_000 - WINDOW + 1) and window.has_seen(10_000 - WINDOW)
 
 
-def test_window_when_a_message_is_far_ahead_then_only_after_a_ping_that_says_so() -> None:
+def test_message_far_ahead_requires_ping() -> None:
     window = after(1)
     ahead = 2 + AHEAD_MAX
     assert window.has_seen(ahead) and not accept(window, ahead) and not accept(window, ahead)
@@ -60,7 +59,7 @@ def test_window_when_a_message_is_far_ahead_then_only_after_a_ping_that_says_so(
     assert accept(window, ahead) and accept(window, ahead - 10)
 
 
-def test_window_when_a_ping_has_the_number_0_then_begins_anew() -> None:
+def test_ping_with_seq_zero_resets_window() -> None:
     later = Nanos(NOW + REORDER_NS)
     window = after(1, 2, 3)
     ping(window, 0, later)
@@ -69,11 +68,11 @@ def test_window_when_a_ping_has_the_number_0_then_begins_anew() -> None:
     ping(window, 0, later)
     assert accept(window, 1)
     ping(window, 1)
-    ping(window, 0, later, HOUR_NS // 2)  # the whole machine was started anew
+    ping(window, 0, later, HOUR_NS // 2)  # the host has rebooted
     assert accept(window, 1)
 
 
-def test_window_when_a_ping_with_the_number_0_is_late_then_nothing_happens() -> None:
+def test_delayed_ping_with_seq_zero_is_ignored() -> None:
     window = after(1, 2, 3)
     ping(window, 0)
     assert not accept(window, 1)
@@ -82,14 +81,14 @@ def test_window_when_a_ping_with_the_number_0_is_late_then_nothing_happens() -> 
     assert not accept(window, 1)
 
 
-def test_window_when_a_late_ping_comes_over_a_slow_link_then_nothing_happens() -> None:
+def test_delayed_ping_does_not_move_window_back() -> None:
     window = after(10_000)
     ping(window, 10_000, NOW)
     ping(window, 1_000, Nanos(NOW + 100 * MS))
     assert not accept(window, 10_000) and not accept(window, 5_000)
 
 
-def test_window_when_an_old_ping_has_led_it_astray_then_found_again_in_two_seconds() -> None:
+def test_window_recovers_from_replayed_ping() -> None:
     window = after(100)
     ping(window, 30_000, NOW)
     assert not accept(window, 101)
@@ -102,9 +101,7 @@ def test_window_when_an_old_ping_has_led_it_astray_then_found_again_in_two_secon
     st.integers(1, 65_535),
     st.lists(st.tuples(st.integers(0, 3_000), st.integers(0, 2_000), st.booleans()), max_size=60),
 )
-def test_window_when_numbers_come_late_twice_or_never_then_as_a_set_would_say(
-    start: int, steps: list[tuple[int, int, bool]]
-) -> None:
+def test_window_matches_set_model(start: int, steps: list[tuple[int, int, bool]]) -> None:
     window, seen, top = after(start), {start}, start
     for ahead, behind, pings in steps:
         top += ahead

@@ -1,4 +1,4 @@
-"""Packet seal: what we seal, others open; what was changed does not open."""
+"""Tests for knet's packet encryption and authentication."""
 
 from itertools import product
 from random import Random
@@ -28,12 +28,12 @@ def name_of(crypto: PacketCrypto) -> str:
 
 
 def made(crypto: PacketCrypto) -> Seal:
-    """With entropy of its own."""
+    """Return a seal with its own seeded random source."""
     return make_seal(crypto, Random(1).randbytes)
 
 
 @in_one_test("crypto", KINDS)
-def test_seal_when_any_settings_then_others_make_the_same_packet(
+def test_sealed_packet_matches_reference_implementation(
     crypto: PacketCrypto,
 ) -> None:
     seal = made(crypto)
@@ -46,18 +46,14 @@ def test_seal_when_any_settings_then_others_make_the_same_packet(
 
 
 @in_one_test("crypto, payload", product(KINDS, [508, 1_200, 1_459, 1_472, 8_972]))
-def test_plain_bytes_max_when_sealed_then_fits_and_one_more_does_not(
-    crypto: PacketCrypto, payload: int
-) -> None:
+def test_plain_bytes_max_is_exact(crypto: PacketCrypto, payload: int) -> None:
     seal = made(crypto)
     most = seal.plain_bytes_max(payload)
     assert len(seal.seal(bytes(most))) <= payload < len(seal.seal(bytes(most + 1)))
 
 
 @in_one_test("crypto, last", product(KINDS, [1, 900, 1_000]))
-def test_run_when_sealed_then_each_packet_is_one_and_all_open_at_once(
-    crypto: PacketCrypto, last: int
-) -> None:
+def test_batch_opens_together_and_per_packet(crypto: PacketCrypto, last: int) -> None:
     seal = made(crypto)
     packets = [bytes((number,)) * 1_000 for number in range(5)] + [b"~" * last]
     run = seal.seal_batch(packets)
@@ -67,7 +63,7 @@ def test_run_when_sealed_then_each_packet_is_one_and_all_open_at_once(
 
 
 @in_one_test("crypto", PROTECTED)
-def test_open_when_a_bit_flips_or_it_is_cut_then_wire_error_and_the_next_one_opens(
+def test_corrupted_packet_is_rejected_without_affecting_next(
     crypto: PacketCrypto,
 ) -> None:
     seal = made(crypto)
@@ -82,7 +78,7 @@ def test_open_when_a_bit_flips_or_it_is_cut_then_wire_error_and_the_next_one_ope
 
 
 @in_one_test("crypto", PROTECTED)
-def test_run_when_one_packet_is_damaged_or_of_another_size_then_none_and_the_rest_opens(
+def test_damaged_batch_is_rejected_without_affecting_next(
     crypto: PacketCrypto,
 ) -> None:
     seal = made(crypto)
@@ -96,11 +92,11 @@ def test_run_when_one_packet_is_damaged_or_of_another_size_then_none_and_the_res
     assert seal.open_batch(run) == packets
 
 
-def test_open_when_the_padding_is_none_then_wire_error() -> None:
+def test_invalid_padding_is_rejected() -> None:
     crypto = PacketCrypto("aes128", "sha1", KEY)
     seal = made(crypto)
     good = seal_as_others(crypto, bytes(31), bytes(16))
-    body = good[:16] + good[16:32] + good[16:32]  # its last block decrypts to noise
+    body = good[:16] + good[16:32] + good[16:32]  # the last block decrypts to garbage
     forged = seal_as_others(PacketCrypto("none", "sha1", KEY), body, b"")
     with pytest.raises(WireError, match="padding"):
         seal.open(forged)
@@ -109,7 +105,7 @@ def test_open_when_the_padding_is_none_then_wire_error() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_open_when_anything_at_all_then_wire_error(packet: bytes) -> None:
+def test_random_packet_is_rejected(packet: bytes) -> None:
     for crypto in PROTECTED:
         with pytest.raises(WireError):
             made(crypto).open(packet)
@@ -125,12 +121,12 @@ def test_open_when_anything_at_all_then_wire_error(packet: bytes) -> None:
         ("none", "sha256", KEY * 17, "size 4352"),
     ],
 )
-def test_crypto_when_libknet_would_refuse_it_then_usage_error(
+def test_invalid_crypto_settings_are_rejected(
     cipher: str, name: str, key: bytes, says: str
 ) -> None:
     with pytest.raises(UsageError, match=says):
         PacketCrypto(cipher, name, key)
 
 
-def test_crypto_when_shown_then_without_its_key() -> None:
+def test_repr_hides_key() -> None:
     assert "key" not in repr(PacketCrypto("none", "sha1", KEY))

@@ -1,4 +1,4 @@
-"""Every captured knet packet decodes to its recorded fields and encodes to the same bytes."""
+"""Tests of the knet wire format against packets captured from libknet."""
 
 import sys
 from contextlib import suppress
@@ -41,14 +41,14 @@ EXAMPLES: list[Packet] = [
 
 
 def fields_of(packet: Packet) -> dict[str, Any]:
-    """The decoded packet in the vectors' own names."""
+    """Return a packet's fields under the names that the captures use."""
     head = {"ver": 1, "node": packet.host, "max_ver": packet.max_version, "pad": 0}
     match packet:
         case Data():
             return head | {
                 "type": "data", "seq": packet.seq, "compress": packet.compression, "pad1": 0,
-                "bcast": packet.is_broadcast, "frag_num": packet.fragments, "frag_seq": packet.fragment,
-                "channel": 0, "data_len": len(packet.data),
+                "bcast": packet.is_broadcast, "frag_num": packet.fragments,
+                "frag_seq": packet.fragment, "channel": 0, "data_len": len(packet.data),
             }  # fmt: skip
         case Ping():
             seconds, rest = divmod(decode_clock(packet.clock), 1_000_000_000)
@@ -65,7 +65,7 @@ def fields_of(packet: Packet) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", CAPTURES)
-def test_packet_when_captured_then_opens_means_what_was_recorded_and_encodes_again(
+def test_captured_packets_decode_and_round_trip(
     name: str,
 ) -> None:
     seals: dict[PacketCrypto, Seal] = {}
@@ -85,7 +85,7 @@ def test_packet_when_captured_then_opens_means_what_was_recorded_and_encodes_aga
 
 
 @in_one_test("packet", EXAMPLES)
-def test_packet_when_cut_at_any_byte_then_wire_error_or_a_packet_with_less_in_it(
+def test_truncated_packet_is_rejected_or_shorter(
     packet: Packet,
 ) -> None:
     whole = encode_packet(packet)
@@ -99,9 +99,7 @@ def test_packet_when_cut_at_any_byte_then_wire_error_or_a_packet_with_less_in_it
 
 
 @given(st.sampled_from(EXAMPLES), st.integers(0, 200), st.integers(1, 255))
-def test_packet_when_a_byte_is_changed_then_wire_error_or_a_packet_within_its_ranges(
-    packet: Packet, place: int, change: int
-) -> None:
+def test_corrupted_packet_is_rejected_or_in_range(packet: Packet, place: int, change: int) -> None:
     damaged = bytearray(encode_packet(packet))
     damaged[place % len(damaged)] ^= change
     with suppress(WireError):
@@ -110,7 +108,7 @@ def test_packet_when_a_byte_is_changed_then_wire_error_or_a_packet_within_its_ra
 
 
 @given(st.binary(max_size=64))
-def test_packet_when_anything_at_all_then_wire_error_or_a_packet(packet: bytes) -> None:
+def test_random_packet_raises_only_wire_error(packet: bytes) -> None:
     for start in (b"", b"\x01", b"\x01\x00", b"\x01\x81", b"\x01\x83\x00\x01\x00\x00"):
         with suppress(WireError):
             decode_packet(start + packet)
@@ -133,12 +131,12 @@ def test_packet_when_anything_at_all_then_wire_error_or_a_packet(packet: bytes) 
         MtuReply(ONE, 0, 65_536),
     ],
 )
-def test_encode_when_out_of_range_then_usage_error(packet: Packet) -> None:
+def test_encode_rejects_out_of_range_fields(packet: Packet) -> None:
     with pytest.raises(UsageError, match="field out of range"):
         encode_packet(packet)
 
 
-# -- messages in pieces ----------------------------------------------------------------------------
+# -- fragmentation ---------------------------------------------------------------------------------
 
 
 def decode_first(packets: list[bytes], at: int = 0) -> Data:
@@ -148,7 +146,7 @@ def decode_first(packets: list[bytes], at: int = 0) -> Data:
 
 
 @pytest.mark.parametrize("size", [1, 1_397, 1_398, 10_000, KNET_MESSAGE_BYTES_MAX])
-def test_message_when_cut_then_pieces_of_one_size_in_a_row(size: int) -> None:
+def test_fragments_are_equal_sized_and_consecutive(size: int) -> None:
     message = bytes(number % 251 for number in range(size))
     packets = encode_message(ONE, 5, 0, True, message, 1_397)
     found = [decode_first(packets, at) for at in range(len(packets))]
@@ -162,7 +160,7 @@ def test_message_when_cut_then_pieces_of_one_size_in_a_row(size: int) -> None:
             assert count_consecutive([*packets, *packets], at, found[at]) == len(packets) - at
 
 
-def test_run_when_another_message_follows_or_a_piece_is_missing_then_ends_there() -> None:
+def test_consecutive_count_stops_at_gap_or_next_message() -> None:
     first = encode_message(ONE, 5, 0, True, bytes(100), 10)
     second = encode_message(ONE, 6, 0, True, bytes(100), 10)
     assert count_consecutive(first[:4] + second, 0, decode_first(first)) == 4
@@ -171,7 +169,7 @@ def test_run_when_another_message_follows_or_a_piece_is_missing_then_ends_there(
 
 
 @pytest.mark.parametrize(("size", "data_max"), [(65_537, 1_397), (2_550, 10), (5, 0)])
-def test_message_when_too_large_for_its_pieces_then_usage_error(size: int, data_max: int) -> None:
+def test_oversized_message_cannot_be_fragmented(size: int, data_max: int) -> None:
     with pytest.raises(UsageError, match="cannot split"):
         encode_message(ONE, 5, 0, True, bytes(size), data_max)
 
@@ -181,7 +179,7 @@ def test_message_when_too_large_for_its_pieces_then_usage_error(size: int, data_
 
 @pytest.mark.parametrize("level", one_in(3, [1, 0, 6]))
 @pytest.mark.parametrize("model", MODELS)
-def test_compression_when_there_and_back_then_the_same_and_bounded(model: str, level: int) -> None:
+def test_compression_round_trips_and_limits_output_size(model: str, level: int) -> None:
     message = b"again and " * 500
     number, text = compress(model, level, message)
     assert number and len(text) < 200
@@ -197,11 +195,11 @@ def test_compression_when_there_and_back_then_the_same_and_bounded(model: str, l
             decompress(number, compress(model, level, bytes(size))[1])
 
 
-def test_compression_when_it_would_grow_then_left_as_it_is() -> None:
+def test_incompressible_message_is_sent_uncompressed() -> None:
     assert compress("zlib", 6, b"short") == (0, b"short")
 
 
-def test_compression_when_the_model_is_unknown_then_the_error_names_those_that_are_not() -> None:
+def test_unknown_compression_error_lists_known_models() -> None:
     for number in (0, 4):
         with pytest.raises(WireError, match="known: zlib, lz4"):
             decompress(number, b"text")
@@ -209,10 +207,10 @@ def test_compression_when_the_model_is_unknown_then_the_error_names_those_that_a
         compress("lzo2", 0, b"text")
 
 
-def test_compression_when_a_package_is_not_installed_then_the_error_names_it(
+def test_missing_compression_package_is_named_in_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(sys.modules, "lz4", None)  # as if it were not there
+    monkeypatch.setitem(sys.modules, "lz4", None)  # simulate a missing package
     monkeypatch.delitem(sys.modules, "lz4.block", raising=False)
     assert missing_package("lz4") == "lz4"
     with pytest.raises(WireError, match="install lz4"):

@@ -1,4 +1,4 @@
-"""Some nodes' knet machines on wires."""
+"""A harness that connects knet state machines over a simulated network."""
 
 from random import Random
 from typing import Any
@@ -18,14 +18,14 @@ CLEAR = PacketCrypto()
 
 
 def link_settings(count: int) -> tuple[LinkSettings, ...]:
-    """Links 0 .. count-1 as Corosync derives their times from a token time-out of 3 s."""
+    """Return `count` links with Corosync's timings for a 3 s token timeout."""
     return tuple(
         LinkSettings(number, 5405 + number, 1, 750 * MS, 1_500 * MS, 2) for number in range(count)
     )
 
 
 class Wires(LinkedWires[KnetTransport]):
-    """Formed when every link is up everywhere, and its payload is known."""
+    """A knet cluster, which is formed once all links are up and have found their MTU."""
 
     own_effects = (CryptoDiffers,)
 
@@ -58,10 +58,10 @@ class Wires(LinkedWires[KnetTransport]):
         )
 
     def statistics(self, number: int, node: int, link: int = 0) -> dict[str, int]:
-        """What machine `number` counted about that link."""
+        """Return the statistics that node `number` keeps for its link to `node`."""
         return self.machines[number].link_statistics()[NodeId(node), link]
 
     def dropped(self, number: int) -> dict[str, int]:
-        """Packets that machine `number` dropped, by reason."""
+        """Return the non-zero drop counters of node `number`."""
         counted: Any = self.machines[number].status(self.now)["dropped"]
         return {reason: count for reason, count in counted.items() if count}

@@ -1,4 +1,4 @@
-"""Paths: what lies between `Links` and a peer that answers, in a time that jumps."""
+"""A harness that connects `Links` to a simulated peer in virtual time."""
 
 import heapq
 from collections.abc import Callable, Sequence
@@ -10,33 +10,33 @@ from unisono._engine.net.links.link import IDLE_FRAMES_MAX
 from unisono._engine.net.links.links import Links, Probe
 
 SMALL = 53
-"""Bytes of a packet with nothing but a ping."""
+"""The size of a packet that holds only a ping."""
 
 
 def plan(number: int, priority: int = 1, pong_count: int = 2) -> LinkSettings:
-    """A link with the ping times that most configurations have."""
+    """Return link settings with the usual ping interval and timeout."""
     return LinkSettings(number, 5405 + number, priority, 100 * MS, 400 * MS, pong_count)
 
 
 @dataclass
 class Path:
-    """One link's way there and back."""
+    """The simulated network path of one link, in both directions."""
 
     carries: int = 1_472
-    """Largest UDP payload."""
+    """The largest UDP payload that the path carries."""
     limit: int = 1_472
-    """What the interface says."""
+    """The largest UDP payload that the interface accepts."""
     there: bool = True
     back: bool = True
     delay_ns: int = 100_000
-    """One way."""
+    """The one-way delay."""
     lose: Callable[[int, int], bool] = lambda _count, _size: False
-    """Whether the ping of this number and size is lost."""
+    """Decides from a ping's number and size whether it is lost."""
     pings: int = 0
 
 
 class World:
-    """One node's links to a peer that answers each ping while it lives."""
+    """One node's links to a peer that answers every ping while it is alive."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class World:
         is_idle: bool = False,
         yields: bool = False,
     ) -> None:
-        """`is_idle`: nothing but heartbeats is sent to the peer."""
+        """Create the links. If `is_idle` is set, only heartbeats are sent to the peer."""
         self.now = Nanos(1_000 * SECOND)
         self.links = Links(
             plans,
@@ -62,30 +62,30 @@ class World:
         self.alive = True
         self.is_idle = is_idle
         self.has_changed_report = False
-        """Whether the owner of the links puts anything beside the pings."""
+        """Whether reports are sent along with the pings."""
         self.changes: list[tuple[float, int, bool]] = []
         self.sizes: list[tuple[float, int, int]] = []
         self.sizes_seen: set[tuple[int, ...]] = set()
         self.expired = 0
         self._created_at = self.now
         self._way: list[tuple[Nanos, int, int, int]] = []
-        """Answers under way: when they arrive, their number, link and time."""
+        """Pongs in flight, as (arrival time, ping number, link, timestamp)."""
         for number, path in self.paths.items():
             self.links.limit(number, path.limit, self.now)
 
     @property
     def seconds(self) -> float:
-        """Since the beginning."""
+        """The virtual time elapsed, in seconds."""
         return (self.now - self._created_at) / SECOND
 
     def adopt(self, link: int = 0) -> "World":
-        """A session is there."""
+        """Confirm a session over `link`."""
         self.links.on_session(link, self.now)
         self.settle()
         return self
 
     def settle(self) -> None:
-        """Carry out what the links want after a call."""
+        """Send the queued probes and record link state changes."""
         for probe in self.links.take_probes():
             if self.has_changed_report:
                 self.links.stay_awake(probe.link)
@@ -106,7 +106,7 @@ class World:
             heapq.heappush(self._way, (back_at, path.pings, probe.link, probe.time_ns))
 
     def expire(self) -> None:
-        """What is due is done, and done once."""
+        """Run the timers, and check that none is still due afterwards."""
         if not self.is_idle:
             for _ in range(IDLE_FRAMES_MAX + 1):
                 self.links.frames_sent += 1
@@ -116,7 +116,7 @@ class World:
         assert deadline is None or deadline > self.now, "the links would spin"
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance virtual time."""
         end = Nanos(self.now + int(seconds * SECOND))
         while True:
             deadline = self.links.deadline
@@ -135,9 +135,9 @@ class World:
         self.now = end
 
     def stand_still(self, seconds: float, *, reads_first: bool = False) -> None:
-        """This process does not run: what arrives waits, and is read after the timers, or first."""
+        """Pause the process, then handle buffered pongs after the timers or, optionally, before."""
         self.now = Nanos(self.now + int(seconds * SECOND))
-        self._way = [(max(at, self.now), *rest) for at, *rest in self._way]  # type: ignore[misc] # mypy forgets what follows a star
+        self._way = [(max(at, self.now), *rest) for at, *rest in self._way]  # type: ignore[misc] # mypy loses the types of starred items
         heapq.heapify(self._way)
         while reads_first and self._way:
             _, _, link, time_ns = heapq.heappop(self._way)
@@ -146,5 +146,5 @@ class World:
         self.settle()
 
     def payloads(self) -> tuple[int, ...]:
-        """The max_payload of every link."""
+        """Return each link's maximum payload."""
         return tuple(self.links.max_payload([number]) for number in self.links.numbers)

@@ -1,4 +1,4 @@
-"""Links: one dies, heals, flaps; the peer lives or does not; nothing spins."""
+"""Tests for link monitoring, link selection and peer failure detection."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -35,14 +35,14 @@ def two(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> World:
 # -- up and down -----------------------------------------------------------------------------------
 
 
-def test_links_when_new_then_silent_and_the_best_is_chosen() -> None:
+def test_new_links_are_idle_and_prefer_best_link() -> None:
     one = two()
     assert one.links.deadline is None and one.links.take_probes() == []
     assert one.links.chosen() == (0,) and not one.links.any_up
     assert one.links.numbers == (0, 1)
 
 
-def test_links_when_adopted_then_that_one_is_up_and_the_other_after_two_pongs() -> None:
+def test_session_link_is_up_at_once_and_others_after_two_pongs() -> None:
     one = two().adopt(0)
     assert one.links.is_up(0) and not one.links.is_up(1)
     one.run(1)
@@ -50,7 +50,7 @@ def test_links_when_adopted_then_that_one_is_up_and_the_other_after_two_pongs() 
     assert 0.1 < one.changes[1][0] < 0.11
 
 
-def test_links_when_adopted_over_a_link_that_is_not_ours_then_the_others_are_asked() -> None:
+def test_session_on_unknown_link_starts_all_links() -> None:
     one = two()
     one.links.on_session(7, one.now)
     one.settle()
@@ -59,9 +59,7 @@ def test_links_when_adopted_over_a_link_that_is_not_ours_then_the_others_are_ask
 
 
 @pytest.mark.parametrize(("there", "back"), [(False, True), (True, False), (False, False)])
-def test_link_when_a_way_dies_then_down_within_the_timeout_and_one_interval(
-    there: bool, back: bool
-) -> None:
+def test_link_goes_down_within_ping_timeout(there: bool, back: bool) -> None:
     one = two().adopt()
     one.run(2.05)
     one.paths[0].there, one.paths[0].back = there, back
@@ -71,7 +69,7 @@ def test_link_when_a_way_dies_then_down_within_the_timeout_and_one_interval(
     assert 2.3 < one.changes[-1][0] <= 2.45
 
 
-def test_link_when_data_comes_and_no_pong_then_down_and_called_one_way() -> None:
+def test_link_with_data_but_no_pongs_is_one_way() -> None:
     one = two().adopt()
     one.run(2.05)
     one.paths[0].there = False
@@ -85,7 +83,7 @@ def test_link_when_data_comes_and_no_pong_then_down_and_called_one_way() -> None
     assert one.links.is_up(0) and one.links.status()[0]["one_way"] is False
 
 
-def test_link_when_it_heals_then_used_again_after_two_pongs() -> None:
+def test_healed_link_is_reused_after_two_pongs() -> None:
     one = two().adopt()
     one.run(70)
     one.paths[0].there = False
@@ -95,7 +93,7 @@ def test_link_when_it_heals_then_used_again_after_two_pongs() -> None:
     assert one.links.is_up(0) and one.links.chosen() == (0,)
 
 
-def test_link_when_down_then_pinged_every_interval_with_small_pings() -> None:
+def test_down_link_is_pinged_every_interval() -> None:
     one = two().adopt()
     one.run(70)
     one.paths[0].there = False
@@ -106,7 +104,7 @@ def test_link_when_down_then_pinged_every_interval_with_small_pings() -> None:
     assert len(sizes) == 100 and set(sizes) == {53}
 
 
-def test_link_when_every_second_ping_is_lost_then_it_does_not_come_up_and_stays_once_up() -> None:
+def test_half_loss_neither_raises_nor_drops_link() -> None:
     one = two()
     one.paths[1].lose = lambda count, _size: count % 2 == 0
     one.adopt(0)
@@ -117,7 +115,7 @@ def test_link_when_every_second_ping_is_lost_then_it_does_not_come_up_and_stays_
     assert one.links.is_up(1)
 
 
-def test_link_when_it_flaps_then_twice_the_pongs_each_time_and_bounded() -> None:
+def test_flapping_doubles_required_pongs_up_to_limit() -> None:
     one = two()
     one.paths[0].there = False
     one.adopt(1)
@@ -134,7 +132,7 @@ def test_link_when_it_flaps_then_twice_the_pongs_each_time_and_bounded() -> None
     assert needed == [2, 4, 8, 16, 32, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX]
 
 
-def test_link_when_steady_for_a_minute_then_trusted_as_at_first() -> None:
+def test_stable_minute_resets_flap_penalty() -> None:
     one = two().adopt(1)
     for _ in range(3):
         one.paths[0].there = True
@@ -150,7 +148,7 @@ def test_link_when_steady_for_a_minute_then_trusted_as_at_first() -> None:
     assert one.links.is_up(0)
 
 
-def test_link_when_it_lasted_half_a_minute_then_what_it_must_answer_is_not_changed() -> None:
+def test_medium_uptime_keeps_flap_penalty() -> None:
     one = two().adopt(1)
     for seconds in (1, 30, 30):
         one.paths[0].there = True
@@ -164,7 +162,7 @@ def test_link_when_it_lasted_half_a_minute_then_what_it_must_answer_is_not_chang
     assert one.links.is_up(0)
 
 
-def test_link_when_this_process_stood_still_then_the_silence_is_not_held_against_it() -> None:
+def test_process_pause_does_not_take_link_down() -> None:
     one = two().adopt()
     one.run(2.05)
     one.stand_still(5)
@@ -172,7 +170,7 @@ def test_link_when_this_process_stood_still_then_the_silence_is_not_held_against
     assert one.links.is_up(0) and one.links.is_up(1) and len(one.changes) == 2
 
 
-def test_link_when_the_peer_ended_while_this_process_stood_still_then_down_soon_after() -> None:
+def test_peer_exit_during_pause_is_detected_afterwards() -> None:
     one = two().adopt()
     one.run(2.05)
     one.alive = False
@@ -181,9 +179,7 @@ def test_link_when_the_peer_ended_while_this_process_stood_still_then_down_soon_
     assert not one.links.any_up
 
 
-def test_link_when_pongs_were_read_after_standing_still_then_the_excuse_is_not_counted_twice() -> (
-    None
-):
+def test_pause_is_not_compensated_twice() -> None:
     one = two()
     one.paths[1].delay_ns = 10_000
     one.adopt()
@@ -194,7 +190,7 @@ def test_link_when_pongs_were_read_after_standing_still_then_the_excuse_is_not_c
     assert not one.links.any_up
 
 
-def test_link_when_answers_become_too_slow_then_two_of_them_bring_it_up_again() -> None:
+def test_link_recovers_after_latency_jump() -> None:
     one = two().adopt(1)
     one.run(70.05)
     one.paths[0].delay_ns = 250 * MS
@@ -203,13 +199,13 @@ def test_link_when_answers_become_too_slow_then_two_of_them_bring_it_up_again() 
     assert 0.35 < down_at - 70.05 < 0.41 and 0.64 < up_at - 70.05 < 0.7
 
 
-# -- which link ------------------------------------------------------------------------------------
+# -- link selection --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("priorities", "best"), [((1, 1), 0), ((1, 2), 1), ((0, 1), 0), ((255, 0), 0), ((0, 2), 1)]
 )
-def test_chosen_when_passive_then_the_highest_priority_and_then_the_lowest_number(
+def test_passive_mode_prefers_priority_then_lowest_number(
     priorities: tuple[int, int], best: int
 ) -> None:
     one = two("passive", priorities)
@@ -220,7 +216,7 @@ def test_chosen_when_passive_then_the_highest_priority_and_then_the_lowest_numbe
     assert one.links.chosen() == (best,)
 
 
-def test_chosen_when_active_then_all_that_are_up() -> None:
+def test_active_mode_uses_all_up_links() -> None:
     one = two("active").adopt()
     assert one.links.chosen() == (0,)
     one.run(1)
@@ -230,7 +226,7 @@ def test_chosen_when_active_then_all_that_are_up() -> None:
     assert one.links.chosen() == (1,)
 
 
-def test_chosen_when_rr_then_one_after_the_other_of_those_that_are_up() -> None:
+def test_round_robin_alternates_between_up_links() -> None:
     one = World([plan(number) for number in range(3)], "rr").adopt()
     one.run(1)
     turn = [one.links.chosen() for _ in range(6)]
@@ -241,7 +237,7 @@ def test_chosen_when_rr_then_one_after_the_other_of_those_that_are_up() -> None:
 
 
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
-def test_chosen_when_none_is_up_then_the_best(mode: str) -> None:
+def test_best_link_is_used_if_none_is_up(mode: str) -> None:
     one = two(mode, (1, 9)).adopt()
     one.run(1)
     one.alive = False
@@ -249,7 +245,7 @@ def test_chosen_when_none_is_up_then_the_best(mode: str) -> None:
     assert [one.links.chosen() for _ in range(2)] == [(1,)] * 2
 
 
-def test_payload_when_several_links_then_what_all_carry() -> None:
+def test_max_payload_is_minimum_over_links() -> None:
     paths = {0: Path(8_972, 8_972), 1: Path(1_472, 1_472)}
     one = World([plan(0), plan(1)], "active", paths=paths).adopt()
     one.run(1)
@@ -258,14 +254,14 @@ def test_payload_when_several_links_then_what_all_carry() -> None:
     assert one.links.max_payload([]) == one.links.max_payload([9]) == SECURE_PAYLOAD_BYTES_MIN
 
 
-def test_links_when_there_are_none_then_nothing_is_chosen() -> None:
+def test_no_links_yield_empty_choice() -> None:
     links = Links([], "passive", mtu_bytes=0, mtu_interval_ns=30 * SECOND, now=Nanos(0))
     links.on_session(0, Nanos(1))
     links.suspect(Nanos(1))
     assert links.chosen() == () and links.max_payload(links.chosen()) == SECURE_PAYLOAD_BYTES_MIN
 
 
-def test_links_when_the_mode_or_number_cannot_be_then_usage_error() -> None:
+def test_invalid_mode_or_link_count_is_rejected() -> None:
     with pytest.raises(UsageError):
         two("fastest")
     with pytest.raises(UsageError):
@@ -275,7 +271,7 @@ def test_links_when_the_mode_or_number_cannot_be_then_usage_error() -> None:
 # -- pings and pongs -------------------------------------------------------------------------------
 
 
-def test_latency_when_pongs_come_then_the_round_trip_smoothed() -> None:
+def test_latency_is_smoothed_round_trip_time() -> None:
     one = two()
     one.paths[1].delay_ns = 3 * MS
     one.adopt()
@@ -289,7 +285,7 @@ def test_latency_when_pongs_come_then_the_round_trip_smoothed() -> None:
     assert one.links.status()[0]["latency_us"] in range(1_900, 2_001)
 
 
-def test_pong_when_not_asked_for_or_again_or_over_another_link_then_only_counted() -> None:
+def test_unsolicited_pongs_are_only_counted() -> None:
     one = two().adopt(0)
     one.paths[0].there = one.paths[1].there = False
     one.run(0.1)
@@ -309,7 +305,7 @@ def test_pong_when_not_asked_for_or_again_or_over_another_link_then_only_counted
     one.links.limit(200, 9_000, one.now)
 
 
-def test_pings_when_time_stands_still_then_no_two_are_alike() -> None:
+def test_ping_timestamps_are_unique() -> None:
     one = World([plan(number) for number in range(8)])
     one.links.on_session(0, one.now)
     one.links.suspect(one.now)
@@ -317,7 +313,7 @@ def test_pings_when_time_stands_still_then_no_two_are_alike() -> None:
     assert len(times) == 17 and times == sorted(set(times))
 
 
-def test_pings_when_never_answered_then_a_bounded_number_is_remembered_and_lost() -> None:
+def test_outstanding_pings_are_bounded() -> None:
     one = two().adopt()
     one.alive = False
     one.run(100)
@@ -325,7 +321,7 @@ def test_pings_when_never_answered_then_a_bounded_number_is_remembered_and_lost(
     assert isinstance(losses, int) and 1_000 - PINGS_OUTSTANDING_MAX - 5 < losses <= 1_000
 
 
-def test_probes_and_changes_when_nobody_takes_them_then_bounded() -> None:
+def test_undrained_probes_and_changes_are_bounded() -> None:
     one = two()
     for turn in range(500):
         one.links.on_session(turn % 2, one.now)
@@ -338,9 +334,7 @@ def test_probes_and_changes_when_nobody_takes_them_then_bounded() -> None:
     assert len(one.links.take_changes()) <= LINK_CHANGES_MAX
 
 
-def test_heartbeats_when_the_payload_size_is_found_then_a_full_one_goes_beside_every_second() -> (
-    None
-):
+def test_mtu_check_accompanies_every_second_heartbeat() -> None:
     one = World([plan(0)], paths={0: Path(8_972, 8_972)}).adopt()
     one.run(1)
     one.sizes.clear()
@@ -350,14 +344,14 @@ def test_heartbeats_when_the_payload_size_is_found_then_a_full_one_goes_beside_e
 
 
 def idle(paths: dict[int, Path] | None = None, *, yields: bool = False) -> World:
-    """One link that carries nothing, after some seconds."""
+    """Return a link that has been idle for two seconds."""
     one = World([plan(0)], paths=paths, is_idle=True, yields=yields).adopt()
     one.run(2.05)
     one.sizes.clear()
     return one
 
 
-def test_heartbeats_when_idle_then_rare_and_none_is_a_full_one() -> None:
+def test_idle_link_pings_rarely_and_skips_mtu_checks() -> None:
     one = idle({0: Path(8_972, 8_972)})
     one.run(4)
     assert [size for _, _, size in one.sizes] == [53] * 10
@@ -370,16 +364,14 @@ def test_heartbeats_when_idle_then_rare_and_none_is_a_full_one() -> None:
 
 
 @pytest.mark.parametrize(("there", "back"), [(False, True), (True, False), (False, False)])
-def test_idle_link_when_a_way_dies_then_down_soon_after_the_next_heartbeat(
-    there: bool, back: bool
-) -> None:
+def test_idle_link_failure_is_detected_after_next_heartbeat(there: bool, back: bool) -> None:
     one = idle()
     one.paths[0].there, one.paths[0].back = there, back
     one.run(0.71)
     assert not one.links.is_up(0) and len(one.changes) == 2
 
 
-def test_idle_link_when_a_heartbeat_is_lost_then_the_next_ones_follow_quickly() -> None:
+def test_lost_heartbeat_speeds_up_idle_pings() -> None:
     one = idle()
     stop = one.paths[0].pings + 1
     one.paths[0].lose = lambda count, _size: count in (stop, stop + 1)
@@ -390,7 +382,7 @@ def test_idle_link_when_a_heartbeat_is_lost_then_the_next_ones_follow_quickly() 
     assert one.links.is_up(0) and len(one.changes) == 1
 
 
-def test_idle_link_when_heartbeats_have_news_then_they_stay_as_frequent() -> None:
+def test_reports_keep_idle_link_at_normal_ping_rate() -> None:
     one = idle()
     one.has_changed_report = True
     one.run(0.4)
@@ -399,22 +391,22 @@ def test_idle_link_when_heartbeats_have_news_then_they_stay_as_frequent() -> Non
     assert len(one.sizes) == 10
 
 
-def test_idle_link_when_the_peer_asks_then_it_asks_back_once_and_never_begins() -> None:
+def test_yielding_end_only_piggybacks_pings() -> None:
     one = idle(yields=True)
     one.run(0.2)
     for _ in range(10):
         ping = one.links.piggyback_ping(0, one.now)
         assert ping is not None
-        assert one.links.piggyback_ping(0, one.now) is None  # not yet answered
+        assert one.links.piggyback_ping(0, one.now) is None  # still unanswered
         one.links.on_pong(0, ping.time_ns, one.now)
-        assert one.links.piggyback_ping(0, one.now) is None  # the next one has time
+        assert one.links.piggyback_ping(0, one.now) is None  # the next ping is not due yet
         one.run(0.4)
     assert one.sizes == []
     one.run(0.1)
     assert len(one.sizes) == 1
 
 
-def test_links_when_busy_or_down_or_unknown_then_they_do_not_ask_back() -> None:
+def test_busy_down_or_unknown_link_does_not_piggyback() -> None:
     one = two()
     assert one.links.piggyback_ping(0, one.now) is one.links.piggyback_ping(7, one.now) is None
     one.adopt()
@@ -422,13 +414,13 @@ def test_links_when_busy_or_down_or_unknown_then_they_do_not_ask_back() -> None:
     assert one.links.piggyback_ping(0, one.now) is None
 
 
-def test_links_when_expired_at_every_deadline_then_no_more_often_than_there_are_pings() -> None:
+def test_timer_wakeups_do_not_exceed_ping_count() -> None:
     one = World([plan(number) for number in range(8)]).adopt()
     one.run(60)
     assert one.expired <= 60 * 10 * 8 + 8 * 4
 
 
-def test_links_when_expired_early_then_nothing_happens() -> None:
+def test_early_expire_does_nothing() -> None:
     one = two().adopt()
     deadline = one.links.deadline
     assert deadline is not None
@@ -436,7 +428,7 @@ def test_links_when_expired_early_then_nothing_happens() -> None:
     assert one.links.take_probes() == [] and one.links.deadline == deadline
 
 
-# -- suspicion -------------------------------------------------------------------------------------
+# -- failure detection -----------------------------------------------------------------------------
 
 
 def is_gone(one: World) -> bool:
@@ -448,7 +440,7 @@ def suspect(one: World) -> None:
     one.settle()
 
 
-def test_suspect_when_the_peer_is_dead_then_gone_after_forty_milliseconds_and_not_before() -> None:
+def test_dead_suspect_is_gone_after_40_ms() -> None:
     one = two().adopt()
     one.run(2.05)
     one.alive = False
@@ -463,7 +455,7 @@ def test_suspect_when_the_peer_is_dead_then_gone_after_forty_milliseconds_and_no
     assert is_gone(one)
 
 
-def test_suspect_when_the_peer_lives_then_not_gone_and_no_second_round() -> None:
+def test_live_suspect_is_cleared_in_one_round() -> None:
     one = two().adopt()
     one.run(2.05)
     one.sizes.clear()
@@ -472,7 +464,7 @@ def test_suspect_when_the_peer_lives_then_not_gone_and_no_second_round() -> None
     assert not is_gone(one) and len(one.sizes) <= 6
 
 
-def test_suspect_when_only_one_link_works_then_not_gone() -> None:
+def test_one_working_link_clears_suspect() -> None:
     one = two().adopt()
     one.run(2.05)
     one.paths[0].back = False
@@ -482,7 +474,7 @@ def test_suspect_when_only_one_link_works_then_not_gone() -> None:
         assert not is_gone(one)
 
 
-def test_suspect_when_something_old_is_heard_first_then_a_second_round_and_then_gone() -> None:
+def test_late_packet_triggers_second_probe_round() -> None:
     one = two().adopt()
     one.run(2.05)
     one.alive = False
@@ -494,7 +486,7 @@ def test_suspect_when_something_old_is_heard_first_then_a_second_round_and_then_
     assert is_gone(one)
 
 
-def test_suspect_when_a_pong_to_an_earlier_ping_arrives_then_it_proves_nothing() -> None:
+def test_pong_to_earlier_ping_does_not_clear_suspect() -> None:
     one = World([plan(0)], paths={0: Path(delay_ns=20 * MS)}).adopt()
     one.run(2.005)
     one.alive = False
@@ -505,7 +497,7 @@ def test_suspect_when_a_pong_to_an_earlier_ping_arrives_then_it_proves_nothing()
     assert is_gone(one)
 
 
-def test_suspect_when_data_keeps_coming_without_pongs_then_not_gone() -> None:
+def test_suspect_that_keeps_sending_data_is_not_gone() -> None:
     one = two().adopt()
     one.run(2.05)
     one.paths[0].there = one.paths[1].there = False
@@ -516,7 +508,7 @@ def test_suspect_when_data_keeps_coming_without_pongs_then_not_gone() -> None:
         assert not is_gone(one)
 
 
-def test_suspect_when_this_process_stood_still_before_the_verdict_then_asked_once_more() -> None:
+def test_process_pause_triggers_second_probe_round() -> None:
     one = two().adopt()
     one.run(2.05)
     one.alive = False
@@ -531,7 +523,7 @@ def test_suspect_when_this_process_stood_still_before_the_verdict_then_asked_onc
     assert not is_gone(one)
 
 
-def test_suspect_when_asked_again_then_at_most_every_hundred_milliseconds() -> None:
+def test_hints_are_rate_limited() -> None:
     one = two().adopt()
     one.run(2.05)
     one.sizes.clear()
@@ -542,7 +534,7 @@ def test_suspect_when_asked_again_then_at_most_every_hundred_milliseconds() -> N
     assert len(one.sizes) <= 2 * (bursts + 15 + 1)
 
 
-def test_gone_when_something_is_heard_then_cleared() -> None:
+def test_authentic_packet_clears_gone_flag() -> None:
     one = two().adopt()
     one.run(0.05)
     one.alive = False
@@ -553,13 +545,13 @@ def test_gone_when_something_is_heard_then_cleared() -> None:
     assert not is_gone(one)
 
 
-def test_suspect_when_there_is_no_session_then_nothing() -> None:
+def test_hint_without_session_is_ignored() -> None:
     one = two()
     suspect(one)
     assert one.links.deadline is None and one.sizes == []
 
 
-def test_lost_when_links_are_up_then_all_down_silent_and_again_up_with_a_session() -> None:
+def test_stop_takes_links_down_until_next_session() -> None:
     one = two().adopt()
     one.run(2.05)
     one.alive = False
@@ -578,7 +570,7 @@ def test_lost_when_links_are_up_then_all_down_silent_and_again_up_with_a_session
     assert one.links.is_up(0) and one.links.is_up(1)
 
 
-def test_lost_when_pongs_come_afterwards_then_they_change_nothing() -> None:
+def test_pongs_after_stop_are_ignored() -> None:
     one = two()
     one.links.on_session(0, one.now)
     probes = one.links.take_probes()
@@ -590,10 +582,10 @@ def test_lost_when_pongs_come_afterwards_then_they_change_nothing() -> None:
     assert not one.links.any_up and one.links.deadline is None
 
 
-# -- what a transport without sessions needs -------------------------------------------------------
+# -- features used by knet -------------------------------------------------------------------------
 
 
-def test_link_when_the_peer_is_heard_while_it_is_down_then_asked_again_soon() -> None:
+def test_incoming_packets_speed_up_pings_on_down_link() -> None:
     one = World([replace(plan(0), ping_interval_ns=SECOND, pong_count=3)])
     one.links.resume(one.now)
     one.settle()
@@ -606,14 +598,14 @@ def test_link_when_the_peer_is_heard_while_it_is_down_then_asked_again_soon() ->
     assert [seconds for seconds, _, _ in one.sizes if seconds < 0.1001] == [0, 0.05, 0.1]
 
 
-def test_ping_all_when_asked_then_one_small_ping_over_each_link() -> None:
+def test_ping_all_sends_one_heartbeat_per_link() -> None:
     one = two().adopt()
     one.run(0.5)
     one.links.ping_all(one.now)
     assert [(probe.link, probe.size) for probe in one.links.take_probes()] == [(0, 0), (1, 0)]
 
 
-def test_pings_when_their_link_is_taken_away_then_not_sent() -> None:
+def test_pings_for_removed_link_are_dropped() -> None:
     one = two().adopt()
     one.run(1)
     one.links.ping_all(one.now)
@@ -621,7 +613,7 @@ def test_pings_when_their_link_is_taken_away_then_not_sent() -> None:
     assert [probe.link for probe in one.links.take_probes()] == [1]
 
 
-def test_measure_again_when_asked_then_small_until_the_path_has_answered() -> None:
+def test_mtu_rediscovery_starts_from_minimum() -> None:
     one = two().adopt()
     one.run(0.5)
     assert one.payloads() == (1_472, 1_472)
@@ -632,11 +624,11 @@ def test_measure_again_when_asked_then_small_until_the_path_has_answered() -> No
     assert one.payloads() == (1_472, 1_472)
 
 
-# -- anything at all -------------------------------------------------------------------------------
+# -- property tests --------------------------------------------------------------------------------
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.booleans(), st.integers(1, 3_000)), max_size=30))
-def test_links_when_ways_come_and_go_then_a_link_that_works_for_seconds_is_up_and_else_down(
+def test_link_state_converges_to_path_state(
     steps: list[tuple[int, bool, int]],
 ) -> None:
     one = World([plan(number) for number in range(3)], "active").adopt()
@@ -651,7 +643,7 @@ def test_links_when_ways_come_and_go_then_a_link_that_works_for_seconds_is_up_an
 
 
 class LinksLife(RuleBasedStateMachine):
-    """Whatever the network, the peer and the owner do."""
+    """A state machine that applies arbitrary network, peer and transport events to `Links`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -702,7 +694,7 @@ class LinksLife(RuleBasedStateMachine):
 
     @rule(link=st.integers(0, 3), time_ns=st.integers(0, 2**64 - 1))
     def forge(self, link: int, time_ns: int) -> None:
-        # An authentic peer that answers what nobody asked.
+        # An authenticated peer sends an unsolicited pong.
         before = self.world.links.unsolicited_pongs
         self.world.links.on_pong(link, time_ns, self.world.now)
         assert self.world.links.unsolicited_pongs == before + 1
@@ -733,4 +725,4 @@ class LinksLife(RuleBasedStateMachine):
 LinksLife.TestCase.settings = settings(
     max_examples=examples(60), stateful_step_count=40, deadline=None
 )
-test_links_when_anything_happens_then_the_choices_are_sound = LinksLife.TestCase
+test_link_choice_is_valid_under_random_events = LinksLife.TestCase

@@ -1,4 +1,4 @@
-"""Path MTU: the largest payload that arrives, found soon, and given up when it arrives no more."""
+"""Tests for path MTU discovery and black hole detection."""
 
 import pytest
 from hypothesis import given
@@ -17,7 +17,7 @@ def world(path: Path, mtu_bytes: int = 0) -> World:
 
 
 @pytest.mark.parametrize("limit", [1_472, 1_452, 8_972, 1_232, UDP_PAYLOAD_BYTES_MAX])
-def test_payload_when_the_path_is_as_wide_as_the_interface_then_found_within_one_round_trip(
+def test_interface_limit_is_found_in_one_round_trip(
     limit: int,
 ) -> None:
     one = world(Path(carries=limit, limit=limit))
@@ -27,7 +27,7 @@ def test_payload_when_the_path_is_as_wide_as_the_interface_then_found_within_one
 
 
 @in_one_test("carries", [1_472, 1_452, 1_232, 1_200, 4_000, 8_971])
-def test_payload_when_the_path_is_narrower_than_the_interface_then_found_to_a_step(
+def test_narrower_path_is_found_by_bisection(
     carries: int,
 ) -> None:
     one = world(Path(carries=carries, limit=8_972))
@@ -36,7 +36,7 @@ def test_payload_when_the_path_is_narrower_than_the_interface_then_found_to_a_st
     assert one.links.is_up(0) and one.changes == [(0.0, 0, True)]
 
 
-def test_payload_when_found_then_no_more_large_probes_than_one_try_of_growth_per_interval() -> None:
+def test_growth_is_probed_once_per_interval() -> None:
     one = world(Path(carries=1_472, limit=8_972))
     one.run(20)
     one.sizes.clear()
@@ -45,7 +45,7 @@ def test_payload_when_found_then_no_more_large_probes_than_one_try_of_growth_per
     assert len(larger) == 6 and set(larger) == {8_972, one.payloads()[0] + STEP_BYTES}
 
 
-def test_payload_when_the_path_grows_then_found_at_the_next_interval() -> None:
+def test_path_growth_is_found_at_next_interval() -> None:
     path = Path(carries=1_472, limit=8_972)
     one = world(path)
     one.run(20)
@@ -54,7 +54,7 @@ def test_payload_when_the_path_grows_then_found_at_the_next_interval() -> None:
     assert 5_000 - STEP_BYTES < one.payloads()[0] <= 5_000
 
 
-def test_payload_when_the_path_shrinks_then_the_minimum_within_a_second_and_found_again() -> None:
+def test_black_hole_falls_back_to_minimum_and_searches_again() -> None:
     path = Path(carries=8_972, limit=8_972)
     one = world(path)
     one.run(5)
@@ -67,7 +67,7 @@ def test_payload_when_the_path_shrinks_then_the_minimum_within_a_second_and_foun
     assert one.changes == [(0.0, 0, True)]
 
 
-def test_payload_when_only_one_ping_got_through_then_given_up_though_the_link_is_idle() -> None:
+def test_unconfirmed_size_is_rechecked_on_idle_link() -> None:
     path = Path(carries=8_972, limit=8_972)
     one = World([plan(0)], paths={0: path}, is_idle=True).adopt()
     one.run(0.001)
@@ -77,7 +77,7 @@ def test_payload_when_only_one_ping_got_through_then_given_up_though_the_link_is
     assert one.payloads()[0] <= 1_472
 
 
-def test_payload_when_two_checks_are_lost_by_chance_then_the_former_size_at_once() -> None:
+def test_previous_size_is_retried_first_after_lost_checks() -> None:
     path = Path(carries=1_472, limit=8_972)
     one = world(path)
     one.run(20)
@@ -96,7 +96,7 @@ def test_payload_when_two_checks_are_lost_by_chance_then_the_former_size_at_once
     assert one.payloads() == (found,)
 
 
-def test_payload_when_one_check_is_lost_now_and_then_then_kept() -> None:
+def test_occasional_lost_check_keeps_size() -> None:
     path = Path()
     one = world(path)
     one.run(1)
@@ -113,26 +113,26 @@ def test_payload_when_one_check_is_lost_now_and_then_then_kept() -> None:
     assert one.sizes_seen == {(1_472,)} and 40 < len(checks) < 60
 
 
-def test_payload_when_the_path_carries_less_than_the_minimum_then_link_and_probing_stay() -> None:
+def test_path_below_minimum_keeps_link_up() -> None:
     one = world(Path(carries=1_100, limit=1_472))
     one.run(90)
     assert one.payloads() == (SECURE_PAYLOAD_BYTES_MIN,) and one.links.is_up(0)
     assert len([size for _, _, size in one.sizes if size > 100]) < 60
 
 
-def test_payload_when_fixed_then_never_probed() -> None:
+def test_fixed_mtu_is_never_probed() -> None:
     one = world(Path(carries=1_472, limit=1_472), mtu_bytes=1_400)
     one.run(60)
     assert one.payloads() == (1_352,)
     assert {size for _, _, size in one.sizes} == {53}
 
 
-def test_payload_when_fixed_above_the_interface_then_what_the_interface_takes() -> None:
+def test_fixed_mtu_is_capped_by_interface() -> None:
     one = world(Path(limit=1_452), mtu_bytes=9_000)
     assert one.payloads() == (1_452,)
 
 
-def test_payload_when_the_interface_takes_less_than_the_minimum_then_that_but_no_nonsense() -> None:
+def test_small_interface_limit_is_clamped() -> None:
     max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
     max_payload.limit(700, Nanos(0))
     assert max_payload.max_payload == 700
@@ -140,7 +140,7 @@ def test_payload_when_the_interface_takes_less_than_the_minimum_then_that_but_no
     assert max_payload.max_payload == SECURE_PAYLOAD_BYTES_LEAST
 
 
-def test_payload_when_the_interface_shrinks_then_at_once_and_when_it_grows_then_searched() -> None:
+def test_interface_shrink_applies_at_once_and_growth_is_probed() -> None:
     path = Path(carries=8_972, limit=8_972)
     one = world(path)
     one.run(1)
@@ -152,7 +152,7 @@ def test_payload_when_the_interface_shrinks_then_at_once_and_when_it_grows_then_
     assert one.payloads() == (8_972,)
 
 
-def test_payload_when_the_limit_is_told_again_then_nothing_is_probed() -> None:
+def test_unchanged_limit_triggers_no_probe() -> None:
     one = world(Path())
     one.run(1)
     sent = len(one.sizes)
@@ -161,7 +161,7 @@ def test_payload_when_the_limit_is_told_again_then_nothing_is_probed() -> None:
     assert len(one.sizes) == sent
 
 
-def test_payload_when_the_link_goes_down_then_the_minimum_until_probed_again() -> None:
+def test_link_down_resets_payload_to_minimum() -> None:
     path = Path()
     one = world(path)
     one.run(1)
@@ -173,13 +173,13 @@ def test_payload_when_the_link_goes_down_then_the_minimum_until_probed_again() -
     assert one.payloads() == (1_472,)
 
 
-def test_payload_when_no_limit_is_known_then_no_probe() -> None:
+def test_no_probe_without_interface_limit() -> None:
     max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
     max_payload.start(Nanos(5))
     assert max_payload.deadline is None and max_payload.probe(Nanos(5)) == 0
 
 
-def test_payload_when_small_pings_are_not_answered_either_then_no_size_is_condemned() -> None:
+def test_size_is_not_ruled_out_while_heartbeats_fail_too() -> None:
     max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
     max_payload.limit(8_972, Nanos(0))
     max_payload.start(Nanos(0))
@@ -189,7 +189,7 @@ def test_payload_when_small_pings_are_not_answered_either_then_no_size_is_condem
     assert max_payload.max_payload == 8_972
 
 
-def test_payload_when_a_small_ping_overtakes_the_last_try_then_the_size_is_not_condemned() -> None:
+def test_size_is_not_ruled_out_by_reordered_heartbeat() -> None:
     max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
     max_payload.limit(8_972, Nanos(0))
     max_payload.start(Nanos(0))
@@ -201,7 +201,7 @@ def test_payload_when_a_small_ping_overtakes_the_last_try_then_the_size_is_not_c
     assert SECURE_PAYLOAD_BYTES_MIN < max_payload.probe(Nanos(252 * MS)) < 8_972
 
 
-def test_payload_when_the_round_trip_is_longer_than_the_wait_then_no_size_is_condemned() -> None:
+def test_size_is_not_ruled_out_by_long_round_trip() -> None:
     one = world(Path(carries=8_972, limit=8_972, delay_ns=150 * MS))
     one.run(1)
     assert one.payloads() == (8_972,)
@@ -214,9 +214,7 @@ def test_payload_when_the_round_trip_is_longer_than_the_wait_then_no_size_is_con
     limit=st.integers(SECURE_PAYLOAD_BYTES_MIN, 9_000),
     loss=st.integers(0, 12),
 )
-def test_payload_when_the_path_loses_pings_then_never_more_than_it_carries(
-    carries: int, limit: int, loss: int
-) -> None:
+def test_payload_never_exceeds_path_under_loss(carries: int, limit: int, loss: int) -> None:
     path = Path(carries=carries, limit=limit, lose=lambda count, _size: count * 7 % 97 < loss)
     one = world(path)
     for _ in range(7):

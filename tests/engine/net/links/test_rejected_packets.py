@@ -1,4 +1,4 @@
-"""Complaints: the right words at the right times, and never more than there is space for."""
+"""Tests for the content and rate limits of rejected-packet log lines."""
 
 import re
 
@@ -32,13 +32,13 @@ def note(book: RejectedPackets, source: str = A, seconds: float = 0, **more: obj
     reason = more.pop("reason", Reason.CORRUPT_OR_FORGED)
     node = more.pop("node", NodeId(3))
     assert isinstance(reason, Reason) and not more
-    return book.note(source, 0, node, reason, at(seconds))  # type: ignore[arg-type] # a node or None
+    return book.note(source, 0, node, reason, at(seconds))  # type: ignore[arg-type] # a NodeId or None
 
 
-# -- words -----------------------------------------------------------------------------------------
+# -- message text ----------------------------------------------------------------------------------
 
 
-def test_line_when_keys_differ_then_exactly_this() -> None:
+def test_key_mismatch_line_has_exact_format() -> None:
     book = RejectedPackets()
     prints = {"theirs": "9a8b7c6d", "ours": "1f2e3d4c"}
     first = book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(0), **prints)
@@ -57,7 +57,7 @@ def test_line_when_keys_differ_then_exactly_this() -> None:
 
 
 @in_one_test("reason", Reason)
-def test_line_when_any_reason_then_the_fixed_order_and_a_help_of_its_own(reason: Reason) -> None:
+def test_every_reason_has_its_own_remedy(reason: Reason) -> None:
     line = RejectedPackets().note(A, 2, None, reason, at(0))
     assert line is not None
     form = r"Invalid digest from (\S+) link=2 claims-node=- reason=(\S+) packets=1 in=0s: (.{20,})"
@@ -68,22 +68,22 @@ def test_line_when_any_reason_then_the_fixed_order_and_a_help_of_its_own(reason:
     assert "{" not in line
 
 
-def test_line_when_clear_text_then_says_who_sends_it() -> None:
+def test_plaintext_line_names_sender() -> None:
     line = note(RejectedPackets(), reason=Reason.UNENCRYPTED_PEER)
     assert line is not None and "node 3 sends clear text, this node requires crypto" in line
     line = note(RejectedPackets(), reason=Reason.UNENCRYPTED_PEER, node=None)
     assert line is not None and ": the peer sends clear text" in line
 
 
-def test_line_when_the_version_differs_then_both_are_told() -> None:
+def test_version_mismatch_line_shows_both_versions() -> None:
     line = RejectedPackets().note(A, 0, None, Reason.PROTOCOL_VERSION, at(0), theirs="2", ours="1")
     assert line is not None and "reason=protocol-version theirs=2 ours=1 packets=1" in line
 
 
-# -- times -----------------------------------------------------------------------------------------
+# -- rate limiting ---------------------------------------------------------------------------------
 
 
-def test_note_when_packets_flood_in_then_one_line_per_half_minute_and_no_packet_uncounted() -> None:
+def test_flood_logs_once_per_interval_and_counts_every_packet() -> None:
     book = RejectedPackets()
     lines = [note(book, seconds=step * 0.01) for step in range(9_001)]
     told = [line for line in lines if line]
@@ -92,7 +92,7 @@ def test_note_when_packets_flood_in_then_one_line_per_half_minute_and_no_packet_
     assert [re.findall(r"in=(\d+)s", line)[0] for line in told] == ["0", "30", "30", "30"]
 
 
-def test_note_when_other_reason_or_other_address_then_a_line_of_its_own() -> None:
+def test_each_address_and_reason_is_logged_separately() -> None:
     book = RejectedPackets()
     assert note(book) and not note(book)
     assert note(book, reason=Reason.KEY_DIFFERS)
@@ -101,12 +101,12 @@ def test_note_when_other_reason_or_other_address_then_a_line_of_its_own() -> Non
     assert note(book, "fe80::2") and not note(book, "fe80::2") and note(book, "fe80::3")
 
 
-def test_note_when_only_the_port_changes_then_no_further_line() -> None:
+def test_source_port_is_ignored_for_rate_limiting() -> None:
     book = RejectedPackets()
     assert sum(note(book, f"10.0.0.3:{port}") is not None for port in range(1, 60_000, 7)) == 1
 
 
-def test_note_when_silent_for_long_then_the_rest_is_told_with_the_next() -> None:
+def test_suppressed_count_is_reported_with_next_line() -> None:
     book = RejectedPackets()
     note(book)
     for _ in range(9):
@@ -118,9 +118,7 @@ def test_note_when_silent_for_long_then_the_rest_is_told_with_the_next() -> None
 # -- bounds ----------------------------------------------------------------------------------------
 
 
-def test_note_when_addresses_are_invented_then_lines_and_table_are_bounded_and_all_counted() -> (
-    None
-):
+def test_spoofed_addresses_keep_table_and_log_bounded() -> None:
     book = RejectedPackets()
     lines = [note(book, f"10.1.{n // 250}.{n % 250}:5405", n / 1_000) for n in range(20_000)]
     assert sum(line is not None for line in lines) == COMPLAINT_LINES_MAX
@@ -129,12 +127,12 @@ def test_note_when_addresses_are_invented_then_lines_and_table_are_bounded_and_a
     assert sum(int(str(row["packets"])) for row in rows) == 20_000
 
 
-def test_note_when_the_table_is_full_then_newcomers_share_one_entry_and_one_line() -> None:
+def test_full_table_uses_overflow_entry() -> None:
     book = RejectedPackets()
     for n in range(COMPLAINTS_MAX - 1):
         note(book, f"10.1.0.{n}:5405", n * 0.01)
     lines = [note(book, f"10.2.0.{n % 200}:5405", 2.6 + n * 0.01) for n in range(2_700)]
-    assert not any(lines)  # the lines of this half minute were used up by the first ones
+    assert not any(lines)  # the first sources used up this period's lines
     for n in range(COMPLAINTS_MAX - 1):
         note(book, f"10.1.0.{n}:5405", 29.6)
     late = [note(book, f"10.2.0.{n}:5405", 30 + n * 0.01) for n in range(200)]
@@ -143,7 +141,7 @@ def test_note_when_the_table_is_full_then_newcomers_share_one_entry_and_one_line
     assert {row["source"] for row in book.status(at(33))} >= {"others"}
 
 
-def test_note_when_the_table_is_full_of_silent_ones_then_the_oldest_give_way() -> None:
+def test_full_table_evicts_expired_entries() -> None:
     book = RejectedPackets()
     for n in range(COMPLAINTS_MAX + 50):
         note(book, f"10.1.{n // 250}.{n % 250}:5405")
@@ -152,7 +150,7 @@ def test_note_when_the_table_is_full_of_silent_ones_then_the_oldest_give_way() -
     assert "others" not in line
 
 
-def test_note_when_the_first_of_all_goes_on_then_another_give_way() -> None:
+def test_active_entry_is_not_evicted() -> None:
     book = RejectedPackets()
     for n in range(COMPLAINTS_MAX):
         note(book, f"10.1.{n // 250}.{n % 250}:5405")
@@ -161,7 +159,7 @@ def test_note_when_the_first_of_all_goes_on_then_another_give_way() -> None:
     assert line is not None and "others" not in line
 
 
-def test_note_when_lines_were_used_up_then_told_in_the_next_half_minute() -> None:
+def test_line_over_budget_is_logged_in_next_period() -> None:
     book = RejectedPackets()
     for n in range(COMPLAINT_LINES_MAX):
         assert note(book, f"10.1.0.{n}:5405")
@@ -178,7 +176,7 @@ def test_note_when_lines_were_used_up_then_told_in_the_next_half_minute() -> Non
         max_size=400,
     )
 )
-def test_note_when_anything_comes_then_bounded_per_window_and_source(
+def test_log_rate_is_bounded_for_any_input(
     packets: list[tuple[int, Reason, int, bool]],
 ) -> None:
     book = RejectedPackets()
@@ -201,7 +199,7 @@ def test_note_when_anything_comes_then_bounded_per_window_and_source(
 # -- status ----------------------------------------------------------------------------------------
 
 
-def test_status_when_a_minute_has_passed_then_not_shown_any_more() -> None:
+def test_status_entries_expire_after_a_minute() -> None:
     book = RejectedPackets()
     book.note(A, 1, NodeId(3), Reason.KEY_DIFFERS, at(0), theirs="aa", ours="bb")
     note(book, "10.0.0.4:5405", 30)
@@ -222,10 +220,10 @@ def test_status_when_a_minute_has_passed_then_not_shown_any_more() -> None:
     assert book.status(at(90)) == []
 
 
-# -- what a packet is ------------------------------------------------------------------------------
+# -- classification --------------------------------------------------------------------------------
 
 
-def test_classify_when_another_version_of_ours_then_protocol_version() -> None:
+def test_classify_detects_other_ust_version() -> None:
     packet = bytearray(Header(PacketType.PAIR, 0, 1, NodeId(3), 0, 1).encode())
     assert classify(packet) is Reason.CORRUPT_OR_FORGED
     for version, reason in (
@@ -237,7 +235,7 @@ def test_classify_when_another_version_of_ours_then_protocol_version() -> None:
         assert classify(memoryview(packet)) is reason
 
 
-def test_classify_when_totem_in_clear_then_unencrypted_peer() -> None:
+def test_classify_detects_plaintext_totem() -> None:
     join = Join(NodeId(1), [NodeId(1)], [], RingSeq(4))
     assert classify(encode_join(join)) is Reason.UNENCRYPTED_PEER
     assert classify(encode_merge_detect(MergeDetect(NodeId(1), NO_RING))) is Reason.UNENCRYPTED_PEER
@@ -247,13 +245,13 @@ def test_classify_when_totem_in_clear_then_unencrypted_peer() -> None:
 @pytest.mark.parametrize(
     "packet",
     [
-        # knet's onwire.h: version, type, node id, newest version, padding, then the payload.
+        # libknet's onwire.h: version, type, node ID, maximum version, padding, payload.
         bytes.fromhex("018100030100") + bytes(24),
         bytes.fromhex("010000030100") + b"\x00\x01\x00\x00\x01\x00" + bytes(40),
         bytes.fromhex("018300020100") + bytes(1_400),
     ],
 )
-def test_classify_when_knet_without_crypto_then_each_transport_has_its_name_for_it(
+def test_plaintext_knet_is_classified_per_transport(
     packet: bytes,
 ) -> None:
     assert classify(packet) is Reason.OTHER_TRANSPORT
@@ -268,7 +266,7 @@ def test_classify_when_knet_without_crypto_then_each_transport_has_its_name_for_
 
 
 @given(st.binary(max_size=100))
-def test_classify_when_anything_then_a_reason(packet: bytes) -> None:
+def test_classify_accepts_any_bytes(packet: bytes) -> None:
     reason = classify(packet)
     if packet[:1] not in (b"\x55", b"\x70"):
         assert reason is Reason.OTHER_TRANSPORT

@@ -1,4 +1,4 @@
-"""Some nodes' machines of one transport on wires that lose nothing unless told to."""
+"""A harness that connects ust or knet state machines over a simulated network."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -16,7 +16,7 @@ from unisono._engine.net.links.link_config import LinkConfig
 
 
 def joined(packets: Sequence[Buffer]) -> Sequence[Buffer]:
-    """The packets of one read as the kernel gives them: together when their sizes allow it."""
+    """Coalesce packets into a batch if their sizes allow it, as the kernel's GRO does."""
     sizes = [len(packet) for packet in packets]
     if len(sizes) > 1 and len({*sizes[:-1]}) == 1 and 0 < sizes[-1] <= sizes[0]:
         return DatagramBatch(b"".join(packets), sizes[0])
@@ -24,9 +24,9 @@ def joined(packets: Sequence[Buffer]) -> Sequence[Buffer]:
 
 
 class LinkedWires(Harness[M]):
-    """Machines 1..n; `lose(source, target, link, packet)` decides what is dropped on the way.
+    """A cluster of nodes 1 to n. Set `lose(source, target, link, packet)` to drop packets.
 
-    Derive, and say how a machine is made, when all are there, and which effects are its own.
+    Subclasses provide `make`, `is_formed` and `own_effects`.
     """
 
     own_effects: tuple[type, ...]
@@ -42,27 +42,27 @@ class LinkedWires(Harness[M]):
         self.lives: dict[int, int] = {}
         self.frames: dict[int, list[tuple[int, bytes]]] = {}
         self.events: dict[int, list[object]] = {}
-        """Nodes that are gone, and what is the transport's own."""
+        """Each node's `PeerGone` and transport-specific effects."""
         self.recorded: list[tuple[int, int, int, bytes]] = []
         self.lose: Callable[[int, int, int, bytes], bool] = lambda *_: False
         for number in range(1, count + 1):
             self.start(number)
 
     def make(self, number: int, random: Random) -> M:
-        """Machine `number`, with this entropy."""
+        """Create the state machine of node `number`."""
         raise NotImplementedError
 
     def is_formed(self) -> bool:
-        """Whether everybody can send to everybody."""
+        """Return True if every node can send to every other."""
         raise NotImplementedError
 
     def plan(self, number: int, **changes: Any) -> LinkConfig:
-        """What the configuration of machine `number` says."""
+        """Return the link configuration of node `number`."""
         others = [NodeId(n) for n in range(1, self.count + 1) if n != number]
         return replace(LinkConfig(dict.fromkeys(others, self.links), self.mode), **changes)
 
     def start(self, number: int) -> None:
-        """Start machine `number`, in a new life if there was one."""
+        """Start or restart node `number`."""
         self.lives[number] = self.lives.get(number, 0) + 1
         self.machines[number] = self.make(number, Random(f"{number}/{self.lives[number]}"))
         self.frames[number] = []
@@ -73,15 +73,15 @@ class LinkedWires(Harness[M]):
         self.submit(number, Begin())
 
     def form(self) -> None:
-        """Until everybody can send to everybody."""
+        """Run until every node can send to every other."""
         self.run_until(self.is_formed, limit_ms=5_000)
 
     def send(self, number: int, frame: bytes, to: int | None = None) -> None:
-        """A datagram of the ring, to all or to one."""
+        """Send a ring datagram to one node, or to all."""
         self.submit(number, SendAll([frame]) if to is None else SendTo(NodeId(to), frame))
 
     def exchange(self) -> None:
-        """Everybody sends something to all, and 1 to 2 alone: each gets what is for it, once."""
+        """Check that a multicast from each node, and a unicast from 1 to 2, arrive exactly once."""
         for number in self.machines:
             self.send(number, b"from %d" % number)
         self.send(1, b"token", to=2)
@@ -92,7 +92,7 @@ class LinkedWires(Harness[M]):
             assert sorted(self.frames[number]) == sorted(expected)
 
     def hand(self, number: int, packets: Sequence[Buffer], node: int | None, link: int = 0) -> None:
-        """Packets arrive at machine `number` from the address of `node`."""
+        """Deliver packets to node `number` from the address of `node`."""
         machine: Any = self.machines[number]
         who = None if node is None else NodeId(node)
         machine.receive(joined(packets), f"10.0.{link}.{node}:5405", who, link, self.now)

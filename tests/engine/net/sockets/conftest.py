@@ -1,4 +1,4 @@
-"""A network namespace of its own for what loopback cannot show."""
+"""Fixtures that provide a network namespace, for tests that need more than loopback."""
 
 import ctypes
 import os
@@ -19,7 +19,7 @@ def run(*command: str) -> None:
 
 @pytest.fixture(scope="module")
 def namespace() -> Iterator[str]:
-    """Name of a namespace with `ring0`: 10.77.0.1-3/24, fd77::1-3/64, and loopback."""
+    """Create a namespace whose `ring0` has 10.77.0.1-3/24 and fd77::1-3/64, and yield its name."""
     name = f"unisono-transport-{os.getpid()}"
     run("ip", "netns", "add", name)
     try:
@@ -38,7 +38,7 @@ def namespace() -> Iterator[str]:
 
 
 def make_device(namespace: str, name: str, *addresses: str, is_up: bool = True) -> None:
-    """A device with these addresses in the namespace, in place of the former with its name."""
+    """Create or recreate an interface with the given addresses in the namespace."""
     inside = ("ip", "-n", namespace)
     subprocess.run((*inside, "link", "del", name), check=False, capture_output=True)
     run(*inside, "link", "add", name, "type", "veth", "peer", "name", f"{name}-end")
@@ -51,7 +51,7 @@ def make_device(namespace: str, name: str, *addresses: str, is_up: bool = True) 
 
 @pytest.fixture
 def enter(namespace: str) -> Enter:
-    """A context in which this thread opens its sockets inside the namespace."""
+    """Return a context manager that moves this thread into the namespace."""
 
     @contextmanager
     def entered() -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""A machine that puts one byte before each datagram: the sockets without the secrets."""
+"""A stub transport state machine that prefixes one byte instead of encrypting."""
 
 from unisono._base.config.settings import UST, LinkSettings, SecureSettings, TransportSettings
 from unisono._base.ring_interface import SendAll, SendTo
@@ -9,7 +9,7 @@ ENVELOPE = b"\x55"
 
 
 class StandIn:
-    """The five verbs, and a record of what was asked; sends over every link in `links`."""
+    """A stub machine that records its requests and sends over every link in `links`."""
 
     def __init__(self, me, others, links=(0,)):
         self.me = me
@@ -27,7 +27,7 @@ class StandIn:
         if self.on_submit is not None:
             self.on_submit(request)
         match request:
-            case Begin():  # all others are there
+            case Begin():  # pretend that all peers are connected
                 self.effects += [SessionEstablished(node, b"", False) for node in self.others]
             case SendTo():
                 self.send((request.target,), [request.datagram])
@@ -52,10 +52,10 @@ class StandIn:
         return self.due
 
     def try_fast_send(self, datagram, now, target=0):
-        """Everything is submitted."""
+        """Decline, so that every datagram goes through `submit`."""
 
     def try_fast_receive(self, packet, node, link, now):
-        """Everything is received."""
+        """Decline, so that every packet goes through `receive`."""
 
     def drain(self):
         effects, self.effects = self.effects, []
@@ -72,6 +72,6 @@ class StandIn:
 
 
 def secure_transport(*ports):
-    """Settings of `transport: ust` with a link per port."""
+    """Return settings for `transport: ust` with one link per port."""
     links = tuple(LinkSettings(number, port) for number, port in enumerate(ports))
     return TransportSettings(UST, "", port=ports[0], secure=SecureSettings(links=links))

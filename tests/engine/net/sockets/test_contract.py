@@ -1,4 +1,4 @@
-"""What every transport promises, checked on real sockets: `check_transport(factory)`."""
+"""Tests of the `Transport` contract and of the udp and udpu transports, on real sockets."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ def run(*command: str) -> None:
 
 
 class Inbox:
-    """Everything one node received, as (source, bytes)."""
+    """Collects the (source, data) pairs that one node receives."""
 
     def __init__(self) -> None:
         self.received: list[tuple[NodeId | None, bytes]] = []
@@ -59,7 +59,7 @@ class Inbox:
 
 
 class Ring:
-    """Three nodes of one transport, all in this process."""
+    """Three connected transports in this process."""
 
     def __init__(self, transports: list[Transport], inboxes: list[Inbox]) -> None:
         self.transports = transports
@@ -107,7 +107,7 @@ def open_ring(addresses: Sequence[str], transport: TransportSettings) -> Ring:
 
 
 async def check_transport(factory: Factory) -> None:
-    """The contract of `Transport`; `factory` opens three connected nodes with ids 1, 2 and 3."""
+    """Check the `Transport` contract. `factory` must open connected nodes 1, 2 and 3."""
     await _check_send_to_reaches_one_node(factory)
     await _check_send_all_reaches_every_other_node_in_order(factory)
     await _check_unknown_node_is_counted_and_dropped(factory)
@@ -152,7 +152,7 @@ async def _check_discard_throws_away_what_waits(factory: Factory) -> None:
     with contextlib.closing(factory()) as ring:
         ring.transports[0].send_all([b"old"] * 5)
         ring.transports[0].send_to(NodeId(2), b"old token")
-        assert ring.transports[1].discard_unread() > 0  # the loop had no turn in between
+        assert ring.transports[1].discard_unread() > 0  # the event loop has not read them yet
         ring.transports[0].send_to(NodeId(2), b"new")
         assert await ring.inboxes[1].wait_for(1) == [(1, b"new")]
         assert ring.transports[1].counters.discarded > 0
@@ -184,7 +184,7 @@ BROADCAST = TransportSettings(UDP, "", port=PORT, broadcast=True)
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_transport_on_loopback_keeps_the_contract(transport):
+async def test_transport_contract_on_loopback(transport):
     await check_transport(lambda: open_ring(LOOPBACK, transport))
 
 
@@ -200,7 +200,7 @@ async def test_transport_on_loopback_keeps_the_contract(transport):
     ],
     ids=["udpu-v4", "udpu-v6", "udp-v4", "udp-v6", "broadcast"],
 )
-async def test_transport_in_namespace_keeps_the_contract(enter, addresses, transport):
+async def test_transport_contract_in_namespace(enter, addresses, transport):
     def factory():
         with enter():
             return open_ring(addresses, transport)
@@ -208,17 +208,17 @@ async def test_transport_in_namespace_keeps_the_contract(enter, addresses, trans
     await check_transport(factory)
 
 
-async def test_token_when_its_socket_is_read_first_still_comes_after_the_multicasts():
+async def test_token_is_passed_on_after_earlier_multicasts():
     with contextlib.closing(open_ring(LOOPBACK, MULTICAST_V4)) as ring:
         ring.transports[0].send_all([b"%d" % number for number in range(100)])
         ring.transports[0].send_to(NodeId(2), b"token")
-        ring.transports[1]._tokens.read()  # as if the loop had seen this one only
+        ring.transports[1]._tokens.read()  # as if only the token socket were readable
         received = [data for _, data in ring.inboxes[1].received]
         assert received == [*(b"%d" % number for number in range(100)), b"token"]
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_unlisted_source_is_counted_named_once_and_never_handed_on(transport):
+async def test_unlisted_source_is_dropped_and_logged_once(transport):
     with (
         contextlib.closing(open_ring(LOOPBACK, transport)) as ring,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger,
@@ -232,7 +232,7 @@ async def test_unlisted_source_is_counted_named_once_and_never_handed_on(transpo
         assert [marked.text for marked in ring.inboxes[1].log_events] == [f"{LOOP}.0.99"]
 
 
-async def test_unlisted_source_when_allowed_is_handed_on_without_a_node():
+async def test_allowed_unlisted_source_is_passed_on_without_node_id():
     allowing = replace(UNICAST, block_unlisted_ips=False)
     with (
         contextlib.closing(open_ring(LOOPBACK, allowing)) as ring,
@@ -244,7 +244,7 @@ async def test_unlisted_source_when_allowed_is_handed_on_without_a_node():
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_batch_when_peer_is_a_plain_socket_arrives_as_ordinary_datagrams(transport):
+async def test_batch_arrives_as_ordinary_datagrams(transport):
     sent = [bytes([number]) * 1400 for number in range(40)] + [b"tail"]
     node = open_node(1, LOOPBACK[:2], transport, Inbox())
     with contextlib.closing(node), plain_peer(LOOPBACK[1], transport) as peer:
@@ -255,7 +255,7 @@ async def test_batch_when_peer_is_a_plain_socket_arrives_as_ordinary_datagrams(t
 
 @contextlib.contextmanager
 def plain_peer(address, transport):
-    """A peer that knows nothing of batches, as Corosync's sockets are."""
+    """Yield a peer socket without GRO, like Corosync's."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as peer:
         peer.settimeout(SECONDS_MAX)
         group = transport.multicast_address
@@ -268,7 +268,7 @@ def plain_peer(address, transport):
 
 
 @pytest.mark.root
-async def test_batch_when_the_kernel_refuses_segments_goes_out_one_by_one(enter, namespace):
+async def test_batch_falls_back_to_single_sends_without_gso(enter, namespace):
     sent = [bytes([number]) * 1400 for number in range(10)]
 
     run("ip", "-n", namespace, "link", "set", "lo", "mtu", "1300")
@@ -276,7 +276,7 @@ async def test_batch_when_the_kernel_refuses_segments_goes_out_one_by_one(enter,
         with enter():
             ring = open_ring(NAMESPACE_V4, UNICAST)
         with contextlib.closing(ring):
-            ring.transports[0].send_all(sent)  # 1400 bytes do not fit into packets of 1300
+            ring.transports[0].send_all(sent)  # exceeds the MTU of 1300
             await ring.inboxes[1].wait_for(10)
             assert ring.inboxes[1].payloads(1) == ring.inboxes[2].payloads(1) == sent
             assert ring.transports[0].counters.batches_sent == 0
@@ -293,7 +293,7 @@ async def test_batch_when_the_kernel_refuses_segments_goes_out_one_by_one(enter,
     [(("10.78.0.1", "10.78.0.2"), MULTICAST_V4), (("fd78::1", "fd78::2"), MULTICAST_V6)],
     ids=["ipv4", "ipv6"],
 )
-async def test_multicasts_when_the_interface_is_made_anew_are_heard_again(
+async def test_multicast_resumes_after_interface_is_recreated(
     enter, namespace, addresses, transport
 ):
     def make():
@@ -312,7 +312,7 @@ async def test_multicasts_when_the_interface_is_made_anew_are_heard_again(
 
 
 @pytest.mark.root
-async def test_send_when_the_queue_is_full_counts_and_drops(enter, namespace):
+async def test_full_socket_buffer_counts_and_drops(enter, namespace):
     far = (NAMESPACE_V4[0], "10.77.0.200")
 
     run(*f"tc -n {namespace} qdisc add dev ring0 root tbf rate 8kbit burst 70000 limit 50m".split())
@@ -330,7 +330,7 @@ async def test_send_when_the_queue_is_full_counts_and_drops(enter, namespace):
 
 
 @pytest.mark.root
-async def test_send_when_there_is_no_route_counts_and_marks(enter):
+async def test_missing_route_is_counted_and_logged(enter):
     with enter():
         node = open_node(1, (NAMESPACE_V4[0], "10.99.0.1"), UNICAST, inbox := Inbox())
     with contextlib.closing(node):
@@ -341,7 +341,7 @@ async def test_send_when_there_is_no_route_counts_and_marks(enter):
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_node_when_readdressed_is_sent_to_and_known_at_its_new_address(transport):
+async def test_readdressed_node_is_reachable_and_recognised(transport):
     moved = (LOOPBACK[0], f"{LOOP}.0.77", LOOPBACK[2])
     node = open_node(1, LOOPBACK, transport, inbox := Inbox())
     with contextlib.closing(node):
@@ -360,26 +360,26 @@ async def test_node_when_readdressed_is_sent_to_and_known_at_its_new_address(tra
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_open_when_the_address_is_in_use_says_so_in_one_line(transport):
+async def test_address_in_use_raises_config_error(transport):
     with contextlib.closing(open_node(1, LOOPBACK, transport, Inbox())):
         with pytest.raises(ConfigError, match=r"cannot bind to 127[.\d]+\.0\.1:\d+: Address alr"):
             open_node(1, LOOPBACK, transport, Inbox())
 
 
 @pytest.mark.parametrize("transport", [UNICAST, MULTICAST_V4], ids=["udpu", "udp"])
-async def test_open_when_the_address_is_not_local_says_so_in_one_line(transport):
+async def test_non_local_address_raises_one_line_error(transport):
     with pytest.raises(ConfigError, match=r"not an address of this host") as caught:
         open_node(1, ("203.0.113.7", LOOPBACK[1]), transport, Inbox())
     assert "\n" not in str(caught.value)
 
 
-async def test_open_when_the_kind_is_unknown_names_what_is_allowed():
-    with pytest.raises(ConfigError, match="found tcp; allowed ust, knet, udpu, udp"):
+async def test_unknown_transport_error_lists_allowed_values():
+    with pytest.raises(ConfigError, match="'tcp': expected one of ust, knet, udpu, udp"):
         open_node(1, LOOPBACK, replace(UNICAST, kind="tcp"), Inbox())
 
 
 @given(st.lists(st.integers(0, 70_000) | st.sampled_from([1, 1400, 1400, 1400]), max_size=300))
-def test_make_runs_keeps_order_and_every_bound(sizes):
+def test_make_batches_preserves_order_and_limits(sizes):
     datagrams = [bytes(size) for size in sizes]
     runs = make_batches(datagrams)
     assert [data for batch in runs for data in batch] == [data for data in datagrams if data]
@@ -391,7 +391,7 @@ def test_make_runs_keeps_order_and_every_bound(sizes):
         assert len(batch) == 1 or 0 < len(batch[-1]) <= first
 
 
-def test_make_runs_when_sizes_are_equal_fills_each_batch():
+def test_make_batches_fills_batches_of_equal_sizes():
     assert [len(batch) for batch in make_batches([bytes(1000)] * 130)] == [64, 64, 2]
     assert [len(batch) for batch in make_batches([bytes(30_000)] * 5)] == [2, 2, 1]
 
@@ -406,7 +406,7 @@ def test_make_runs_when_sizes_are_equal_fills_each_batch():
         ("192.0.2.1", "192.0.2.1"),
     ],
 )
-def test_source_when_spelt_differently_is_the_same_node(configured, seen):
+def test_source_matches_any_spelling_of_address(configured, seen):
     sources = Sources({configured: NodeId(7)}, block_unlisted=True)
     assert sources.identify((seen, 5405)) == 7
     assert sources.identify(("198.51.100.1", 5405)) < 0

@@ -1,4 +1,4 @@
-"""The sockets of ust and knet, with a stand-in for the machine, on loopback."""
+"""Tests for the socket driver of ust and knet, using a stub machine on loopback."""
 
 import asyncio
 import contextlib
@@ -44,7 +44,7 @@ SECONDS_MAX = 30
 
 
 class End(Inbox):
-    """One node: its transport, its machine, and what both said."""
+    """One node's transport and stub machine, with everything that they report."""
 
     def __init__(self, node, addresses, *, ports=(PORT, PORT + 1), machine=None, **changes):
         super().__init__()
@@ -114,11 +114,11 @@ async def soon(condition):
             await asyncio.sleep(0.005)
 
 
-async def test_transport_keeps_the_contract():
+async def test_transport_contract():
     await check_transport(open_ring)
 
 
-async def test_begin_comes_after_the_limits_of_the_links():
+async def test_link_limits_are_submitted_before_begin():
     with ends(*TWO_LINKS) as (a, _, _):
         assert a.machine.requests == [
             PathLimit(0, LOOPBACK_PAYLOAD),
@@ -127,7 +127,7 @@ async def test_begin_comes_after_the_limits_of_the_links():
         ]
 
 
-async def test_packets_of_one_transmit_reach_each_node_over_each_link_in_one_send_each():
+async def test_transmit_uses_one_batch_per_node_and_link():
     packets = [bytes([number]) * 1199 for number in range(50)] + [b"tail"]
     with ends(*TWO_LINKS) as (a, b, c):
         a.transport.send_all(packets)
@@ -142,8 +142,8 @@ async def test_packets_of_one_transmit_reach_each_node_over_each_link_in_one_sen
 
 
 @pytest.mark.parametrize("max_payload", [1200, 1232, 1452, 1472, 8952, 8972])
-async def test_largest_frame_leaves_in_one_send(max_payload):
-    """Sealed and cut for any max_payload there is: 40 bytes of each packet are headers and tag."""
+async def test_largest_frame_is_sent_in_one_batch(max_payload):
+    """Each packet spends 40 bytes on headers and tag."""
     pieces = -(-SECURE_FRAME_BYTES_MAX // (max_payload - 40))
     packets = [bytes(max_payload)] * (pieces - 1) + [
         bytes(SECURE_FRAME_BYTES_MAX % (max_payload - 40) + 40)
@@ -158,7 +158,7 @@ async def test_largest_frame_leaves_in_one_send(max_payload):
         assert b.transport.counters.bytes_received == sum(map(len, packets))
 
 
-async def test_source_that_no_node_has_is_handed_on_without_a_node():
+async def test_unknown_source_is_passed_on_without_node_id():
     with (
         ends(*LOOPBACK) as (a, _, _),
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger,
@@ -172,10 +172,10 @@ async def test_source_that_no_node_has_is_handed_on_without_a_node():
         assert a.transport.counters.unlisted == 1
 
 
-# -- what the kernel tells ---------------------------------------------------------------------
+# -- failure detection -----------------------------------------------------------------------------
 
 
-async def test_port_of_a_peer_when_closed_is_told():
+async def test_closed_peer_port_produces_hint():
     with ends(*LOOPBACK) as (a, b, c):
         b.close()
         a.transport.send_all([b"token"])
@@ -185,8 +185,8 @@ async def test_port_of_a_peer_when_closed_is_told():
         assert (a.failures, a.log_events) == ([], [])
 
 
-async def test_sends_while_a_port_is_closed_are_not_lost_to_the_others():
-    """Each datagram to the closed port makes the next send fail, whoever that is for."""
+async def test_closed_port_does_not_lose_datagrams_to_other_peers():
+    """An ICMP error on the ring socket would make the next send fail, whatever its target."""
     sent = [b"%d" % number * (1 + number % 3) for number in range(200)]
     with ends(*LOOPBACK) as (a, b, c):
         b.close()
@@ -200,7 +200,7 @@ async def test_sends_while_a_port_is_closed_are_not_lost_to_the_others():
         assert a.log_events == []
 
 
-async def test_batches_while_a_port_is_closed_stay_batches():
+async def test_closed_port_does_not_disable_batching():
     sent = [bytes(1000)] * 20
     with ends(*LOOPBACK) as (a, b, c):
         b.close()
@@ -211,7 +211,7 @@ async def test_batches_while_a_port_is_closed_stay_batches():
         assert a.log_events == []
 
 
-async def test_probes_while_a_port_is_closed_give_one_hint_at_a_time():
+async def test_closed_port_produces_one_hint_per_probe_interval():
     with ends(*LOOPBACK[:2]) as (a, b):
         b.close()
         began = time.monotonic()
@@ -224,7 +224,7 @@ async def test_probes_while_a_port_is_closed_give_one_hint_at_a_time():
 
 @pytest.fixture
 def no_connections(monkeypatch):
-    """As if a firewall let only datagrams pass."""
+    """Simulate a firewall that blocks TCP."""
 
     def refuse(_address):
         raise PermissionError
@@ -233,7 +233,7 @@ def no_connections(monkeypatch):
 
 
 @pytest.mark.usefixtures("no_connections")
-async def test_port_of_a_peer_that_is_gone_is_left_in_peace_until_it_is_back():
+async def test_gone_peer_is_not_probed_until_it_returns():
     with ends(*LOOPBACK[:2]) as (a, b):
         heard = b.transport.counters
         await soon(lambda: heard.port_probes)
@@ -242,14 +242,14 @@ async def test_port_of_a_peer_that_is_gone_is_left_in_peace_until_it_is_back():
         await soon(lambda: a.gone == [2])
         port_probes = heard.port_probes
         await asyncio.sleep(4 * PROBE_SECONDS)
-        assert heard.port_probes <= port_probes + 1  # it may have been on its way
+        assert heard.port_probes <= port_probes + 1  # one probe may have been in flight
         a.machine.effects.append(SessionEstablished(NodeId(2), b"", False))
         a.transport.send_all([])
         await soon(lambda: heard.port_probes > port_probes + 2)
 
 
 @pytest.mark.usefixtures("no_connections")
-async def test_end_of_a_peer_without_connection_is_told_all_the_same():
+async def test_peer_exit_is_detected_without_tcp():
     with ends(*LOOPBACK[:2]) as (a, b):
         b.close()
         await a.until(lambda: a.machine.asked(Unreachable))
@@ -257,7 +257,7 @@ async def test_end_of_a_peer_without_connection_is_told_all_the_same():
 
 
 @pytest.mark.usefixtures("no_connections")
-async def test_probe_is_counted_and_no_packet():
+async def test_probes_are_counted_but_not_passed_on():
     with ends(*LOOPBACK[:2]) as (a, b):
         await soon(lambda: a.transport.counters.port_probes and b.transport.counters.port_probes)
         assert a.machine.sources == []
@@ -265,12 +265,12 @@ async def test_probe_is_counted_and_no_packet():
 
 
 def connected(end):
-    """Whom the node watches over its first link."""
+    """Return the peers that the node watches by TCP on its first link."""
     detector = end.transport._links[0]._failure_detector
     return {node for node in detector._watching if node not in detector._probe._present}
 
 
-async def test_peers_with_connections_send_no_probes_and_the_end_of_one_is_told_by_them(
+async def test_tcp_connection_replaces_probes_and_detects_exit(
     monkeypatch,
 ):
     with ends(*LOOPBACK) as (a, b, c):
@@ -280,7 +280,7 @@ async def test_peers_with_connections_send_no_probes_and_the_end_of_one_is_told_
             await asyncio.sleep(2 * PROBE_SECONDS)
             return [end.transport.counters.port_probes for end in (a, b)]
 
-        assert await probes() == await probes()  # some may come while connections are made
+        assert await probes() == await probes()  # some are sent while connecting
         monkeypatch.setattr(port_probe, "PROBE_SECONDS", 2 * SECONDS_MAX)
         b.close()
         await soon(lambda: a.machine.asked(Unreachable) and c.machine.asked(Unreachable))
@@ -288,7 +288,7 @@ async def test_peers_with_connections_send_no_probes_and_the_end_of_one_is_told_
         assert c.machine.asked(Unreachable) == [Unreachable(NodeId(2), 0)]
 
 
-async def test_connection_when_a_living_peer_ends_it_is_a_hint_and_made_again():
+async def test_connection_closed_by_live_peer_is_hint_and_reopened():
     with ends(*LOOPBACK[:2]) as (a, b):
         await soon(lambda: connected(a) == {2})
         await soon(lambda: b.transport._links[0]._failure_detector._watched_by)
@@ -299,7 +299,7 @@ async def test_connection_when_a_living_peer_ends_it_is_a_hint_and_made_again():
         await soon(lambda: connected(a) == {2})
 
 
-async def test_connection_of_a_new_life_takes_the_place_of_the_former():
+async def test_peer_restart_replaces_connection():
     with ends(*LOOPBACK[:2]) as (a, b):
         await soon(lambda: connected(a) == {2})
         detector = a.transport._links[0]._failure_detector
@@ -311,7 +311,7 @@ async def test_connection_of_a_new_life_takes_the_place_of_the_former():
         assert len(b.transport._links[0]._failure_detector._watched_by) == 1
 
 
-async def test_connection_of_a_stranger_is_closed_and_what_a_node_sends_is_never_read():
+async def test_unlisted_connection_is_closed_and_peer_data_is_never_read():
     loop = asyncio.get_running_loop()
     with ends(*LOOPBACK[:2]) as (a, b):
         await soon(lambda: connected(b) == {1})
@@ -326,19 +326,19 @@ async def test_connection_of_a_stranger_is_closed_and_what_a_node_sends_is_never
         assert (a.machine.sources, a.failures, a.log_events) == ([], [], [])
 
 
-async def test_connections_when_no_descriptor_is_left_wait_for_the_next_look():
+async def test_accepting_resumes_at_next_poll_after_emfile():
     with ends(*LOOPBACK[:2]) as (a, b):
         detector = a.transport._links[0]._failure_detector
         detector._acceptor._back_off(OSError(errno.EMFILE, ""))
         b.transport._poll()
-        await soon(lambda: connected(b) == {1})  # the kernel has accepted it
+        await soon(lambda: connected(b) == {1})  # completed by the kernel's backlog
         await turn_loop(10)
         assert not detector._watched_by
         a.transport._poll()
         await soon(lambda: detector._watched_by)
 
 
-async def test_connections_when_a_stranger_opens_many_take_no_descriptors_and_little_time(
+async def test_connection_flood_is_closed_and_rate_limited(
     monkeypatch,
 ):
     monkeypatch.setattr(failure_detector, "CONNECTIONS_PER_LOOK_MAX", 8)
@@ -362,8 +362,8 @@ async def test_connections_when_a_stranger_opens_many_take_no_descriptors_and_li
         await soon(lambda: closed() == 16)
 
 
-async def test_ring_socket_when_a_port_is_closed_hears_nothing_of_it():
-    """What ICMP says can be forged, and would make the next send or receive fail."""
+async def test_ring_socket_receives_no_icmp_errors():
+    """ICMP errors can be forged and would make the next send or receive fail."""
     with ends(*LOOPBACK[:2]) as (a, b):
         b.close()
         sock = a.transport._links[0]._socket
@@ -373,11 +373,11 @@ async def test_ring_socket_when_a_port_is_closed_hears_nothing_of_it():
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
 
 
-async def test_datagram_larger_than_the_device_is_counted_and_is_no_error():
+async def test_oversized_datagram_is_counted_but_not_an_error():
     with ends(*LOOPBACK[:2]) as (a, b):
         link = a.transport._links[0]
-        link.max_payload = 1000  # as if the device took less
-        a.transport.send_to(NodeId(2), bytes(65_507))  # one byte too many, with the envelope
+        link.max_payload = 1000  # simulate a smaller MTU
+        a.transport.send_to(NodeId(2), bytes(65_507))  # one byte too large with the envelope
         a.transport.send_to(NodeId(2), b"next")
         assert await b.wait_for(1) == [(1, b"next")]
         assert a.transport.counters.too_large == 1
@@ -385,9 +385,7 @@ async def test_datagram_larger_than_the_device_is_counted_and_is_no_error():
 
 
 @pytest.mark.root
-async def test_limit_when_the_device_takes_less_is_told_at_once_and_nothing_is_fragmented(
-    enter, namespace
-):
+async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespace):
     addresses = tuple((f"10.77.0.{last}", f"fd77::{last}") for last in (1, 2))
     mtu = f"ip -n {namespace} link set %s mtu %d"
     with enter(), contextlib.ExitStack() as stack:
@@ -402,7 +400,7 @@ async def test_limit_when_the_device_takes_less_is_told_at_once_and_nothing_is_f
             assert a.transport.counters.too_large == 10
             a.transport.send_all([bytes(1351)] * 5)
             await b.wait_for(10)
-            assert a.transport.counters.batches_sent == 2  # not given up for good
+            assert a.transport.counters.batches_sent == 2  # batching is still enabled
         finally:
             for device, back in (("ring0", 1500), ("lo", 65_536)):
                 run(*(mtu % (device, back)).split())
@@ -412,7 +410,7 @@ async def test_limit_when_the_device_takes_less_is_told_at_once_and_nothing_is_f
 
 
 @pytest.mark.root
-async def test_limit_when_the_device_comes_up_later_is_told_then(enter, namespace):
+async def test_mtu_is_reported_when_interface_comes_up(enter, namespace):
     make_device(namespace, "late0", "10.79.0.1/24", is_up=False)
     with enter(), contextlib.closing(End(1, (("10.79.0.1",), ("10.79.0.2",)))) as a:
         run("ip", "-n", namespace, "link", "set", "late0", "up")
@@ -421,7 +419,7 @@ async def test_limit_when_the_device_comes_up_later_is_told_then(enter, namespac
 
 
 @pytest.mark.root
-async def test_limit_when_the_address_moves_to_another_device_is_that_of_this_one(enter, namespace):
+async def test_mtu_follows_address_to_another_interface(enter, namespace):
     make_device(namespace, "home0", "10.80.0.1/24")
     with enter(), contextlib.closing(End(1, (("10.80.0.1",), ("10.80.0.9",)))) as a:
         run("ip", "-n", namespace, "addr", "flush", "dev", "home0")
@@ -433,7 +431,7 @@ async def test_limit_when_the_address_moves_to_another_device_is_that_of_this_on
 
 
 @pytest.mark.root
-async def test_link_when_the_interface_of_its_address_is_made_anew_is_opened_anew(enter, namespace):
+async def test_link_reopens_after_interface_is_recreated(enter, namespace):
     places = [f"fe80::7{last}" for last in (1, 2)]
     addresses = tuple((f"fd77::{last}", f"{place}%own0") for last, place in enumerate(places, 1))
 
@@ -460,7 +458,7 @@ async def test_link_when_the_interface_of_its_address_is_made_anew_is_opened_ane
 # -- addresses ---------------------------------------------------------------------------------
 
 
-async def test_node_when_readdressed_is_sent_to_and_known_at_its_new_address():
+async def test_readdressed_node_is_reachable_and_recognised():
     moved = (LOOPBACK[0], (f"{LOOP}.1.77",))
     with ends(*LOOPBACK[:2]) as (a, old):
         a.transport.send_to(NodeId(2), b"before")
@@ -478,7 +476,7 @@ async def test_node_when_readdressed_is_sent_to_and_known_at_its_new_address():
         assert len(old.received) == 1
 
 
-async def test_readdress_of_nobody_changes_nothing():
+async def test_readdress_ignores_unknown_node_or_link():
     with ends(*LOOPBACK[:2]) as (a, b):
         for node, link in ((1, 0), (9, 0), (2, 7)):
             a.transport.readdress(NodeId(node), link, f"{LOOP}.1.77")
@@ -486,28 +484,28 @@ async def test_readdress_of_nobody_changes_nothing():
         assert await b.wait_for(1) == [(1, b"token")]
 
 
-async def test_way_that_leads_nowhere_is_counted_and_the_others_are_used():
+async def test_path_without_address_is_counted_and_skipped():
     addresses = (TWO_LINKS[0], (TWO_LINKS[1][0], ""), (TWO_LINKS[2][0], "::1"))
     with ends(*addresses[:1], *addresses[1:2]) as (a, b):
         a.transport.send_to(NodeId(2), b"token")
         assert await b.wait_for(1) == [(1, b"token")]
         assert a.transport.counters.send_errors == 1
     with contextlib.closing(End(1, addresses)) as a:
-        assert a.transport._links[1].target(NodeId(3)) is None  # another family
+        assert a.transport._links[1].target(NodeId(3)) is None  # wrong address family
 
 
-async def test_open_when_no_address_is_there_says_so_in_one_line():
+async def test_open_fails_if_no_address_is_local():
     with pytest.raises(ConfigError, match=r"cannot bind to 192\.0\.2\.1:\d+: .*nodelist"):
         End(1, (("192.0.2.1",), LOOPBACK[1]))
 
 
-async def test_open_when_an_address_is_in_use_leaves_nothing_open():
+async def test_open_fails_if_any_address_is_in_use():
     with ends(*TWO_LINKS[:1]):
         with pytest.raises(ConfigError, match="Address already in use"):
             End(1, ((f"{LOOP}.3.1", f"{LOOP}.2.1"),))
 
 
-async def test_link_whose_address_is_not_there_is_marked_and_opened_when_it_is():
+async def test_link_with_missing_address_is_logged_and_opened_later():
     absent = (LOOPBACK[0][0], "192.0.2.1")
     with contextlib.closing(End(1, (absent, LOOPBACK[1]))) as a:
         assert [marked.event for marked in a.log_events] == [LogEvent.LINK_NOT_OPENED]
@@ -518,10 +516,10 @@ async def test_link_whose_address_is_not_there_is_marked_and_opened_when_it_is()
         assert a.machine.limits() == [(0, LOOPBACK_PAYLOAD), (1, LOOPBACK_PAYLOAD)]
 
 
-# -- the machine's owner -----------------------------------------------------------------------
+# -- callbacks and timers --------------------------------------------------------------------------
 
 
-async def test_what_the_machine_says_of_peers_and_keys_goes_to_its_owner():
+async def test_peer_and_key_events_reach_callbacks():
     adopted = SessionEstablished(NodeId(2), b"kid4", is_new_incarnation=True)
     with ends(*LOOPBACK[:2]) as (a, _):
         marked = Log(LogEvent.LINK_UP, 2)
@@ -531,7 +529,7 @@ async def test_what_the_machine_says_of_peers_and_keys_goes_to_its_owner():
         assert (a.told[1:], a.gone, a.log_events) == ([adopted], [2], [marked])
 
 
-async def test_what_comes_of_a_send_of_the_ring_waits_for_the_loop():
+async def test_effects_of_a_send_are_deferred_to_event_loop():
     with ends(*LOOPBACK[:2]) as (a, _):
         a.machine.effects.append(PeerGone(NodeId(2)))
         a.transport.send_to(NodeId(2), b"token")
@@ -540,7 +538,7 @@ async def test_what_comes_of_a_send_of_the_ring_waits_for_the_loop():
         assert a.gone == [2]
 
 
-async def test_farewell_is_the_last_word():
+async def test_nothing_is_submitted_after_close():
     with ends(*LOOPBACK[:2]) as (a, _):
         a.transport.announce_shutdown()
         a.transport.close()
@@ -551,7 +549,7 @@ async def test_farewell_is_the_last_word():
         assert a.machine.requests[-1] == Shutdown()
 
 
-async def test_timer_follows_the_machines_deadline():
+async def test_timer_follows_machine_deadline():
     with ends(*LOOPBACK[:2]) as (a, _):
         a.machine.due = Nanos(time.monotonic_ns() + 3_600_000 * MS)
         a.transport.submit(KeysChanged())
@@ -563,8 +561,8 @@ async def test_timer_follows_the_machines_deadline():
         assert a.machine.expired[0] >= due
 
 
-async def test_process_that_stood_still_is_told_before_anything_else():
-    """The timer should have come more than half a token time-out ago."""
+async def test_process_pause_is_reported_before_input():
+    """A pause is a timer that is late by more than half the token timeout."""
     half = 1_500 * MS
     with ends(*LOOPBACK[:2]) as (a, b):
         clock = time.monotonic_ns()
@@ -591,7 +589,7 @@ async def test_process_that_stood_still_is_told_before_anything_else():
 
 
 @pytest.mark.parametrize("verb", ["receive", "expire", "drain"])
-async def test_error_of_the_machine_is_told_once_and_closes_everything(verb):
+async def test_machine_error_is_reported_once_and_closes_transport(verb):
     def broken(*_):
         raise AssertionError(verb)
 
@@ -609,7 +607,7 @@ async def test_error_of_the_machine_is_told_once_and_closes_everything(verb):
         assert a.transport._links[0]._socket.fileno() < 0
 
 
-async def test_error_of_the_machine_while_the_ring_sends_goes_to_the_ring():
+async def test_machine_error_during_send_propagates_to_caller():
     def broken(request, now):
         assert not isinstance(request, SendTo), "broken"
 
@@ -619,7 +617,7 @@ async def test_error_of_the_machine_while_the_ring_sends_goes_to_the_ring():
             a.transport.send_to(NodeId(2), b"token")
 
 
-async def test_status_tells_what_the_devices_take():
+async def test_status_reports_interface_limits():
     with ends(*TWO_LINKS[:2]) as (a, _):
         assert a.transport.status() == {
             "peers": [],
@@ -627,7 +625,7 @@ async def test_status_tells_what_the_devices_take():
         }
 
 
-async def test_devices_are_looked_at_again_and_again(monkeypatch):
+async def test_interface_mtu_is_polled(monkeypatch):
     monkeypatch.setattr(linked, "POLL_INTERVAL_SECONDS", 0.001)
     with ends(*LOOPBACK[:1]) as (a,):
         link = a.transport._links[0]
@@ -641,7 +639,7 @@ async def test_devices_are_looked_at_again_and_again(monkeypatch):
 
 @contextlib.contextmanager
 def no_descriptor_left():
-    """As if this program had as many files open as it may."""
+    """Lower the descriptor limit so that no further file can be opened."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with open(os.devnull, "rb") as file:
         lowest = file.fileno()
@@ -652,7 +650,7 @@ def no_descriptor_left():
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-async def test_peer_when_there_is_no_descriptor_to_watch_it_then_watched_later():
+async def test_watch_is_retried_after_emfile():
     with ends(*LOOPBACK[:2]) as (a, _):
         a.transport.watch(NodeId(2), is_present=False)
         with no_descriptor_left():
@@ -665,7 +663,7 @@ async def test_peer_when_there_is_no_descriptor_to_watch_it_then_watched_later()
         await soon(lambda: connected(a) == {2})
 
 
-async def test_link_when_another_one_cannot_be_opened_is_opened_all_the_same():
+async def test_failed_link_does_not_block_opening_others():
     with contextlib.closing(End(1, TWO_LINKS[:1])) as a, ends((f"{LOOP}.3.1",)):
         for number in (0, 1):
             a.transport._links.pop(number).close()

@@ -1,4 +1,4 @@
-"""Who is where on a link: by address, or by address and port where members share one."""
+"""Tests for mapping peers to addresses, and to ports where they share an address."""
 
 from unisono._base.ids import NodeId
 from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
@@ -7,7 +7,7 @@ LINK_PORT = 5405
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
 
 
-def test_node_when_it_has_the_links_port_then_known_by_its_address_alone() -> None:
+def test_node_on_default_port_is_identified_by_address() -> None:
     peers = PeerAddresses("10.0.0.9", LINK_PORT, {ONE: Endpoint("10.0.0.1"), TWO: Endpoint("")})
     assert peers.target(ONE) == ("10.0.0.1", LINK_PORT)
     assert peers.target(TWO) is peers.target(THREE) is None
@@ -15,7 +15,7 @@ def test_node_when_it_has_the_links_port_then_known_by_its_address_alone() -> No
     assert peers.identify(("10.0.0.2", LINK_PORT)) is None
 
 
-def test_nodes_when_they_share_an_address_then_known_by_their_ports() -> None:
+def test_nodes_sharing_address_are_identified_by_port() -> None:
     places = {ONE: Endpoint("10.0.0.1", 7001), TWO: Endpoint("10.0.0.1", 7002)}
     peers = PeerAddresses("10.0.0.1", 7003, places)
     assert [peers.target(node) for node in places] == [("10.0.0.1", 7001), ("10.0.0.1", 7002)]
@@ -27,7 +27,7 @@ def test_nodes_when_they_share_an_address_then_known_by_their_ports() -> None:
     assert peers.count_at("10.0.0.1") == 1
 
 
-def test_node_when_it_moves_then_keeps_its_port_unless_another_is_told() -> None:
+def test_move_keeps_port_unless_given() -> None:
     peers = PeerAddresses("fd00::9", LINK_PORT, {ONE: Endpoint("fd00::1", 7001)})
     peers.move(ONE, "fd00::2")
     assert peers.target(ONE) == ("fd00::2", 7001, 0, 0)
@@ -37,7 +37,7 @@ def test_node_when_it_moves_then_keeps_its_port_unless_another_is_told() -> None
     assert peers.target(TWO) is None, "of another family"
 
 
-def test_node_when_the_interface_to_it_is_gone_then_nowhere() -> None:
+def test_node_behind_missing_interface_has_no_target() -> None:
     peers = PeerAddresses("fe80::9%gone0", LINK_PORT, {ONE: Endpoint("fe80::1%gone0")})
     assert peers.target(ONE) is None
     assert peers.identify(("fe80::1", LINK_PORT)) == ONE

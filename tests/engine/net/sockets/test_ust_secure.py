@@ -1,4 +1,4 @@
-"""The secure transport whole: sockets and the machine, on loopback."""
+"""End-to-end tests of the secure transport on real sockets."""
 
 import asyncio
 import contextlib
@@ -72,7 +72,7 @@ class End(Inbox):
 
 
 async def open_ready(addresses, enter=contextlib.nullcontext):
-    """Three nodes, each of which has heard both others."""
+    """Open three nodes and wait until each has received a frame from both others."""
     with enter():
         made = [End(node, addresses) for node in range(1, len(addresses) + 1)]
     async with asyncio.timeout(SECONDS_MAX):
@@ -93,7 +93,7 @@ def close(made):
     [TWO_LINKS, pytest.param(NAMESPACE, marks=pytest.mark.root)],
     ids=["lo", "veth"],
 )
-async def test_frames_of_every_size_arrive_whole_and_in_order(request, addresses):
+async def test_frames_of_every_size_arrive_intact_and_in_order(request, addresses):
     enter = request.getfixturevalue("enter") if addresses is NAMESPACE else contextlib.nullcontext
     sizes = [1, 1200, 9_000, SECURE_FRAME_BYTES_MAX, 40, SECURE_FRAME_BYTES_MAX]
     frames = [bytes([number]) * size for number, size in enumerate(sizes)]
@@ -109,7 +109,7 @@ async def test_frames_of_every_size_arrive_whole_and_in_order(request, addresses
             assert end.genuine(1) == frames * 20
 
 
-async def test_farewell_of_a_peer_is_heard_at_once():
+async def test_peer_shutdown_is_noticed_immediately():
     made = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
         stack.callback(close, made)
@@ -120,7 +120,7 @@ async def test_farewell_of_a_peer_is_heard_at_once():
                 await asyncio.sleep(0.001)
 
 
-async def test_peer_that_vanishes_is_noticed_by_more_than_its_silence(monkeypatch):
+async def test_peer_crash_is_detected_before_silence_timeout(monkeypatch):
     monkeypatch.setattr("unisono._engine.net.ust.peer.SILENCE_NS", 2 * SECONDS_MAX * SECOND)
     made = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
@@ -132,7 +132,7 @@ async def test_peer_that_vanishes_is_noticed_by_more_than_its_silence(monkeypatc
                 await asyncio.sleep(0.001)
 
 
-async def test_secure_transport_without_keys_is_a_mistake_of_the_caller():
+async def test_plain_factory_rejects_secure_transport():
     settings = Settings(NodeId(1), (), secure_transport(PORT))
     with pytest.raises(UsageError, match="keys"):
         open_transport(

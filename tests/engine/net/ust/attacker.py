@@ -1,9 +1,7 @@
-"""A thief: recorded traffic, and the authkey that was stolen afterwards.
+"""An attacker that has recorded traffic and later stolen the authkey.
 
-Interface:   `Thief(authkey, cluster).rob(recorded)` -> what could be opened; `more` are secrets
-             that a thief cannot have, with which the same code opens everything.
-Invariants:  tries every value that follows from authkey and traffic in every place where a key is
-             needed: as ephemeral secret, as shared secret, as session key, as sender key.
+It tries every value derivable from those as ephemeral secret, shared secret, session key and sender
+key. Given the real secrets as well, the same code decrypts everything, which validates it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -42,7 +40,7 @@ KEY_BYTES = 32
 
 
 class SharedSecret:
-    """Stands in for an ephemeral key of which only the result of the exchange is guessed."""
+    """A stand-in for an ephemeral key whose Diffie-Hellman result is guessed directly."""
 
     def __init__(self, result: bytes) -> None:
         self._result = result
@@ -53,7 +51,7 @@ class SharedSecret:
 
 @dataclass
 class Loot:
-    """How many packets of each type there were and were opened, and what was in them."""
+    """The numbers of packets seen and decrypted, by type, and their contents."""
 
     seen: dict[PacketType, int] = field(default_factory=lambda: dict.fromkeys(PacketType, 0))
     opened: dict[PacketType, int] = field(default_factory=lambda: dict.fromkeys(PacketType, 0))
@@ -64,7 +62,7 @@ class Loot:
 
 @dataclass
 class OutstandingHello:
-    """A recorded HELLO, read with the stolen authkey."""
+    """A recorded HELLO that was decrypted with the stolen authkey."""
 
     initiator: NodeId
     responder: NodeId
@@ -73,7 +71,7 @@ class OutstandingHello:
 
 
 class Thief:
-    """One theft."""
+    """An attacker with the authkey and, optionally, further secrets."""
 
     def __init__(self, authkey: bytes, cluster: str, more: Iterable[bytes] = ()) -> None:
         self.keys = derive(authkey, cluster)
@@ -86,7 +84,7 @@ class Thief:
         self.loot = Loot()
 
     def rob(self, recorded: Iterable[bytes]) -> Loot:
-        """Open what can be opened of these packets."""
+        """Decrypt as many of the recorded packets as possible."""
         packets: dict[PacketType, list[tuple[Header, bytes]]] = {kind: [] for kind in PacketType}
         for packet in dict.fromkeys(recorded):
             header = decode_header(packet)
@@ -128,7 +126,7 @@ class Thief:
                 self._finish(outstanding, answer)
 
     def _finish(self, outstanding: OutstandingHello, answer: Answer) -> None:
-        """Try to be the initiator that receives this ANSWER."""
+        """Try to complete the handshake in the role of the initiator."""
         for state in self._pretenders(outstanding):
             try:
                 payload, grant = decode_payload(state.read(answer.noise))
@@ -145,12 +143,12 @@ class Thief:
             return
 
     def _pretenders(self, outstanding: OutstandingHello) -> Iterator[Handshake]:
-        """The initiator's state after its HELLO, with every guess in the place of its secret."""
+        """Yield the initiator's handshake state with each guess as its ephemeral secret."""
         for guess in self._guesses:
             for secret in (X25519PrivateKey.from_private_bytes(guess), SharedSecret(guess)):
                 state = outstanding.state.copy()
                 state._initiator = True
-                state._ephemeral = secret  # type: ignore[assignment]  # a stand-in
+                state._ephemeral = secret  # type: ignore[assignment]  # may be a SharedSecret
                 yield state
 
     def _check_mac(self, packet: bytes) -> None:
@@ -193,7 +191,7 @@ class Thief:
 
 
 def _obvious(authkey: bytes, keys: ClusterKeys) -> Iterator[bytes]:
-    """What anybody would try who has an authkey."""
+    """Yield the obvious guesses that can be derived from the authkey."""
     yield from (keys.psk, keys.mac1, keys.cookie, keys.kid * 8)
     yield from (bytes([value]) * KEY_BYTES for value in range(4))
     yield b"\x09" + bytes(KEY_BYTES - 1)
@@ -212,7 +210,7 @@ def _first_opened(keys: Sequence[AESGCM], header: Header, packet: bytes) -> byte
 
 
 def _wholes(packets: Sequence[tuple[Header, bytes]]) -> Iterator[tuple[Header, bytes]]:
-    """Frames that were cut into pieces put together again; incomplete ones are left out."""
+    """Yield unfragmented packets and reassembled frames, skipping incomplete ones."""
     pieces: dict[tuple[bytes, int], dict[int, bytes]] = {}
     for header, packet in packets:
         if not header.flags & Flag.FRAGMENT:

@@ -1,4 +1,4 @@
-"""One sender and one receiver of frames, with nothing between them but the test."""
+"""A harness that connects one frame sealer directly to one opener."""
 
 from collections.abc import Sequence
 from random import Random
@@ -19,7 +19,7 @@ PREFIX_BYTES = HEADER_BYTES + FRAGMENT_HEADER_BYTES
 
 
 class Line:
-    """A sealer, an opener that was told its key, and a clock that the test moves."""
+    """A sealer, an opener that has its key, and a manual clock."""
 
     def __init__(self, seed: int = 1, cipher: str = "aes256") -> None:
         self.random = Random(seed)
@@ -32,31 +32,31 @@ class Line:
         self.learn(self.own)
 
     def learn(self, own: OwnKey) -> None:
-        """The receiver is told a key."""
+        """Give the receiver a sender key."""
         self.keys.learn(own.generation, own.secret, own.next_counter)
 
     def frame(self, size: int) -> bytes:
-        """So many bytes that nobody has seen."""
+        """Return a random frame of `size` bytes."""
         return self.random.randbytes(size)
 
     def seal(self, frame: Buffer, max_payload: int = MAX_PAYLOAD) -> list[bytes]:
-        """The packets of a frame."""
+        """Encrypt a frame into packets."""
         return list(self.sealer.seal(self.own, frame, max_payload, self.now))
 
     def open(self, *packets: Buffer) -> list[Buffer]:
-        """All in one read."""
+        """Receive the packets in one read, and return the completed frames."""
         return self.opener.open(joined(packets), self.now)
 
     def open_singly(self, packets: Sequence[Buffer]) -> list[Buffer]:
-        """Each in a read of its own."""
+        """Receive each packet in its own read, and return the completed frames."""
         return [frame for packet in packets for frame in self.open(packet)]
 
     def seal_each(self) -> None:
-        """Somebody told that frames were spoiled."""
+        """Switch the sender to per-fragment encryption."""
         self.sealer.on_corrupted(self.now)
 
     def wait(self, span_ns: int) -> None:
-        """Time passes, and the opener is told when it asked to be."""
+        """Advance the clock, running the opener's timers."""
         end = self.now + span_ns
         while (due := self.opener.deadline) is not None and due <= end:
             self.now = due
@@ -64,13 +64,13 @@ class Line:
         self.now = Nanos(end)
 
     def dropped(self) -> dict[str, int]:
-        """What was counted but deliveries, and the pieces of frames that are counted themselves."""
+        """Return the opener's non-zero counters, except `delivered` and `pieces`."""
         counters = self.opener.counters
         aside = {"delivered", "pieces"}
         return {what: n for what, n in counters.items() if n and what not in aside}
 
     def twin(self, packet: bytes) -> bytes:
-        """What an injector makes of a packet that he sees: the same but its data."""
+        """Return a forgery with the headers of `packet` and a random body."""
         is_piece = decode_header(packet).flags == Flag.FRAGMENT
         kept = PREFIX_BYTES if is_piece else HEADER_BYTES
         return packet[:kept] + self.random.randbytes(len(packet) - kept)

@@ -1,15 +1,15 @@
-"""Forged datagrams: random ones, and genuine ones bent, cut, stretched or sewn together."""
+"""Generation of forged datagrams by corrupting, truncating, extending and splicing real ones."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
 
 FORGERIES = 100_000
-"""Per decoder."""
+"""The number of forgeries per decoder."""
 EXTRA_BYTES_MAX = 64
 
 
 def forgeries(genuine: Sequence[bytes], count: int, seed: int) -> Iterator[bytes]:
-    """`count` datagrams, none of them one of `genuine`; the same for the same seed."""
+    """Yield `count` datagrams that differ from all `genuine` ones, deterministically for `seed`."""
     random = Random(seed)
     known = set(genuine)
     made = 0
@@ -39,7 +39,7 @@ def _forge(genuine: Sequence[bytes], random: Random) -> bytes:
 
 
 def _bent(packet: bytes, random: Random) -> bytes:
-    """One to three bits flipped, in every other one near the beginning."""
+    """Flip one to three bits, half of the time within the first 48 bytes."""
     bent = bytearray(packet)
     scope = min(len(bent), 48) if random.random() < 0.5 else len(bent)
     for _ in range(1 + int(random.random() * 3)):

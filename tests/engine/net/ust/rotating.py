@@ -1,7 +1,7 @@
-"""A cluster of rotations: a ring that orders, sessions that tell, disks that stay, nodes that die.
+"""A simulated cluster of `Rotation` machines, with a ring, sessions, disks and crashes.
 
-Each member follows the ring's order at its own pace; a change of the ring cuts the order somewhere
-after what anybody has seen, and what was not ordered by then is ordered on the next ring.
+Each member consumes the ring's log at its own pace. A membership change truncates the log at or
+after the furthest position read, and the remainder is ordered on the next ring.
 """
 
 from collections.abc import Callable, Iterable
@@ -37,18 +37,18 @@ OLD, NEW, OTHER, *_ = KEYS
 
 
 class Ring:
-    """One configuration and its order, the same for all members, each with its own place in it."""
+    """One configuration's message log, with each member's read position."""
 
     def __init__(self, members: Iterable[int], carried: Iterable[tuple[int, bytes]]) -> None:
         self.members = tuple(sorted(members))
         self.log: list[tuple[int, bytes]] = []
         self.carried = list(carried)
-        """Sent on an earlier ring and not ordered there: behind what this one begins with."""
+        """Messages left over from an earlier ring, to be ordered after the initial reports."""
         self.place = dict.fromkeys(self.members, 0)
 
 
 class World:
-    """The nodes, 1 to `size`, and what happens to them."""
+    """A cluster of nodes 1 to `size`."""
 
     def __init__(self, size: int = 3, seed: int = 1, disks: dict[int, Authkeys] | None = None):
         self.random = Random(seed)
@@ -71,10 +71,10 @@ class World:
             self.boot(node)
         self.meet(self.ids)
 
-    # -- what happens ------------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def boot(self, node: int) -> None:
-        """Start the daemon on the node with what is on its disk; it is alone until `meet`."""
+        """Start a node from the keys on its disk. It has no ring until `form_ring`."""
         keys = self.disks[node]
         context = Context(
             NodeId(node), CLUSTER, Keyring(keys.active.keys), CIPHERS["aes256"], bytes, bytes(16)
@@ -83,7 +83,7 @@ class World:
         self.up[node] = Rotation(context, keys, [NodeId(one) for one in self.ids])
 
     def crash(self, node: int) -> None:
-        """The daemon dies; the others notice."""
+        """Crash a node and form a new ring without it."""
         del self.up[node]
         self.sessions = {pair for pair in self.sessions if node not in pair}
         ring = self.rings.pop(node, None)
@@ -91,7 +91,7 @@ class World:
             self.meet([one for one in ring.members if one != node and one in self.up])
 
     def meet(self, members: Iterable[int]) -> None:
-        """These form a ring; handshakes are made where there is no session."""
+        """Form a ring of `members`, establishing any missing sessions."""
         members = tuple(sorted(members))
         carried: list[tuple[int, bytes]] = []
         for ring in {
@@ -116,7 +116,7 @@ class World:
         made.carried = []
 
     def shake_hands(self, members: Iterable[int]) -> None:
-        """New sessions where one side accepts what the other begins with."""
+        """Establish a session for each pair in which one node accepts the other's active key."""
         for pair in combinations(sorted(members), 2):
             if frozenset(pair) in self.sessions:
                 continue
@@ -131,7 +131,7 @@ class World:
             self.carry(node)
 
     def part(self, *groups: Iterable[int]) -> None:
-        """The nodes see only those of their own group."""
+        """Partition the cluster into `groups`."""
         for group in groups:
             self.meet(node for node in group if node in self.up)
 
@@ -144,7 +144,7 @@ class World:
         force: bool = False,
         seconds: int = 30,
     ) -> int:
-        """An operator at the node; returns the number under which `answers` has the end."""
+        """Submit a command on `node`, and return its key in `answers`."""
         request = next(self._requests)
         command = KeyringAsked(ClientId(1), request, verb, force, seconds * 1_000, argument)
         self.up[node].submit(command, self.now)
@@ -154,7 +154,7 @@ class World:
     def do(
         self, node: int, verb: Verb, argument: bytes = b"", *, force: bool = False
     ) -> CommandResult:
-        """A command, to its end."""
+        """Run a command to completion and return its result."""
         request = self.command(node, verb, argument, force=force)
         self.settle()
         self.pass_time(60 * SECOND, until=lambda: request in self.answers)
@@ -162,7 +162,7 @@ class World:
         return self.answers.get(request, lost)
 
     def pass_time(self, nanoseconds: int, until: Callable[[], bool] = lambda: False) -> None:
-        """Timers fire and their consequences happen."""
+        """Advance virtual time, running timers and delivering messages."""
         end = self.now + nanoseconds
         while not until():
             dues = [due for one in self.up.values() if (due := one.deadline()) is not None]
@@ -177,7 +177,7 @@ class World:
             self.settle()
 
     def settle(self) -> None:
-        """Everything that is ordered is delivered, in whatever interleaving."""
+        """Deliver all ordered messages, in a random interleaving."""
         for _ in range(STEPS_MAX):
             rings = {node: self.rings[node] for node in self.up if node in self.rings}
             behind = [node for node, ring in rings.items() if ring.place[node] < len(ring.log)]
@@ -186,7 +186,7 @@ class World:
             self._deliver(self.random.choice(behind))
         raise AssertionError("the cluster talks for ever")
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _deliver(self, node: int) -> None:
         ring = self.rings[node]
@@ -196,12 +196,12 @@ class World:
         self.carry(node)
 
     def carry(self, node: int) -> None:
-        """What the node wants done, in order, until it wants nothing more."""
+        """Execute a node's effects until none remain."""
         life = self.up[node]
 
         def apply(effect: Effect) -> None:
             self.on_effect(node, effect)
-            if self.up.get(node) is life:  # else it has crashed before this effect
+            if self.up.get(node) is life:  # it may have crashed in `on_effect`
                 self.apply(node, effect)
 
         run_effects(life.drain, apply, lambda: self.up.get(node) is life)
@@ -237,15 +237,15 @@ class World:
             self.up[tell.node].submit(KeyReceived(NodeId(node), tell.record), self.now)
             self.carry(tell.node)
 
-    # -- what is true ------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     def kids(self, role: str) -> dict[int, bytes | None]:
-        """The fingerprint in this role, by node that is up."""
+        """Return each running node's fingerprint for `role`."""
         found = {node: getattr(one.keys, role) for node, one in self.up.items()}
         return {node: key.kid if key is not None else None for node, key in found.items()}
 
     def strangers(self) -> list[tuple[int, int]]:
-        """Pairs (who, whom) in which one begins with what the other does not accept."""
+        """Return the pairs in which the second node does not accept the first one's active key."""
         return [
             (one, other)
             for one in self.up
@@ -254,15 +254,15 @@ class World:
         ]
 
     def can_meet(self, one: int, other: int) -> bool:
-        """Whether a handshake of theirs succeeds, whoever begins."""
+        """Return True if a handshake succeeds in at least one direction."""
         rings = self.contexts[one].keyring, self.contexts[other].keyring
         a, b = rings
         return a.find(b.active.kid) is not None or b.find(a.active.kid) is not None
 
     def errors(self) -> list[CsError]:
-        """How the commands ended."""
+        """Return the result codes of all finished commands."""
         return [answer.error for _, answer in sorted(self.answers.items())]
 
     def logged(self, event: LogEvent) -> list[int]:
-        """The nodes that marked this."""
+        """Return the nodes that have logged `event`."""
         return [node for node, marked in self.log_events if marked.event is event]

@@ -1,4 +1,4 @@
-"""Attacks by a host that sees all traffic, sends as anybody, and holds no key."""
+"""Tests with an attacker that sees all traffic and spoofs addresses, but has no key."""
 
 from random import Random
 
@@ -18,15 +18,15 @@ def kind(packet: bytes) -> int:
 
 
 def formed(count: int) -> Wires:
-    """Machines that have long known each other."""
+    """Return a cluster that has been connected for one second."""
     wires = Wires(count)
     wires.form()
     wires.run(MS_PER_SECOND)
     return wires
 
 
-def test_frame_for_one_node_when_it_is_shown_to_another_then_refused() -> None:
-    """A token given to a second node would let two of them number messages at once."""
+def test_unicast_frame_is_rejected_by_other_nodes() -> None:
+    """A token accepted by a second node would let two nodes assign sequence numbers at once."""
     wires = formed(3)
     gone = len(wires.recorded)
     wires.send(1, b"token", to=2)
@@ -39,8 +39,7 @@ def test_frame_for_one_node_when_it_is_shown_to_another_then_refused() -> None:
     assert wires.frames[3] == []
 
 
-def test_frames_when_unknown_generations_are_forged_then_none_is_held_back() -> None:
-    """Whoever claims that a key is missing must not interrupt those who have it."""
+def test_forged_key_generations_do_not_interrupt_traffic() -> None:
     wires = formed(2)
     random = Random(1)
     sent = 0
@@ -56,10 +55,8 @@ def test_frames_when_unknown_generations_are_forged_then_none_is_held_back() -> 
     assert [text for _, text in wires.frames[1]] == [b"%d" % n for n in range(sent)]
 
 
-def test_packets_withheld_from_a_former_life_when_shown_to_the_present_then_change_nothing() -> (
-    None
-):
-    """A lost KEY or BYE of the life before must neither replace the key nor end the new life."""
+def test_delayed_packets_from_previous_incarnation_are_ignored() -> None:
+    """An old KEY must not replace the current key, and an old BYE must not end the session."""
     wires = formed(2)
     withheld: list[bytes] = []
 
@@ -93,8 +90,8 @@ def test_packets_withheld_from_a_former_life_when_shown_to_the_present_then_chan
     assert wires.frames[1][-1:] == [(2, b"still readable")]
 
 
-def test_hellos_of_a_former_life_when_replayed_then_no_word_of_two_hosts_with_one_id() -> None:
-    """The complaint about two daemons with one node id needs proof that the other lives, too."""
+def test_replayed_hello_is_not_reported_as_duplicate_node_id() -> None:
+    """The warning requires proof that the second daemon is alive."""
     wires = formed(2)
     hellos = [
         packet
@@ -113,8 +110,8 @@ def test_hellos_of_a_former_life_when_replayed_then_no_word_of_two_hosts_with_on
     assert wires.logged(1, LogEvent.NODE_ID_TWICE) == []
 
 
-def test_first_pieces_when_many_are_forged_then_frames_come_through_again_soon() -> None:
-    """Half a frame costs the receiver a bounded place; spoiled frames change how all are sealed."""
+def test_traffic_recovers_from_flood_of_forged_fragments() -> None:
+    """Reassembly memory is bounded, and corrupted frames enable per-fragment encryption."""
     wires = formed(2)
     random = Random(3)
     frame = random.randbytes(9_000)
@@ -123,7 +120,7 @@ def test_first_pieces_when_many_are_forged_then_frames_come_through_again_soon()
         gone = len(wires.recorded)
         wires.send(1, frame)
         genuine = next(packet for source, _, _, packet in wires.recorded[gone:] if source == 1)
-        # The frame's own head with other pieces, and the beginnings of frames that never were.
+        # Forge a fragment of the real frame, and first fragments of frames that do not exist.
         forged = [genuine[:40] + random.randbytes(len(genuine) - 40)]
         forged += [genuine[:24] + random.randbytes(8) + genuine[32:] for _ in range(100)]
         for packet in forged:
@@ -133,8 +130,8 @@ def test_first_pieces_when_many_are_forged_then_frames_come_through_again_soon()
     assert came[-1] - came[4] == len(came) - 5, came
 
 
-def test_places_when_told_to_a_node_whose_members_are_listed_then_its_owner_does_not_hear() -> None:
-    """An owner carries out only what it knows; anything else would end it."""
+def test_peers_record_is_ignored_with_static_membership() -> None:
+    """The driver would fail on an effect for which it has no handler."""
     wires = Wires(2)
     wires.form()
     before = list(wires.events[2])

@@ -1,4 +1,4 @@
-"""Cliques: the group of every node, for all sets of broken pairs among up to six nodes."""
+"""Tests of clique selection, exhaustive for up to six nodes."""
 
 from collections.abc import Iterator
 from itertools import combinations, islice
@@ -21,7 +21,7 @@ def broken_map(nodes: range, pairs: tuple[Pair, ...]) -> dict[NodeId, set[NodeId
 
 
 def graphs(count: int) -> Iterator[dict[NodeId, set[NodeId]]]:
-    """Every set of broken pairs among so many nodes."""
+    """Yield every set of broken pairs among `count` nodes."""
     nodes = range(1, count + 1)
     pairs = [(NodeId(one), NodeId(other)) for one, other in combinations(nodes, 2)]
     for bits in range(1 << len(pairs)):
@@ -29,7 +29,7 @@ def graphs(count: int) -> Iterator[dict[NodeId, set[NodeId]]]:
 
 
 def oracle(votes: dict[NodeId, int], broken: dict[NodeId, set[NodeId]]) -> set[frozenset[NodeId]]:
-    """The groups, by trying every set of nodes."""
+    """Compute the cliques by brute force."""
     rest, groups = set(votes), set()
     while rest:
         sets = [
@@ -47,7 +47,7 @@ def oracle(votes: dict[NodeId, int], broken: dict[NodeId, set[NodeId]]) -> set[f
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5])
-def test_cliques_when_any_pairs_are_broken_then_groups_are_as_by_trying_all(count: int) -> None:
+def test_cliques_match_brute_force(count: int) -> None:
     votes = {NodeId(node): 1 for node in range(1, count + 1)}
     for broken in graphs(count):
         groups = {clique_of(node, votes, broken) for node in votes}
@@ -56,14 +56,14 @@ def test_cliques_when_any_pairs_are_broken_then_groups_are_as_by_trying_all(coun
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(8))
-def test_cliques_when_six_nodes_have_votes_then_groups_are_as_by_trying_all(part: int) -> None:
+def test_weighted_cliques_match_brute_force(part: int) -> None:
     votes = {NodeId(node): number for node, number in enumerate((2, 1, 1, 3, 0, 1), 1)}
     for broken in islice(graphs(6), part, None, 8):
         groups = {clique_of(node, votes, broken) for node in votes}
         assert groups == oracle(votes, broken), broken
 
 
-def test_cliques_when_a_majority_hears_each_other_then_one_majority_is_a_group() -> None:
+def test_connected_majority_always_forms_a_clique() -> None:
     votes = {NodeId(node): 1 for node in range(1, 6)}
     for broken in graphs(5):
         has_majority = any(
@@ -75,7 +75,7 @@ def test_cliques_when_a_majority_hears_each_other_then_one_majority_is_a_group()
 
 
 @pytest.mark.parametrize("share", [0.02, 0.5])
-def test_cliques_when_64_nodes_are_broken_at_random_then_all_of_a_group_agree(share: float) -> None:
+def test_clique_members_agree_in_large_random_graph(share: float) -> None:
     random = Random(str(share))
     nodes = range(1, 65)
     pairs = [

@@ -1,4 +1,4 @@
-"""MACs and cookies: bound to the key, to the message, to the address and to the time."""
+"""Tests that MACs and cookies are bound to the key, message, address and time."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def jar_with_cookie(address: bytes = HERE) -> tuple[CookieJar, bytes]:
     return jar, open_cookie(KEYS, jar.issue(KEYS, address, NONCE, mac), mac)
 
 
-def test_first_mac_when_key_or_body_differ_then_refused() -> None:
+def test_first_mac_depends_on_key_and_body() -> None:
     mac = first_mac(KEYS, BODY)
     assert len(mac) == 16
     assert is_first_mac(KEYS, BODY, mac)
@@ -38,7 +38,7 @@ def test_first_mac_when_key_or_body_differ_then_refused() -> None:
     assert not is_first_mac(KEYS, BODY + b".", mac)
 
 
-def test_cookie_when_issued_then_opens_for_the_message_it_answers_only() -> None:
+def test_cookie_is_bound_to_key_and_message() -> None:
     jar, cookie = jar_with_cookie()
     reply = jar.issue(KEYS, HERE, NONCE, first_mac(KEYS, BODY))
     assert cookie not in reply.sealed
@@ -47,7 +47,7 @@ def test_cookie_when_issued_then_opens_for_the_message_it_answers_only() -> None
             open_cookie(keys, reply, mac)
 
 
-def test_second_mac_when_made_with_the_cookie_then_accepted_from_its_address_only() -> None:
+def test_second_mac_is_bound_to_source_address() -> None:
     jar, cookie = jar_with_cookie()
     mac = second_mac(cookie, BODY)
     assert jar.accepts(HERE, BODY, mac)
@@ -57,7 +57,7 @@ def test_second_mac_when_made_with_the_cookie_then_accepted_from_its_address_onl
     assert not jar.accepts(HERE, BODY, NO_MAC)
 
 
-def test_cookie_when_the_secret_is_renewed_then_accepted_once_more_and_then_not() -> None:
+def test_cookie_survives_one_secret_renewal() -> None:
     jar, cookie = jar_with_cookie()
     mac = second_mac(cookie, BODY)
     later = Nanos(START + COOKIE_LIFETIME_NS)
@@ -69,7 +69,7 @@ def test_cookie_when_the_secret_is_renewed_then_accepted_once_more_and_then_not(
     assert not jar.accepts(HERE, BODY, mac)
 
 
-def test_cookie_when_nothing_was_asked_for_long_then_the_former_secret_is_not_kept() -> None:
+def test_expired_secret_is_not_kept_on_renewal() -> None:
     jar, cookie = jar_with_cookie()
     jar.renew(b"2" * 32, Nanos(START + 2 * COOKIE_LIFETIME_NS))
     assert not jar.accepts(HERE, BODY, second_mac(cookie, BODY))

@@ -1,6 +1,7 @@
-"""A hundred thousand forgeries for every decoder and for the whole machine.
+"""Fuzz tests with 100,000 forged packets per decoder and for the whole transport.
 
-A decoder answers each with a value or WireError; the machine counts each and goes on.
+A decoder must return a value or raise `WireError`. The transport must count each packet and keep
+working.
 """
 
 from collections import Counter
@@ -69,7 +70,7 @@ def header(kind: PacketType) -> Header:
 
 
 def packet_of(kind: PacketType) -> bytes:
-    """A well-formed packet of this type."""
+    """Return a well-formed packet of the given type."""
     match kind:
         case PacketType.HELLO:
             return encode_hello(header(kind), NodeId(2), bytes(88)) + MACS
@@ -117,7 +118,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], Sequence[bytes], int]] = {
 
 @pytest.mark.parametrize("name", DECODERS)
 @pytest.mark.long
-def test_decoder_when_datagrams_are_forged_then_a_value_or_wire_error(name: str) -> None:
+def test_decoder_raises_only_wire_error_on_forgeries(name: str) -> None:
     decode, genuine, count = DECODERS[name]
     outcomes: Counter[str] = Counter()
     for packet in forgeries(genuine, count, seed=len(name)):
@@ -134,7 +135,7 @@ def test_decoder_when_datagrams_are_forged_then_a_value_or_wire_error(name: str)
 
 
 def counted(wires: Wires, number: int) -> Counter[str]:
-    """What machine `number` has dropped, by reason."""
+    """Return the drop counters of node `number`, summed over its peers."""
     status = wires.machines[number].status(wires.now)
     dropped, peers = status["dropped"], status["peers"]
     assert isinstance(dropped, dict)
@@ -146,7 +147,7 @@ def counted(wires: Wires, number: int) -> Counter[str]:
 
 
 def recording(wires: Wires, kinds: Sequence[PacketType]) -> list[bytes]:
-    """Each genuine packet of these types that node 1 sent to node 2."""
+    """Return the recorded packets of the given types from node 1 to node 2."""
     return [
         packet
         for source, node, _, packet in wires.recorded
@@ -155,7 +156,7 @@ def recording(wires: Wires, kinds: Sequence[PacketType]) -> list[bytes]:
 
 
 def busy(count: int = 3) -> Wires:
-    """Machines that have exchanged packets of every type."""
+    """Return a cluster that has exchanged handshakes, records and fragmented frames."""
     wires = Wires(count)
     wires.form()
     for number in range(40):
@@ -175,20 +176,20 @@ def busy(count: int = 3) -> Wires:
 )
 @pytest.mark.parametrize("source", [1, None])
 @pytest.mark.long
-def test_machine_when_datagrams_are_forged_then_each_is_counted_and_nothing_changes(
+def test_forgeries_are_counted_and_change_nothing(
     kinds: Sequence[PacketType], count: int, source: int | None
 ) -> None:
     wires = busy()
     genuine = recording(wires, kinds)
     assert genuine
-    # While nobody asks for cookies the second MAC means nothing, so these are as good as genuine.
+    # MAC2 is ignored unless cookies are required, so these forgeries are valid HELLOs.
     greetings = {packet[:-MAC_BYTES] for packet in genuine if packet[1] & 0x0F == PacketType.HELLO}
     frames = {number: list(frames) for number, frames in wires.frames.items()}
     before, events = counted(wires, 2), len(wires.events[2])
     uncounted = 0
     for number, packet in enumerate(forgeries(genuine, count, seed=len(kinds))):
         wires.hand(2, [packet], source)
-        # A forged piece waits for others; it is its frame that is counted, as lost or spoiled.
+        # A forged fragment is not counted itself; its frame is, as lost or spoiled.
         is_piece = packet[1:4] == PIECE_HEAD and len(packet) > HEADER_BYTES
         uncounted += is_piece or packet[:-MAC_BYTES] in greetings
         if number % 500 == 0:

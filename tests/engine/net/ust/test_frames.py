@@ -1,4 +1,4 @@
-"""Frames on their way from a sealer to an opener: cut, lost, late, doubled, of several keys."""
+"""Tests for frame encryption and fragmentation under loss, reordering and key changes."""
 
 from itertools import chain
 
@@ -29,7 +29,7 @@ DATAGRAM_BYTES_MAX = 65_507
 
 
 def sizes(max_payload: int) -> list[int]:
-    """Sizes of frames at which something changes."""
+    """Return the frame sizes around each fragmentation boundary."""
     edge = max_payload - HEADER_BYTES - TAG_BYTES
     cut = 2 * (max_payload - 40) - TAG_BYTES
     cut_each = 2 * (max_payload - 56)
@@ -41,7 +41,7 @@ def sizes(max_payload: int) -> list[int]:
 @pytest.mark.parametrize("each", [False, True])
 @pytest.mark.parametrize("max_payload", MAX_PAYLOADS)
 @pytest.mark.parametrize("cipher", CIPHERS)
-def test_frame_of_any_size_when_sealed_then_fits_one_send_and_opens(
+def test_frame_of_any_size_fits_one_batch_and_round_trips(
     cipher: str, max_payload: int, each: bool
 ) -> None:
     line = Line(cipher=cipher)
@@ -60,14 +60,14 @@ def test_frame_of_any_size_when_sealed_then_fits_one_send_and_opens(
 
 
 @pytest.mark.parametrize("max_payload", MAX_PAYLOADS)
-def test_frame_when_it_just_fits_then_one_packet_without_flags(max_payload: int) -> None:
+def test_exactly_fitting_frame_is_not_fragmented(max_payload: int) -> None:
     line = Line()
     fitting = min(max_payload - HEADER_BYTES - TAG_BYTES, SECURE_FRAME_BYTES_MAX)
     [packet] = line.seal(line.frame(fitting), max_payload)
     assert decode_header(packet).flags == 0
 
 
-def test_large_frame_when_sealed_then_one_counter_one_frame_number_and_nothing_in_clear() -> None:
+def test_fragments_share_one_header_and_hide_plaintext() -> None:
     line = Line()
     frame = bytes(5_000)
     first, second = line.seal(frame), line.seal(frame)
@@ -80,7 +80,7 @@ def test_large_frame_when_sealed_then_one_counter_one_frame_number_and_nothing_i
     assert all(bytes(16) not in packet for packet in first)
 
 
-def test_frame_when_each_piece_is_sealed_then_each_has_its_own_counter() -> None:
+def test_separately_sealed_fragments_have_own_counters() -> None:
     line = Line()
     line.seal_each()
     headers = [decode_header(packet) for packet in line.seal(line.frame(5_000))]
@@ -88,7 +88,7 @@ def test_frame_when_each_piece_is_sealed_then_each_has_its_own_counter() -> None
     assert {header.flags for header in headers} == {Flag.SEALED_FRAGMENT}
 
 
-def test_frame_when_larger_than_any_then_usage_error() -> None:
+def test_oversized_frame_is_rejected() -> None:
     line = Line()
     with pytest.raises(UsageError):
         line.seal(bytes(70_000))
@@ -96,7 +96,7 @@ def test_frame_when_larger_than_any_then_usage_error() -> None:
         line.seal(bytes(100), 40)
 
 
-def test_sealer_when_told_of_spoiled_frames_then_seals_each_until_a_minute_of_silence() -> None:
+def test_per_fragment_sealing_lasts_a_minute_after_last_report() -> None:
     line = Line()
     assert line.sealer.on_corrupted(line.now)
     line.now = Nanos(line.now + PER_FRAGMENT_NS - 1)
@@ -108,11 +108,11 @@ def test_sealer_when_told_of_spoiled_frames_then_seals_each_until_a_minute_of_si
     assert line.sealer.on_corrupted(line.now)
 
 
-# -- how reads divide them -----------------------------------------------------------------------
+# -- read boundaries -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("each", [False, True])
-def test_frames_when_read_in_any_division_then_in_order(each: bool) -> None:
+def test_frames_arrive_in_order_for_any_read_boundaries(each: bool) -> None:
     line = Line()
     if each:
         line.seal_each()
@@ -131,7 +131,7 @@ def test_frames_when_read_in_any_division_then_in_order(each: bool) -> None:
 
 
 @pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
-def test_frame_when_read_into_a_buffer_that_is_used_again_then_unharmed(
+def test_read_buffer_can_be_reused(
     kind: type[bytes] | type[bytearray] | type[memoryview],
 ) -> None:
     line = Line()
@@ -148,10 +148,10 @@ def test_frame_when_read_into_a_buffer_that_is_used_again_then_unharmed(
 
 @settings(max_examples=examples(150))
 @given(st.data())
-def test_frames_when_lost_late_and_doubled_then_each_whole_one_comes_once(
+def test_complete_frames_arrive_once_under_loss_and_duplication(
     data: st.DataObject,
 ) -> None:
-    """A frame comes exactly if each of its pieces does, in the order in which they get whole."""
+    """A frame is delivered exactly when its last missing fragment arrives."""
     line = Line(data.draw(st.integers(0, 1_000)))
     if data.draw(st.booleans()):
         line.seal_each()
@@ -173,13 +173,13 @@ def test_frames_when_lost_late_and_doubled_then_each_whole_one_comes_once(
         opened += line.open(*(packet for _, packet in sent[at : at + reads]))
     assert opened == expected
     assert set(line.dropped()) <= {"replayed"}
-    # Nothing that is left over harms anybody.
+    # Leftover fragments expire without being reported as corruption.
     line.wait(REASSEMBLY_TIMEOUT_NS)
     assert line.opener.deadline is None
     assert line.opener.take_corrupted() == 0
 
 
-def test_pieces_of_two_frames_when_interleaved_then_both_come() -> None:
+def test_interleaved_fragments_are_reassembled() -> None:
     line = Line()
     frames = [line.frame(9_000), line.frame(9_000)]
     woven = chain.from_iterable(zip(*map(line.seal, frames), strict=True))
@@ -187,11 +187,11 @@ def test_pieces_of_two_frames_when_interleaved_then_both_come() -> None:
     assert line.dropped() == {}
 
 
-# -- loss and time -------------------------------------------------------------------------------
+# -- loss and timeouts -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("each", [False, True])
-def test_partial_frame_when_a_second_old_then_lost_and_nobody_accused(each: bool) -> None:
+def test_partial_frame_times_out_as_lost(each: bool) -> None:
     line = Line()
     if each:
         line.seal_each()
@@ -207,8 +207,8 @@ def test_partial_frame_when_a_second_old_then_lost_and_nobody_accused(each: bool
     assert line.open(packets[-1]) == []
 
 
-def test_partial_frames_when_many_lose_a_piece_then_nobody_is_accused() -> None:
-    """Full speed with a frame in twenty lost: the table is full, and yet no attack."""
+def test_packet_loss_is_not_reported_as_corruption() -> None:
+    """Losing one frame in twenty at full speed fills the reassembly table."""
     line = Line()
     for number in range(2_000):
         packets = line.seal(line.frame(2_000), 1_200)
@@ -219,8 +219,8 @@ def test_partial_frames_when_many_lose_a_piece_then_nobody_is_accused() -> None:
     assert 0 < line.opener.counters["lost"] <= 100
 
 
-def test_frame_when_whole_copies_come_over_two_links_then_once() -> None:
-    """Link mode active: the first copy may lack a piece, which nobody waits for afterwards."""
+def test_frame_sent_over_two_links_is_delivered_once() -> None:
+    """In active mode the first copy may be incomplete; its fragments must not linger."""
     line = Line()
     frame = line.frame(5_000)
     packets = line.seal(frame)
@@ -231,11 +231,11 @@ def test_frame_when_whole_copies_come_over_two_links_then_once() -> None:
     assert line.dropped() == {"replayed": len(packets)}
 
 
-# -- whose, and under which key ------------------------------------------------------------------
+# -- senders and keys ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("size", [10, 5_000])
-def test_frame_when_of_another_sender_then_foreign(size: int) -> None:
+def test_frame_from_wrong_sender_is_dropped(size: int) -> None:
     line = Line()
     other = OwnKey(line.cipher, NodeId(4), 1, line.own.secret)
     packets = line.sealer.seal(other, line.frame(size), MAX_PAYLOAD, line.now)
@@ -245,7 +245,7 @@ def test_frame_when_of_another_sender_then_foreign(size: int) -> None:
 
 @pytest.mark.parametrize("each", [False, True])
 @pytest.mark.parametrize("size", [10, 5_000])
-def test_frame_for_one_node_when_sealed_then_opens_there_alone(size: int, each: bool) -> None:
+def test_unicast_frame_opens_only_at_its_target(size: int, each: bool) -> None:
     line = Line()
     if each:
         line.seal_each()
@@ -257,7 +257,7 @@ def test_frame_for_one_node_when_sealed_then_opens_there_alone(size: int, each: 
 
 @pytest.mark.parametrize("each", [False, True])
 @pytest.mark.parametrize("size", [10, 5_000])
-def test_frame_when_its_generation_is_unknown_then_asked_for_once(size: int, each: bool) -> None:
+def test_unknown_generation_is_reported_once(size: int, each: bool) -> None:
     line = Line()
     if each:
         line.seal_each()
@@ -274,7 +274,7 @@ def test_frame_when_its_generation_is_unknown_then_asked_for_once(size: int, eac
     assert line.opener.take_unknown() is None
 
 
-def test_large_frame_when_the_first_of_a_newer_key_then_the_older_goes() -> None:
+def test_fragmented_frame_under_new_key_expires_old_key() -> None:
     line = Line()
     older, line.own = line.own, OwnKey(line.cipher, SENDER, 2, line.random.randbytes(32))
     line.learn(line.own)
@@ -290,8 +290,8 @@ def test_large_frame_when_the_first_of_a_newer_key_then_the_older_goes() -> None
     assert line.dropped() == {"unknown": 1}
 
 
-def test_pieces_when_their_key_was_dropped_meanwhile_then_pushed_out_like_any() -> None:
-    """A restarted peer has other keys; what its former life began is no reason to fall over."""
+def test_fragments_under_discarded_key_are_evicted_safely() -> None:
+    """Partial frames from before a peer's restart refer to a key that no longer exists."""
     line = Line()
     line.open(line.seal(bytes(5_000))[0])
     line.keys.forget()

@@ -1,4 +1,4 @@
-"""Frames and somebody who sees all packets, sends as anybody, and has no key."""
+"""Tests of frame reassembly against an attacker that can inject packets but has no key."""
 
 from collections.abc import Callable
 from struct import pack
@@ -17,11 +17,11 @@ from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType
 
 LARGE = 9_000
-"""Seven pieces."""
+"""The size of a frame with seven fragments."""
 
 
 def forged_piece(line: Line, count: int = 2, step: int = 1_000) -> bytes:
-    """The first piece of a frame that there never was."""
+    """Return the first fragment of a frame that was never sent."""
     random = line.random
     salt, counter, frame = (random.getrandbits(bits) for bits in (32, 40, 64))
     header = Header(PacketType.GROUP, Flag.FRAGMENT, 1, SENDER, salt, counter)
@@ -33,7 +33,7 @@ def held_bytes(line: Line) -> int:
     return sum(partial.bytes for partial in line.opener._unverified._partials.values())
 
 
-# -- forged pieces of true frames ----------------------------------------------------------------
+# -- forged fragments of real frames ---------------------------------------------------------------
 
 
 def before_each(packets: list[bytes], twin: Callable[[bytes], bytes]) -> list[bytes]:
@@ -41,7 +41,7 @@ def before_each(packets: list[bytes], twin: Callable[[bytes], bytes]) -> list[by
 
 
 @pytest.mark.parametrize("reads", [1, 5, 1_000])
-def test_frames_when_every_piece_has_a_forged_twin_before_it_then_lost_and_told(reads: int) -> None:
+def test_forged_fragments_corrupt_frames_and_are_reported(reads: int) -> None:
     line = Line()
     frames = 10
     for _ in range(frames):
@@ -56,9 +56,7 @@ def test_frames_when_every_piece_has_a_forged_twin_before_it_then_lost_and_told(
 
 @pytest.mark.parametrize("reads", [1, 5, 1_000])
 @pytest.mark.parametrize("size", [10, LARGE, 62_400])
-def test_frames_when_each_piece_is_sealed_then_forged_twins_stop_none(
-    size: int, reads: int
-) -> None:
+def test_per_fragment_sealing_defeats_forged_fragments(size: int, reads: int) -> None:
     line = Line()
     line.seal_each()
     count = 0
@@ -74,8 +72,8 @@ def test_frames_when_each_piece_is_sealed_then_forged_twins_stop_none(
     assert line.opener.take_corrupted() == 0
 
 
-def test_ring_when_injector_stays_then_one_frame_lost_and_all_others_come() -> None:
-    """The whole cure: spoiled, told, sealed one by one."""
+def test_persistent_injector_costs_only_one_frame() -> None:
+    """The first corrupted frame is reported, and the sender switches to per-fragment sealing."""
     line = Line()
     opened = []
     for _ in range(100):
@@ -86,7 +84,7 @@ def test_ring_when_injector_stays_then_one_frame_lost_and_all_others_come() -> N
     assert len(opened) == 99
 
 
-def test_frame_when_its_twin_comes_too_late_then_not_touched() -> None:
+def test_forgery_after_delivery_has_no_effect() -> None:
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -97,7 +95,7 @@ def test_frame_when_its_twin_comes_too_late_then_not_touched() -> None:
     assert line.opener.deadline is None
 
 
-def test_frame_when_whole_in_one_read_then_an_earlier_forged_piece_does_not_matter() -> None:
+def test_complete_batch_overrides_earlier_forged_fragment() -> None:
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -108,7 +106,7 @@ def test_frame_when_whole_in_one_read_then_an_earlier_forged_piece_does_not_matt
 
 
 @in_one_test("at", range(7))
-def test_frame_when_a_piece_is_forged_within_the_read_then_others_of_the_read_come(at: int) -> None:
+def test_forged_fragment_does_not_affect_other_frames_in_read(at: int) -> None:
     line = Line()
     before, after = line.frame(10), line.frame(LARGE)
     packets = line.seal(line.frame(LARGE))
@@ -117,8 +115,7 @@ def test_frame_when_a_piece_is_forged_within_the_read_then_others_of_the_read_co
     assert line.dropped() == {"spoiled": 1}
 
 
-def test_pieces_when_a_forger_claims_another_size_or_number_then_the_true_ones_come() -> None:
-    """Pieces that do not agree in every number are not of one frame."""
+def test_fragments_with_different_geometry_are_kept_apart() -> None:
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -136,8 +133,8 @@ def test_pieces_when_a_forger_claims_another_size_or_number_then_the_true_ones_c
 
 
 @pytest.mark.parametrize("size", [0, 17, 1_431, 1_433])
-def test_piece_when_forged_with_another_size_than_its_place_then_dropped(size: int) -> None:
-    """In one read with true pieces, where only the first one's numbers are decoded."""
+def test_fragment_of_wrong_size_is_dropped(size: int) -> None:
+    """Within one read, only the first fragment's header is fully decoded."""
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -150,7 +147,7 @@ def test_piece_when_forged_with_another_size_than_its_place_then_dropped(size: i
 # -- floods --------------------------------------------------------------------------------------
 
 
-def test_table_when_flooded_then_bounded_and_told() -> None:
+def test_flood_is_bounded_and_reported() -> None:
     line = Line()
     flood = 10 * SECURE_PARTIAL_FRAMES_MAX
     for _ in range(flood):
@@ -159,7 +156,7 @@ def test_table_when_flooded_then_bounded_and_told() -> None:
     assert line.opener.take_corrupted() == flood - SECURE_PARTIAL_FRAMES_MAX
 
 
-def test_table_when_flooded_with_large_pieces_then_bounded_in_bytes(
+def test_flood_of_large_fragments_is_bounded_in_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("unisono._engine.net.links.assembly.SECURE_PARTIAL_BYTES_MAX", 100_000)
@@ -174,11 +171,11 @@ def test_table_when_flooded_with_large_pieces_then_bounded_in_bytes(
     assert line.opener._unverified._bytes == 0
 
 
-def test_bounds_of_the_table_when_filled_with_the_largest_frames_then_both_are_met() -> None:
+def test_byte_limit_is_reachable_within_frame_limit() -> None:
     assert SECURE_PARTIAL_FRAMES_MAX * 65_600 >= SECURE_PARTIAL_BYTES_MAX
 
 
-def test_frame_when_pushed_out_by_a_flood_then_lost_and_each_piece_sealed_gets_through() -> None:
+def test_per_fragment_sealing_survives_eviction_flood() -> None:
     line = Line()
 
     def flood() -> None:
@@ -198,8 +195,8 @@ def test_frame_when_pushed_out_by_a_flood_then_lost_and_each_piece_sealed_gets_t
     assert line.open(*others) == [frame]
 
 
-def test_whole_frames_when_flooded_then_come_all_the_same() -> None:
-    """Pieces that are read together do not need the table."""
+def test_complete_batches_survive_flood() -> None:
+    """Fragments that arrive in one read bypass the reassembly table."""
     line = Line()
     for _ in range(200):
         line.open(forged_piece(line))
@@ -207,8 +204,8 @@ def test_whole_frames_when_flooded_then_come_all_the_same() -> None:
         assert line.open(*line.seal(frame)) == [frame]
 
 
-def test_partial_frame_when_pushed_out_after_it_was_opened_from_copies_then_no_loss() -> None:
-    """Under another frame number its pieces open just as well, and the rest is nobody's loss."""
+def test_evicting_already_delivered_frame_is_not_corruption() -> None:
+    """The frame ID is not authenticated, so copies with another ID can complete the frame."""
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -220,7 +217,7 @@ def test_partial_frame_when_pushed_out_after_it_was_opened_from_copies_then_no_l
     assert line.opener.take_corrupted() == 0
 
 
-def test_partial_frame_when_pushed_out_late_then_lost_on_its_way_not_spoiled() -> None:
+def test_evicting_old_partial_frame_counts_as_loss() -> None:
     line = Line()
     line.open(line.seal(bytes(LARGE))[0])
     line.now = Nanos(line.now + LOSS_AGE_NS)
@@ -229,7 +226,7 @@ def test_partial_frame_when_pushed_out_late_then_lost_on_its_way_not_spoiled() -
     assert line.dropped() == {"lost": 1}
 
 
-def test_sealed_pieces_when_too_many_begin_then_the_oldest_goes_and_nobody_is_accused() -> None:
+def test_evicting_authenticated_fragments_counts_as_loss() -> None:
     line = Line()
     line.seal_each()
     begun = [line.seal(line.frame(LARGE)) for _ in range(SECURE_PARTIAL_FRAMES_MAX + 1)]
@@ -246,9 +243,7 @@ def test_sealed_pieces_when_too_many_begin_then_the_oldest_goes_and_nobody_is_ac
 @pytest.mark.parametrize("reads", [1, 3, 1_000])
 @pytest.mark.parametrize("each", [False, True])
 @pytest.mark.parametrize("size", [10, LARGE])
-def test_packets_when_replayed_then_each_is_counted_and_nothing_is_told(
-    size: int, each: bool, reads: int
-) -> None:
+def test_replayed_packets_are_counted_but_not_reported(size: int, each: bool, reads: int) -> None:
     line = Line()
     if each:
         line.seal_each()
@@ -262,8 +257,8 @@ def test_packets_when_replayed_then_each_is_counted_and_nothing_is_told(
     assert line.opener.deadline is None
 
 
-def test_frame_when_replayed_under_another_frame_number_then_not_delivered_again() -> None:
-    """The frame's number is not sealed, and need not be: the counter is."""
+def test_replay_with_new_frame_id_is_rejected() -> None:
+    """The frame ID is not authenticated, but the counter is."""
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
@@ -273,7 +268,7 @@ def test_frame_when_replayed_under_another_frame_number_then_not_delivered_again
     assert line.open_singly(renamed) == []
 
 
-def test_frames_when_recorded_before_the_key_was_learnt_then_replays() -> None:
+def test_frames_sent_before_key_distribution_are_replays() -> None:
     line = Line()
     line.own = OwnKey(line.cipher, SENDER, 2, line.random.randbytes(32))
     recorded = [line.seal(line.frame(size)) for size in (10, LARGE)]
@@ -282,7 +277,7 @@ def test_frames_when_recorded_before_the_key_was_learnt_then_replays() -> None:
     assert line.dropped() == {"replayed": sum(map(len, recorded))}
 
 
-def test_forged_counters_when_huge_then_move_no_window() -> None:
+def test_forged_counter_does_not_move_replay_window() -> None:
     line = Line()
     for flags in (0, Flag.FRAGMENT, Flag.SEALED_FRAGMENT):
         header = Header(PacketType.GROUP, flags, 1, SENDER, 0, 2**64 - 1).encode()
@@ -291,7 +286,7 @@ def test_forged_counters_when_huge_then_move_no_window() -> None:
     assert [line.open(*line.seal(frame)) for frame in frames] == [[frames[0]], [frames[1]]]
 
 
-def test_packets_of_other_types_when_among_frames_then_malformed() -> None:
+def test_non_group_packets_are_malformed() -> None:
     line = Line()
     packets = [
         Header(kind, 0, 1, SENDER, 0, 0).encode() + bytes(50)
@@ -302,12 +297,12 @@ def test_packets_of_other_types_when_among_frames_then_malformed() -> None:
     assert line.dropped() == {"malformed": len(packets)}
 
 
-# -- anything at all -----------------------------------------------------------------------------
+# -- fuzzing ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.long
-def test_opener_when_given_100_000_bad_packets_then_never_raises_nor_believes_one() -> None:
-    """Bits of the numbers before a piece are not sealed: its frame may come all the same, once."""
+def test_opener_survives_100_000_corrupted_packets() -> None:
+    """Fragment headers are not authenticated, so a corrupted one may still complete its frame."""
     line = Line()
     random = line.random
     frames = [line.frame(size) for size in (100, 3_000, 3_000)]
@@ -323,7 +318,7 @@ def test_opener_when_given_100_000_bad_packets_then_never_raises_nor_believes_on
             if kind == 0:
                 packet = packet[: random.randrange(len(packet))]
             elif kind == 1:
-                # In the numbers most often: that is where decoders decide.
+                # Favour the headers, where the decoders branch.
                 at = random.randrange(random.choice((HEADER_BYTES, PREFIX_BYTES, len(packet))))
                 packet[at] ^= 1 << random.randrange(8)
             elif kind == 2:
@@ -344,9 +339,7 @@ def test_opener_when_given_100_000_bad_packets_then_never_raises_nor_believes_on
 @settings(max_examples=examples(300))
 @given(st.lists(st.binary(max_size=100), max_size=8), st.data())
 @pytest.mark.long
-def test_opener_when_given_anything_then_never_raises(
-    packets: list[bytes], data: st.DataObject
-) -> None:
+def test_opener_never_raises_on_random_input(packets: list[bytes], data: st.DataObject) -> None:
     line = Line()
     flags = st.sampled_from([0, Flag.FRAGMENT, Flag.SEALED_FRAGMENT])
     salts, counters = st.integers(0, 3), st.integers(0, 3)

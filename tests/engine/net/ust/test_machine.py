@@ -1,4 +1,4 @@
-"""The whole machine: several nodes, and everything that may happen on the way between them."""
+"""Tests of the secure transport's state machine with several nodes on a simulated network."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ def kind(packet: bytes) -> int:
 
 @pytest.mark.parametrize("count", [2, 3, 8])
 @pytest.mark.parametrize("links", [1, 2])
-def test_machines_when_all_begin_then_frames_reach_everybody(count: int, links: int) -> None:
+def test_frames_reach_all_nodes_after_startup(count: int, links: int) -> None:
     wires = Wires(count, links=links)
     begun = wires.now
     wires.form()
@@ -33,8 +33,8 @@ def test_machines_when_all_begin_then_frames_reach_everybody(count: int, links: 
     wires.exchange()
 
 
-def test_machines_when_their_clocks_differ_then_each_tells_by_how_much() -> None:
-    wires = Wires(3, wall_ms={1: 1_000_000, 2: 1_042_000})  # node 3 does not say
+def test_status_reports_clock_skew() -> None:
+    wires = Wires(3, wall_ms={1: 1_000_000, 2: 1_042_000})  # node 3 reports no time
     wires.form()
     told = {
         (number, peer["node"]): peer["clock_ahead_ms"]
@@ -46,7 +46,7 @@ def test_machines_when_their_clocks_differ_then_each_tells_by_how_much() -> None
 
 
 @pytest.mark.parametrize("count", [2, 3])
-def test_machines_when_idle_then_three_packets_for_each_pair_three_times_a_second(
+def test_idle_pair_exchanges_three_packets_per_heartbeat(
     count: int,
 ) -> None:
     wires = Wires(count)
@@ -64,7 +64,7 @@ def test_machines_when_idle_then_three_packets_for_each_pair_three_times_a_secon
 
 
 @pytest.mark.parametrize("size", [1_400, 1_472, 10_000, 62_400])
-def test_frames_when_large_then_whole_at_the_other_end(size: int) -> None:
+def test_large_frames_arrive_intact(size: int) -> None:
     wires = Wires(3)
     wires.form()
     frame = Random(size).randbytes(size)
@@ -73,7 +73,7 @@ def test_frames_when_large_then_whole_at_the_other_end(size: int) -> None:
     assert wires.frames[2] == wires.frames[3] == [(1, frame)]
 
 
-def test_frames_when_everything_is_replayed_then_nothing_comes_twice_and_all_is_counted() -> None:
+def test_replayed_traffic_is_dropped_and_counted() -> None:
     wires = Wires(3)
     wires.form()
     for number in range(200):
@@ -89,11 +89,11 @@ def test_frames_when_everything_is_replayed_then_nothing_comes_twice_and_all_is_
     assert gone > 200
     status = wires.machines[2].status(wires.now)
     frames = [packet for _, _, packet in to_two if kind(packet) == PacketType.GROUP]
-    replayed = sum(peer["frames"]["replayed"] for peer in status["peers"])  # type: ignore[index, attr-defined]  # plain values by contract
+    replayed = sum(peer["frames"]["replayed"] for peer in status["peers"])  # type: ignore[index, attr-defined]  # status holds only JSON values
     assert replayed == len(frames)
 
 
-def test_restart_when_old_packets_are_replayed_then_nothing_opens() -> None:
+def test_packets_from_before_restart_are_rejected() -> None:
     wires = Wires(2)
     wires.form()
     wires.send(1, b"of the former life")
@@ -115,7 +115,7 @@ def test_restart_when_old_packets_are_replayed_then_nothing_opens() -> None:
     assert wires.frames[2] == [(1, b"news")]
 
 
-def test_peer_when_it_restarts_then_frames_flow_again_within_half_a_second() -> None:
+def test_traffic_resumes_quickly_after_peer_restart() -> None:
     wires = Wires(3)
     wires.form()
     wires.kill(3)
@@ -130,7 +130,7 @@ def test_peer_when_it_restarts_then_frames_flow_again_within_half_a_second() -> 
 
 
 @pytest.mark.parametrize("after_ms", [150, 400, 650, 900])
-def test_daemon_when_greeted_before_it_was_there_then_it_waits_for_no_second_greeting(
+def test_new_daemon_connects_without_waiting_for_hello_retry(
     after_ms: int,
 ) -> None:
     wires = Wires(2)
@@ -151,7 +151,7 @@ def test_daemon_when_greeted_before_it_was_there_then_it_waits_for_no_second_gre
     assert wires.is_formed()
 
 
-def test_handshakes_when_half_of_all_packets_is_lost_then_they_end_well() -> None:
+def test_handshakes_complete_under_heavy_loss() -> None:
     wires = Wires(3)
     random = Random(7)
     wires.lose = lambda *_: random.random() < 0.5
@@ -161,7 +161,7 @@ def test_handshakes_when_half_of_all_packets_is_lost_then_they_end_well() -> Non
     wires.run_until(wires.is_formed, limit_ms=5_000)
 
 
-def test_sessions_when_renewed_then_no_frame_is_lost() -> None:
+def test_session_renewal_loses_no_frames() -> None:
     wires = Wires(2)
     wires.form()
     sent = 0
@@ -176,7 +176,7 @@ def test_sessions_when_renewed_then_no_frame_is_lost() -> None:
 
 
 @pytest.mark.long
-def test_sender_key_when_an_hour_old_then_renewed_and_no_frame_is_lost() -> None:
+def test_hourly_sender_key_renewal_loses_no_frames() -> None:
     wires = Wires(2)
     wires.form()
     wires.run((LIFETIME_NS - 5 * SECOND) // MS)
@@ -187,7 +187,7 @@ def test_sender_key_when_an_hour_old_then_renewed_and_no_frame_is_lost() -> None
     assert len(wires.logged(1, LogEvent.SENDER_KEY_RENEWED)) == 1
 
 
-def test_pause_when_noticed_then_a_fresh_key_is_in_use_soon() -> None:
+def test_process_pause_renews_sender_key() -> None:
     wires = Wires(2)
     wires.form()
     wires.submit(1, Paused())
@@ -198,7 +198,7 @@ def test_pause_when_noticed_then_a_fresh_key_is_in_use_soon() -> None:
     assert wires.frames[2] == [(1, b"fresh")]
 
 
-def test_keys_when_they_differ_then_both_say_invalid_digest_and_no_frame_passes() -> None:
+def test_key_mismatch_blocks_frames_and_is_logged_on_both_sides() -> None:
     wires = Wires(3, keys={3: OTHER_KEYS})
     wires.run(5_000)
     wires.send(1, b"secret")
@@ -217,7 +217,7 @@ def test_keys_when_they_differ_then_both_say_invalid_digest_and_no_frame_passes(
         assert wires.machines[number].status(wires.now)["complaints"]
 
 
-def test_cluster_names_when_they_differ_then_they_are_named_and_not_the_keys() -> None:
+def test_cluster_name_mismatch_is_logged_as_such() -> None:
     wires = Wires(2, keys={2: derive(bytes(range(256)), "prod")})
     wires.run(5_000)
     for number in (1, 2):
@@ -227,8 +227,8 @@ def test_cluster_names_when_they_differ_then_they_are_named_and_not_the_keys() -
         assert all("set the same totem.cluster_name on all nodes" in line for line in lines)
 
 
-def test_addresses_when_one_list_has_them_exchanged_then_both_sides_name_them() -> None:
-    """Node 3's list gives node 1's address to node 2."""
+def test_swapped_addresses_are_logged_on_both_sides() -> None:
+    """Node 3's nodelist assigns node 1's address to node 2."""
     wires = Wires(3)
     wires.lose = lambda _source, target, _link, packet: target == 3 or packet[8:12] == b"\0\0\0\3"
     wires.run(200)
@@ -242,7 +242,7 @@ def test_addresses_when_one_list_has_them_exchanged_then_both_sides_name_them() 
         assert "compare ringN_addr and nodeid" in line
 
 
-def test_daemon_when_it_dies_and_its_port_is_closed_then_noticed_within_90_ms() -> None:
+def test_crash_with_closed_port_is_detected_within_90_ms() -> None:
     wires = Wires(3)
     wires.form()
     wires.run(1_000)
@@ -254,7 +254,7 @@ def test_daemon_when_it_dies_and_its_port_is_closed_then_noticed_within_90_ms() 
     assert wires.logged(1, LogEvent.PEER_GONE)
 
 
-def test_daemon_when_a_forged_hint_says_it_died_then_it_stays() -> None:
+def test_forged_hint_does_not_evict_live_peer() -> None:
     wires = Wires(3)
     wires.form()
     wires.run(1_000)
@@ -265,7 +265,7 @@ def test_daemon_when_a_forged_hint_says_it_died_then_it_stays() -> None:
     assert wires.is_formed()
 
 
-def test_daemon_when_it_says_goodbye_then_known_at_once_and_welcome_again() -> None:
+def test_shutdown_is_noticed_immediately_and_peer_can_rejoin() -> None:
     wires = Wires(2)
     wires.form()
     wires.submit(2, Shutdown())
@@ -278,7 +278,7 @@ def test_daemon_when_it_says_goodbye_then_known_at_once_and_welcome_again() -> N
 
 
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
-def test_link_when_it_dies_then_the_other_carries_and_nothing_comes_twice(mode: str) -> None:
+def test_link_failover_causes_no_duplicates(mode: str) -> None:
     wires = Wires(2, links=2, mode=mode)
     wires.form()
     wires.run(1_000)
@@ -303,7 +303,7 @@ def test_link_when_it_dies_then_the_other_carries_and_nothing_comes_twice(mode: 
 
 
 @pytest.mark.parametrize("mode", ["passive", "rr"])
-def test_frames_for_one_when_a_link_dies_and_heals_then_they_go_as_those_for_all(mode: str) -> None:
+def test_unicast_frames_follow_link_failover(mode: str) -> None:
     wires = Wires(2, links=2, mode=mode)
     wires.form()
     wires.run(1_000)
@@ -322,7 +322,7 @@ def test_frames_for_one_when_a_link_dies_and_heals_then_they_go_as_those_for_all
     assert wires.frames[2] == [(1, b"token")] * 12
 
 
-def test_path_when_it_carries_more_then_found_and_used() -> None:
+def test_jumbo_path_is_discovered_and_used() -> None:
     wires = Wires(2, limit=8_972)
     wires.form()
     wires.run(2_000)
@@ -334,7 +334,7 @@ def test_path_when_it_carries_more_then_found_and_used() -> None:
     assert len(group) == 1
 
 
-def test_partition_when_it_heals_then_frames_flow_without_a_new_life() -> None:
+def test_traffic_resumes_after_partition_heals() -> None:
     wires = Wires(2)
     wires.form()
     wires.lose = lambda *_: True
@@ -346,9 +346,7 @@ def test_partition_when_it_heals_then_frames_flow_without_a_new_life() -> None:
     assert wires.frames[2] == [(1, b"together")]
 
 
-def test_hellos_when_a_recording_is_poured_back_then_cookies_are_asked_and_peers_still_meet() -> (
-    None
-):
+def test_hello_flood_triggers_cookies_and_peers_still_connect() -> None:
     wires = Wires(3)
     wires.form()
     hellos = [(source, packet) for source, node, _, packet in wires.recorded
@@ -372,18 +370,18 @@ def test_hellos_when_a_recording_is_poured_back_then_cookies_are_asked_and_peers
     wires.form()
 
 
-def test_time_when_nothing_happens_then_little_is_said() -> None:
+def test_idle_traffic_is_bounded() -> None:
     wires = Wires(2)
     wires.form()
     wires.run(5_000)
     gone = len(wires.recorded)
     wires.run(10_000)
-    # A ping and a pong each way every 100 ms, half of them with one that fills the path.
+    # One ping and pong each way every 100 ms, with an MTU check on every second one.
     assert len(wires.recorded) - gone <= 10 * 10 * 2 * 2 * 3 // 2 + 50
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_machine_when_packets_are_bent_then_nothing_raises_and_no_frame_is_made_up(
+def test_corrupted_packets_never_raise_or_produce_frames(
     seed: int,
 ) -> None:
     wires = Wires(2)
@@ -407,7 +405,7 @@ def test_machine_when_packets_are_bent_then_nothing_raises_and_no_frame_is_made_
     assert wires.frames[2][-1] == (1, b"still here")
 
 
-def test_level_two_when_a_thief_holds_the_authkey_then_it_cannot_pose_as_a_node() -> None:
+def test_static_keys_prevent_impersonation_with_stolen_authkey() -> None:
     secrets = {number: bytes([number]) * 32 for number in (1, 2, 9)}
     public = {
         number: X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
@@ -415,7 +413,7 @@ def test_level_two_when_a_thief_holds_the_authkey_then_it_cannot_pose_as_a_node(
     }
 
     def pair(other: int) -> Wires:
-        """Nodes 1 and 2, the latter with the private key of `other`."""
+        """Return nodes 1 and 2, where node 2 has the private key of `other`."""
         return Wires(
             2,
             static_keys={
@@ -438,9 +436,7 @@ def test_level_two_when_a_thief_holds_the_authkey_then_it_cannot_pose_as_a_node(
     assert thief.frames == {1: [], 2: []}
 
 
-def test_pair_when_one_direction_is_cut_then_its_frames_reach_no_ring_and_the_others_agree() -> (
-    None
-):
+def test_one_way_failure_excludes_same_node_everywhere() -> None:
     wires = Wires(3)
     wires.form()
     wires.lose = lambda source, target, _link, _packet: (source, target) == (1, 2)
@@ -460,7 +456,7 @@ def test_pair_when_one_direction_is_cut_then_its_frames_reach_no_ring_and_the_ot
     assert wires.frames[1][-1] == wires.frames[3][-1] == (2, b"again")
 
 
-def test_nodelist_when_one_side_lacks_the_other_then_each_has_one_line_about_it() -> None:
+def test_nodelist_mismatch_is_logged_once_on_each_side() -> None:
     wires = Wires(2)
     wires.machines[2].submit(Reconfigure(LinkConfig({})), wires.now)
     wires.run(60_000)
@@ -469,7 +465,7 @@ def test_nodelist_when_one_side_lacks_the_other_then_each_has_one_line_about_it(
     assert [marked.a for marked in wires.logged(1, LogEvent.NO_ANSWER)] == [2]
 
 
-def test_greeting_when_it_names_an_unlisted_node_at_a_listed_ones_address_then_no_line() -> None:
+def test_spoofed_hello_from_listed_address_is_not_logged_as_unlisted() -> None:
     wires = Wires(3)
     wires.lose = lambda *_: True
     wires.run(50)
@@ -481,9 +477,7 @@ def test_greeting_when_it_names_an_unlisted_node_at_a_listed_ones_address_then_n
         assert len(wires.logged(2, LogEvent.DATAGRAM_UNLISTED_SOURCE)) == lines
 
 
-def test_nodes_when_the_heartbeat_is_slower_than_the_token_then_they_still_hear_each_other() -> (
-    None
-):
+def test_long_ping_interval_does_not_exclude_peers() -> None:
     wires = Wires(3, ping_ms=5_000)
     wires.form()
     wires.run(30_000)

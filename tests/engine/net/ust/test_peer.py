@@ -1,4 +1,4 @@
-"""Two peers, and everything that may happen to the packets between them."""
+"""Tests of the handshake and session lifecycle between two peers."""
 
 from itertools import pairwise
 from random import Random
@@ -31,7 +31,7 @@ CIPHER = CIPHERS["aes256"]
 
 
 class End:
-    """One node's side of one pair, with a clock that the test moves."""
+    """One side of a pair of peers, with a manual clock."""
 
     def __init__(self, me: int, other: int, seed: int = 1, keys: ClusterKeys = KEYS) -> None:
         random = Random(f"{me}/{seed}")
@@ -84,7 +84,7 @@ def pair(seed: int = 1) -> tuple[End, End]:
 
 
 def exchange(a: End, b: End, rounds: int = 10) -> None:
-    """Carry packets until both are silent."""
+    """Deliver packets in both directions for a number of rounds."""
     for _ in range(rounds):
         for source, target in ((a, b), (b, a)):
             for packet in source.take():
@@ -92,7 +92,7 @@ def exchange(a: End, b: End, rounds: int = 10) -> None:
 
 
 def advance(a: End, b: End, nanoseconds: int) -> None:
-    """Let time pass in steps, with every packet delivered."""
+    """Advance both clocks in 10 ms steps, delivering every packet."""
     end = a.now + nanoseconds
     while a.now < end:
         for each in (a, b):
@@ -101,7 +101,7 @@ def advance(a: End, b: End, nanoseconds: int) -> None:
         exchange(a, b)
 
 
-def test_peers_when_one_greets_then_both_have_a_session_and_the_others_key() -> None:
+def test_handshake_establishes_session_and_exchanges_sender_keys() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -114,7 +114,7 @@ def test_peers_when_one_greets_then_both_have_a_session_and_the_others_key() -> 
     assert b.peer.keys.open(decode_header(packet), packet, b.now) == b"frame"
 
 
-def test_peers_when_both_greet_at_once_then_one_session() -> None:
+def test_simultaneous_hellos_yield_one_session() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     b.peer.expire(b.now)
@@ -132,7 +132,7 @@ def test_peers_when_both_greet_at_once_then_one_session() -> None:
 
 
 @in_one_test("seed", range(25))
-def test_peers_when_half_of_all_is_lost_doubled_or_late_then_they_meet(seed: int) -> None:
+def test_handshake_survives_loss_duplication_and_reordering(seed: int) -> None:
     random = Random(seed)
     a, b = pair(seed)
     late: list[tuple[End, bytes]] = []
@@ -155,7 +155,7 @@ def test_peers_when_half_of_all_is_lost_doubled_or_late_then_they_meet(seed: int
     assert b.is_ready
 
 
-def test_hello_when_never_answered_then_repeated_more_and_more_rarely_for_ever() -> None:
+def test_unanswered_hello_is_retried_with_backoff() -> None:
     a, _ = pair()
     sent: list[int] = []
     while len(sent) < 20:
@@ -170,7 +170,7 @@ def test_hello_when_never_answered_then_repeated_more_and_more_rarely_for_ever()
     assert gaps[-1] >= HELLO_RETRY_NS_MAX
 
 
-def test_hello_when_the_daemon_has_ended_then_once_at_once_and_rarely_after_that() -> None:
+def test_exited_peer_is_retried_slowly() -> None:
     a, _ = pair()
     a.peer.on_peer_exit(a.now)
     sent: list[int] = []
@@ -184,7 +184,7 @@ def test_hello_when_the_daemon_has_ended_then_once_at_once_and_rarely_after_that
     assert all(HELLO_GONE_NS <= gap <= HELLO_GONE_NS * 5 // 4 for gap in gaps)
 
 
-def test_hello_when_replayed_then_the_session_stays_and_the_answer_opens_nothing() -> None:
+def test_replayed_hello_does_not_replace_session() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     (hello,) = a.take()
@@ -205,9 +205,7 @@ def test_hello_when_replayed_then_the_session_stays_and_the_answer_opens_nothing
     assert len(b.context.sessions) <= 6
 
 
-def test_hello_when_replayed_while_another_handshake_goes_on_then_that_one_still_ends_well() -> (
-    None
-):
+def test_replayed_hello_does_not_disturb_pending_handshake() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     old = a.take()
@@ -225,7 +223,7 @@ def test_hello_when_replayed_while_another_handshake_goes_on_then_that_one_still
     assert b.is_ready
 
 
-def test_answer_when_forged_before_the_genuine_then_the_genuine_still_counts() -> None:
+def test_forged_answer_does_not_block_genuine_one() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     (hello,) = a.take()
@@ -240,7 +238,7 @@ def test_answer_when_forged_before_the_genuine_then_the_genuine_still_counts() -
     assert a.is_ready
 
 
-def test_peers_when_keys_differ_then_no_session_and_nothing_raised() -> None:
+def test_key_mismatch_yields_no_session() -> None:
     a, b = End(1, 2), End(2, 1, keys=derive(bytes(256), "demo"))
     b.context.keyring.previous = ClusterKeys(KEYS.kid, bytes(32), KEYS.mac1, KEYS.cookie)
     a.peer.expire(a.now)
@@ -250,7 +248,7 @@ def test_peers_when_keys_differ_then_no_session_and_nothing_raised() -> None:
     assert b.peer.current is None
 
 
-def test_session_when_two_minutes_old_then_renewed_and_the_former_is_read_for_ten_seconds() -> None:
+def test_session_is_renewed_and_old_one_expires() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -265,11 +263,11 @@ def test_session_when_two_minutes_old_then_renewed_and_the_former_is_read_for_te
     assert a.is_ready
     assert b.is_ready
     b.receive(later)
-    assert b.refused == 1  # its successor is older than ten seconds by now
+    assert b.refused == 1  # the old session has expired by now
     assert len(a.context.sessions) <= 2
 
 
-def test_peer_when_restarted_then_a_new_session_and_old_frames_stay_closed() -> None:
+def test_restart_creates_new_session_and_invalidates_old_frames() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -286,7 +284,7 @@ def test_peer_when_restarted_then_a_new_session_and_old_frames_stay_closed() -> 
     assert b.peer.keys.open(decode_header(recorded), recorded, b.now) is None
 
 
-def test_peer_when_a_second_life_speaks_while_the_first_is_heard_then_the_first_stays() -> None:
+def test_duplicate_daemon_does_not_displace_live_one() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -304,7 +302,7 @@ def test_peer_when_a_second_life_speaks_while_the_first_is_heard_then_the_first_
     assert b.is_ready
 
 
-def test_hello_when_it_comes_over_two_links_then_both_get_the_same_answer() -> None:
+def test_duplicate_hello_gets_same_answer() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     (hello,) = a.take()
@@ -319,7 +317,7 @@ def test_hello_when_it_comes_over_two_links_then_both_get_the_same_answer() -> N
     assert b.is_ready
 
 
-def test_key_when_its_acknowledgement_is_lost_then_told_again() -> None:
+def test_key_is_resent_after_lost_ack() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     for packet in a.take():
@@ -328,13 +326,13 @@ def test_key_when_its_acknowledgement_is_lost_then_told_again() -> None:
         a.receive(packet)
     for packet in a.take():
         b.receive(packet)
-    b.take()  # b's KEYACK is lost
+    b.take()  # drop b's KEY_ACK
     assert not a.peer.has_key(1)
     advance(a, b, SECOND)
     assert a.is_ready
 
 
-def test_peer_when_silent_then_greeted_anew_until_it_is_heard_and_the_session_stays() -> None:
+def test_silent_peer_gets_hellos_but_keeps_session() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -355,7 +353,7 @@ def test_peer_when_silent_then_greeted_anew_until_it_is_heard_and_the_session_st
     assert b.peer.deadline == b.now + SILENCE_NS
 
 
-def test_cookie_when_given_then_the_next_hello_shows_it_and_a_forged_one_changes_nothing() -> None:
+def test_next_hello_carries_cookie_and_forged_cookie_is_rejected() -> None:
     a, _ = pair()
     a.peer.expire(a.now)
     (packet,) = a.take()
@@ -374,13 +372,13 @@ def test_cookie_when_given_then_the_next_hello_shows_it_and_a_forged_one_changes
     assert not jar.accepts(b"there", packet[:-16], hello.mac2)
 
 
-def test_cookie_when_nothing_was_asked_then_wire_error() -> None:
+def test_unsolicited_cookie_is_rejected() -> None:
     a, b = pair()
     with pytest.raises(WireError):
         b.peer.on_cookie(Cookie(b"n" * 12, b"x" * 32), a.now)
 
 
-def test_key_when_the_peer_lacks_it_then_told_at_once() -> None:
+def test_requested_key_is_resent_immediately() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -393,7 +391,7 @@ def test_key_when_the_peer_lacks_it_then_told_at_once() -> None:
     assert b.peer.keys.knows(1)
 
 
-def test_session_when_its_renewal_is_lost_then_tried_again_while_the_peer_is_heard() -> None:
+def test_lost_renewal_is_retried_while_traffic_flows() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
@@ -405,13 +403,13 @@ def test_session_when_its_renewal_is_lost_then_tried_again_while_the_peer_is_hea
     for _ in range(20):
         a.now = b.now = Nanos(a.now + 100 * MS)
         for each in (a, b):
-            each.peer.heard(each.now)  # frames come all the time
+            each.peer.heard(each.now)  # simulate continuous traffic
             each.peer.expire(each.now)
         exchange(a, b)
     assert b.peer.current is not previous
 
 
-def test_key_when_the_peer_is_silent_then_told_as_soon_as_it_is_heard() -> None:
+def test_key_distribution_pauses_while_peer_is_silent() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)

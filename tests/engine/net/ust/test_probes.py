@@ -1,4 +1,4 @@
-"""Probes: they fill exactly the payload that is asked for."""
+"""Tests for the padding of MTU probes."""
 
 from tests.support.cases import in_one_test
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
@@ -9,11 +9,11 @@ from unisono._engine.net.ust.wire.records import Ping, encode_records
 
 
 @in_one_test("size", [57, 58, 1_200, 1_472, 8_972, UDP_PAYLOAD_BYTES_MAX])
-def test_probe_when_of_a_size_then_the_sealed_packet_has_exactly_this_size(size: int) -> None:
+def test_probe_packet_has_exact_size(size: int) -> None:
     body = encode_records(probe_records(Probe(3, 123_456, size)))
     assert HEADER_BYTES + len(body) + TAG_BYTES == size
 
 
-def test_probe_when_smaller_than_a_ping_with_a_pad_then_has_an_empty_pad() -> None:
+def test_undersized_probe_gets_no_padding() -> None:
     assert padding(10) == 0
     assert probe_records(Probe(3, 5, 0)) == [Ping(3, 5)]

@@ -1,4 +1,4 @@
-"""Reachability: nodes tell each other whom they do not hear, and leave out the same ones."""
+"""Tests that nodes exchange reachability reports and exclude the same peers."""
 
 from collections import deque
 from collections.abc import Collection
@@ -19,7 +19,7 @@ BEAT_NS = 100 * MS
 
 
 class Field:
-    """Nodes 1..n that look and tell each 100 ms; `deaf` are pairs (who, whom it does not hear)."""
+    """Nodes 1 to n that exchange reports every 100 ms; `blocked` holds (receiver, sender) pairs."""
 
     def __init__(
         self, count: int, *, lists: dict[int, set[int]] | None = None, is_open: bool = False
@@ -37,13 +37,13 @@ class Field:
             self.start(node)
 
     def start(self, node: int) -> None:
-        """A new life."""
+        """Start or restart a node."""
         one = Reachability(NodeId(node), self.now, is_open=self.is_open)
         one.reconfigure([NodeId(each) for each in self.lists[node]], 1, SECOND)
         self.nodes[NodeId(node)] = one
 
     def replace(self, gone: int, new: int) -> None:
-        """One ends for good; another one comes, which knows only those that are there."""
+        """Remove node `gone` permanently and add node `new`, which knows only the live nodes."""
         del self.nodes[NodeId(gone)]
         self.deaf |= {pair for node in self.nodes for pair in ((node, gone), (gone, node))}
         self.lists[new], self.left_out[new] = set(self.nodes), []
@@ -53,7 +53,7 @@ class Field:
         self.start(new)
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance virtual time."""
         for _ in range(round(seconds * SECOND / BEAT_NS)):
             self.now = Nanos(self.now + BEAT_NS)
             for node, one in self.nodes.items():
@@ -73,7 +73,7 @@ class Field:
                     self.nodes[NodeId(peer)].on_report(record, NodeId(node), self.now)
 
     def hears(self, node: int, other: int) -> bool:
-        """Whether packets of `other` are read by `node`."""
+        """Return True if `node` receives packets from `other`."""
         return (
             other in self.lists[node]
             and node in self.lists[other]
@@ -81,11 +81,11 @@ class Field:
         )
 
     def excluded(self) -> dict[int, set[int]]:
-        """Who leaves out whom."""
+        """Return each node's excluded peers."""
         return {int(node): set(map(int, one.excluded)) for node, one in self.nodes.items()}
 
     def tells(self) -> int:
-        """Records that are told now."""
+        """Return the number of reports that would be sent now."""
         return sum(
             len(one.reports_for(NodeId(peer), self.now))
             for node, one in self.nodes.items()
@@ -93,14 +93,14 @@ class Field:
         )
 
 
-def test_nodes_when_all_hear_all_then_nothing_is_ever_told() -> None:
+def test_fully_connected_cluster_sends_no_reports() -> None:
     field = Field(4)
     field.run(5)
     assert field.tells() == 0
     assert not any(field.excluded().values())
 
 
-def test_pair_when_one_does_not_hear_the_other_then_all_leave_out_the_same_one() -> None:
+def test_broken_pair_excludes_same_node_everywhere() -> None:
     field = Field(4)
     field.deaf = {(2, 1)}
     field.run(1.2)
@@ -112,7 +112,7 @@ def test_pair_when_one_does_not_hear_the_other_then_all_leave_out_the_same_one()
     assert field.tells() == 0
 
 
-def test_pair_when_broken_for_less_than_half_the_time_out_then_nobody_is_left_out() -> None:
+def test_brief_outage_excludes_no_node() -> None:
     field = Field(3)
     for _ in range(20):
         field.deaf = {(3, 2)}
@@ -122,7 +122,7 @@ def test_pair_when_broken_for_less_than_half_the_time_out_then_nobody_is_left_ou
     assert not any(field.left_out.values())
 
 
-def test_node_when_it_dies_and_the_others_notice_one_after_the_other_then_all_stay() -> None:
+def test_staggered_crash_detection_excludes_no_survivor() -> None:
     field = Field(5)
     for other in (4, 2, 5, 3):
         field.deaf |= {(other, 1), (1, other)}
@@ -131,14 +131,14 @@ def test_node_when_it_dies_and_the_others_notice_one_after_the_other_then_all_st
     assert not any(field.left_out[node] for node in (2, 3, 4, 5))
 
 
-def test_chain_of_nodes_when_ends_do_not_hear_each_other_then_pairs_form() -> None:
+def test_chain_splits_into_pairs() -> None:
     field = Field(4)
     field.deaf = {(1, 3), (3, 1), (1, 4), (4, 1), (2, 4), (4, 2)}
     field.run(2)
     assert field.excluded() == {1: set(), 2: {3}, 3: {2}, 4: set()}
 
 
-def test_node_when_started_anew_then_its_former_word_does_not_count() -> None:
+def test_restart_invalidates_old_report() -> None:
     field = Field(4)
     field.deaf = {(4, 1)}
     field.run(20)
@@ -149,13 +149,13 @@ def test_node_when_started_anew_then_its_former_word_does_not_count() -> None:
     assert not any(field.excluded().values())
 
 
-def test_nodelist_when_one_lacks_a_node_then_the_others_stay_together() -> None:
+def test_nodelist_mismatch_keeps_other_nodes_together() -> None:
     field = Field(4, lists={3: {1, 2}})
     field.run(60)
     assert field.excluded() == {1: {4}, 2: {4}, 3: set(), 4: {1, 2}}
 
 
-def test_node_when_nobody_hears_it_then_the_log_names_the_pair() -> None:
+def test_exclusion_log_names_broken_pair() -> None:
     field = Field(2)
     field.deaf = {(2, 1)}
     field.run(2)
@@ -163,7 +163,7 @@ def test_node_when_nobody_hears_it_then_the_log_names_the_pair() -> None:
     assert texts == ["Nodes 1 and 2 cannot reach each other: excluding node 2 from the ring"]
 
 
-def test_process_when_it_stood_still_then_what_it_missed_leaves_nobody_out() -> None:
+def test_process_pause_restarts_grace_period() -> None:
     one = Reachability(NodeId(1), Nanos(0))
     one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
     one.on_report(ReachabilityReport(3, 1, 1, (2,)), NodeId(3), Nanos(0))
@@ -174,7 +174,7 @@ def test_process_when_it_stood_still_then_what_it_missed_leaves_nobody_out() -> 
 
 
 @pytest.mark.parametrize("version", [0, 7, UNHEARD_VERSION_MAX])
-def test_versions_when_absurd_then_bounded(version: int) -> None:
+def test_report_version_is_bounded(version: int) -> None:
     one = Reachability(NodeId(1), Nanos(0))
     one.reconfigure([NodeId(2)], 1, SECOND)
     one.on_report(ReachabilityReport(1, 1, version, (2,)), NodeId(2), Nanos(0))
@@ -183,7 +183,7 @@ def test_versions_when_absurd_then_bounded(version: int) -> None:
 
 
 @pytest.mark.long
-def test_words_when_there_are_too_many_then_bounded_and_all_have_their_turn() -> None:
+def test_excess_reports_are_bounded_and_rotated() -> None:
     one = Reachability(NodeId(1), Nanos(0))
     nodes = [NodeId(node) for node in range(2, NODES_MAX + 100)]
     one.reconfigure(nodes[:60], 1, SECOND)
@@ -199,21 +199,21 @@ def test_words_when_there_are_too_many_then_bounded_and_all_have_their_turn() ->
     assert len(seen) > 90
 
 
-def test_node_when_dead_for_long_and_another_is_started_then_nobody_is_left_out() -> None:
+def test_restart_beside_long_dead_node_excludes_no_node() -> None:
     field = Field(3)
     field.deaf = {(2, 1), (3, 1), (1, 2), (1, 3)}
     field.run(30)
     field.start(2)
     field.nodes[NodeId(2)].reconfigure([NodeId(1), NodeId(3)], 1, SECOND)
-    for _ in range(9):  # it cannot know yet that node 1 is not there
+    for _ in range(9):  # node 2 cannot know yet that node 1 is down
         field.now = Nanos(field.now + BEAT_NS)
         field.nodes[NodeId(2)].update([], [], field.now)
         field.nodes[NodeId(3)].update([NodeId(1)], [], field.now)
     assert not field.left_out[2] and not field.excluded()[3]
 
 
-def test_node_when_just_started_then_who_was_not_heard_yet_counts_for_no_group() -> None:
-    """Nodes 3 and 4 have long known that 1, 5 and 6 are down; node 2 cannot know that yet."""
+def test_unseen_nodes_do_not_count_after_startup() -> None:
+    """Nodes 3 and 4 know that 1, 5 and 6 are down; the newly started node 2 does not."""
     now = Nanos(100 * SECOND)
     one = Reachability(NodeId(2), now)
     down = [NodeId(node) for node in (1, 5, 6)]
@@ -226,7 +226,7 @@ def test_node_when_just_started_then_who_was_not_heard_yet_counts_for_no_group()
     assert not one.update(down, [], now)
 
 
-def test_word_when_it_changes_then_it_is_news_for_everybody_at_once() -> None:
+def test_changed_report_is_sent_immediately() -> None:
     one, now = Reachability(NodeId(1), Nanos(0)), Nanos(SECOND)
     one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
     one.update([], [], now)
@@ -236,12 +236,12 @@ def test_word_when_it_changes_then_it_is_news_for_everybody_at_once() -> None:
     one.has_changed_report = False
     one.update([NodeId(2)], [], now)
     assert not one.has_changed_report
-    one.update([], [], now)  # who is still left out for it must hear of this now
+    one.update([], [], now)  # the old report may still be excluding a node
     assert one.has_changed_report
 
 
 def newcomer(of: int) -> Field:
-    """Three nodes; that one comes later, and the last of the others cannot hear it yet."""
+    """Return three nodes, of which `of` has just started and cannot reach the highest other one."""
     field = Field(3)
     others = {1, 2, 3} - {of}
     field.deaf = {pair for other in others for pair in ((other, of), (of, other))}
@@ -252,7 +252,7 @@ def newcomer(of: int) -> Field:
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_newcomer_when_one_does_not_hear_it_yet_then_it_waits_and_the_ring_stays(node: int) -> None:
+def test_partly_connected_newcomer_waits_without_disturbing_ring(node: int) -> None:
     field = newcomer(node)
     first, last = sorted({1, 2, 3} - {node})
     for _ in range(NEWCOMER_TIMEOUTS - 1):
@@ -264,7 +264,7 @@ def test_newcomer_when_one_does_not_hear_it_yet_then_it_waits_and_the_ring_stays
     assert not any(field.excluded().values())
 
 
-def test_newcomer_when_one_never_hears_it_then_it_counts_like_the_others_in_the_end() -> None:
+def test_newcomer_counts_normally_after_grace_period() -> None:
     field = newcomer(1)
     field.run(NEWCOMER_TIMEOUTS + 2)
     assert field.excluded() == {1: {3}, 2: {3}, 3: {2}}
@@ -275,7 +275,7 @@ def test_newcomer_when_one_never_hears_it_then_it_counts_like_the_others_in_the_
     ]
 
 
-def test_node_when_started_anew_then_what_it_said_before_keeps_nobody_out() -> None:
+def test_report_from_before_restart_excludes_no_node() -> None:
     one, now = Reachability(NodeId(1), Nanos(0)), Nanos(100 * SECOND)
     one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
     one.on_report(ReachabilityReport(2, 1, 7, (3,)), NodeId(2), now)
@@ -283,24 +283,24 @@ def test_node_when_started_anew_then_what_it_said_before_keeps_nobody_out() -> N
     assert not one.excluded
 
 
-def test_node_when_started_anew_and_counting_as_far_as_before_then_its_new_word_counts() -> None:
+def test_new_report_wins_despite_reused_version() -> None:
     field = Field(3)
     field.run(5)
     one, previous = field.nodes[NodeId(1)], ReachabilityReport(2, 1, 1, (1, 3))
     field.deaf = {(1, 3), (3, 1), (2, 3), (3, 2)}
-    one.on_report(previous, NodeId(2), field.now)  # its last word, when it left
+    one.on_report(previous, NodeId(2), field.now)  # its last report before it exited
     field.start(2)
     field.run(9)
     assert field.left_out[1] == []
 
 
-def test_node_when_back_while_another_has_ended_then_does_not_wait_for_that_one() -> None:
+def test_returning_node_does_not_wait_for_dead_node() -> None:
     field = Field(3)
     field.run(5)
     field.deaf = {(2, 1), (2, 3), (1, 2), (3, 2)}
-    field.run(0.3)  # both say that they do not hear node 2 ...
+    field.run(0.3)  # nodes 1 and 3 both report node 2 as unreachable
     field.deaf |= {(3, 1), (1, 3)}
-    field.run(3)  # ... and node 3 has ended with that word
+    field.run(3)  # node 3 exits while that report is current
     field.deaf -= {(2, 1), (1, 2)}
     field.start(2)
     field.run(0.5)
@@ -309,8 +309,8 @@ def test_node_when_back_while_another_has_ended_then_does_not_wait_for_that_one(
     assert field.left_out[1] == field.left_out[2] == []
 
 
-def test_members_when_replaced_one_after_the_other_then_nobody_is_left_out() -> None:
-    """The newcomers cannot say that they do not hear those who ended before."""
+def test_rolling_replacement_excludes_no_node() -> None:
+    """New nodes cannot report nodes that exited before they joined."""
     field = Field(3, is_open=True)
     field.run(1)
     for new in range(4, 12):
@@ -320,7 +320,7 @@ def test_members_when_replaced_one_after_the_other_then_nobody_is_left_out() -> 
         assert not any(field.excluded().values())
 
 
-def test_members_when_gone_for_good_then_nothing_is_kept_of_them() -> None:
+def test_removed_nodes_leave_no_state() -> None:
     field = Field(3, is_open=True)
     field.run(1)
     one = field.nodes[NodeId(1)]
@@ -332,9 +332,9 @@ def test_members_when_gone_for_good_then_nothing_is_kept_of_them() -> None:
     assert one._reached_at.keys() <= field.nodes.keys()
 
 
-def test_pair_when_broken_in_an_open_cluster_then_all_leave_out_the_same_one() -> None:
+def test_broken_pair_excludes_same_node_with_dynamic_membership() -> None:
     field = Field(3, is_open=True)
-    for _ in range(2):  # what was said the first time is known the second time
+    for _ in range(2):  # the second round starts with the first one's reports
         field.deaf = {(1, 3), (3, 1)}
         field.run(3)
         assert field.excluded() == {1: set(), 2: {3}, 3: {2}}

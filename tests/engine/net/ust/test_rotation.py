@@ -1,4 +1,4 @@
-"""Rotation of authkeys: every order of events, nodes that sleep through it, operators at odds."""
+"""Tests for authkey rotation with absent nodes, crashes and concurrent operators."""
 
 import pytest
 
@@ -38,7 +38,7 @@ def everywhere(world: World, role: str, key: Authkey | None) -> bool:
 
 
 def rotate(world: World, node: int = 1, key: Authkey = NEW) -> None:
-    """All three steps, each to its end."""
+    """Run install, use and remove to completion."""
     for verb, argument in ((INSTALL, key.raw), (USE, b""), (REMOVE, b"")):
         answer = world.do(node, verb, argument)
         assert answer.error is CsError.OK, answer
@@ -48,7 +48,7 @@ def rotate(world: World, node: int = 1, key: Authkey = NEW) -> None:
 
 
 @in_one_test("seed", range(20))
-def test_rotation_when_all_are_there_then_each_accepts_before_any_begins(seed: int) -> None:
+def test_all_nodes_accept_key_before_any_activates_it(seed: int) -> None:
     world = World(4, seed)
     strangers: list[tuple[int, int]] = []
 
@@ -69,14 +69,14 @@ def test_rotation_when_all_are_there_then_each_accepts_before_any_begins(seed: i
     assert strangers == []
 
 
-def test_rotation_when_keys_are_largest_then_told_in_pieces() -> None:
+def test_largest_key_is_transferred_in_chunks() -> None:
     world = World(2)
     key = Authkey.from_bytes(bytes(range(256)) * 16, "demo")
     rotate(world, key=key)
     assert world.disks[2].active == key
 
 
-def test_ring_when_a_key_changes_then_no_byte_of_it_is_in_a_message() -> None:
+def test_key_material_never_appears_on_ring() -> None:
     world = World(3)
     sent: list[bytes] = []
 
@@ -92,7 +92,7 @@ def test_ring_when_a_key_changes_then_no_byte_of_it_is_in_a_message() -> None:
     assert not [m for m in sent for at in range(len(m) - 3) if m[at : at + 4] in windows]
 
 
-def test_keys_when_shown_then_only_by_their_fingerprints() -> None:
+def test_repr_and_show_reveal_only_fingerprints() -> None:
     key = Authkey.from_bytes(b"s3cret--" * 32, "demo")
     world = World(2)
     world.do(1, INSTALL, key.raw)
@@ -104,9 +104,7 @@ def test_keys_when_shown_then_only_by_their_fingerprints() -> None:
     assert repr(key.keys.psk)[2:-1] not in shown
 
 
-def test_install_when_a_key_arrives_then_told_by_one_and_not_again_after_the_acknowledgement() -> (
-    None
-):
+def test_key_is_sent_once_by_one_node() -> None:
     world = World(4)
     world.do(3, INSTALL, NEW.raw)
     assert sorted(set(world.told)) == [(3, 1), (3, 2), (3, 4)]
@@ -115,14 +113,14 @@ def test_install_when_a_key_arrives_then_told_by_one_and_not_again_after_the_ack
     assert len(world.told) == told == 3
 
 
-def test_install_when_most_records_are_lost_then_told_again_until_all_have_it() -> None:
+def test_key_transfer_is_retried_under_loss() -> None:
     world = World(4, seed=5)
     world.lost_tells = 0.9
     assert world.do(1, INSTALL, NEW.raw).error is CsError.OK
     assert everywhere(world, "next", NEW)
 
 
-def test_install_when_a_node_never_acknowledges_then_the_answer_names_it_and_telling_ends() -> None:
+def test_install_times_out_and_names_unresponsive_node() -> None:
     world = World(3)
     world.full_disks.add(3)
     answer = world.do(1, INSTALL, NEW.raw)
@@ -136,7 +134,7 @@ def test_install_when_a_node_never_acknowledges_then_the_answer_names_it_and_tel
     }
 
 
-def test_disk_when_it_has_space_again_then_stored_and_acknowledged() -> None:
+def test_install_completes_once_disk_has_space() -> None:
     world = World(3)
     world.full_disks.add(3)
     request = world.command(1, INSTALL, NEW.raw)
@@ -149,16 +147,16 @@ def test_disk_when_it_has_space_again_then_stored_and_acknowledged() -> None:
     assert world.disks[3].next == NEW
 
 
-# -- rules of caution ------------------------------------------------------------------------------
+# -- preconditions ---------------------------------------------------------------------------------
 
 
-def test_use_when_nothing_was_installed_then_refused_with_what_to_do() -> None:
+def test_use_without_install_suggests_install() -> None:
     answer = World(2).do(1, USE)
     assert answer.error is CsError.NOT_EXIST
     assert "install" in str(answer.body["text"])
 
 
-def test_use_when_a_member_lacks_the_key_then_refused_unless_forced_and_then_it_is_told() -> None:
+def test_use_requires_force_if_a_member_lacks_key() -> None:
     world = World(3)
     world.lost_tells = 1.0
     world.command(1, INSTALL, NEW.raw, seconds=1)
@@ -186,7 +184,7 @@ def test_use_when_a_member_lacks_the_key_then_refused_unless_forced_and_then_it_
         (REMOVE, NEW.kid, "no member has"),
     ],
 )
-def test_command_when_it_cannot_be_then_refused_and_nothing_changes(
+def test_invalid_command_is_rejected_without_changes(
     verb: Verb, argument: bytes, text: str
 ) -> None:
     world = World(2)
@@ -196,7 +194,7 @@ def test_command_when_it_cannot_be_then_refused_and_nothing_changes(
     assert set(world.disks.values()) == {Authkeys(OLD)}
 
 
-def test_install_when_the_previous_key_is_there_then_refused_unless_forced() -> None:
+def test_install_requires_force_while_previous_key_exists() -> None:
     world = World(2)
     world.do(1, INSTALL, NEW.raw)
     world.do(1, USE)
@@ -204,13 +202,13 @@ def test_install_when_the_previous_key_is_there_then_refused_unless_forced() -> 
     assert world.do(1, INSTALL, OTHER.raw, force=True).error is CsError.OK
 
 
-def test_key_when_removed_then_never_installed_again() -> None:
+def test_removed_key_cannot_be_reinstalled() -> None:
     world = World(2)
     rotate(world)
     assert "was removed" in str(world.do(1, INSTALL, OLD.raw).body["text"])
 
 
-def test_next_key_when_removed_by_its_fingerprint_then_gone_everywhere() -> None:
+def test_next_key_can_be_removed_by_fingerprint() -> None:
     world = World(3)
     world.do(1, INSTALL, NEW.raw)
     assert world.do(2, REMOVE, NEW.kid).error is CsError.OK
@@ -218,14 +216,14 @@ def test_next_key_when_removed_by_its_fingerprint_then_gone_everywhere() -> None
     assert world.do(3, INSTALL, OTHER.raw).error is CsError.OK
 
 
-def test_commands_when_too_many_wait_then_refused() -> None:
+def test_pending_commands_are_limited() -> None:
     world = World(2)
     world.full_disks.add(2)
     requests = [world.command(1, INSTALL, NEW.raw) for _ in range(9)]
     assert world.answers[requests[-1]].error is CsError.TRY_AGAIN
 
 
-def test_show_when_a_node_is_absent_then_its_last_word_is_shown() -> None:
+def test_show_includes_last_report_of_absent_node() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
@@ -240,7 +238,7 @@ def test_show_when_a_node_is_absent_then_its_last_word_is_shown() -> None:
 
 
 @in_one_test("seed", range(20))
-def test_operators_when_two_install_at_once_then_one_key_wins_everywhere(seed: int) -> None:
+def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
     world = World(3, seed)
     world.settle()
     requests = {
@@ -255,7 +253,7 @@ def test_operators_when_two_install_at_once_then_one_key_wins_everywhere(seed: i
 
 
 @in_one_test("seed", range(20))
-def test_operators_when_one_uses_and_one_removes_at_once_then_all_do_the_same(seed: int) -> None:
+def test_concurrent_use_and_remove_agree(seed: int) -> None:
     world = World(3, seed)
     world.do(1, INSTALL, NEW.raw)
     world.command(1, USE)
@@ -270,7 +268,7 @@ def test_operators_when_one_uses_and_one_removes_at_once_then_all_do_the_same(se
 
 
 @pytest.mark.parametrize("down_at", range(3))
-def test_node_when_down_during_a_step_then_back_with_the_old_key_and_told(down_at: int) -> None:
+def test_node_down_during_rotation_catches_up(down_at: int) -> None:
     world = World(3)
     world.settle()
     for step, (verb, argument) in enumerate(((INSTALL, NEW.raw), (USE, b""))):
@@ -288,7 +286,7 @@ def test_node_when_down_during_a_step_then_back_with_the_old_key_and_told(down_a
     assert world.disks[3].active == NEW
 
 
-def test_node_when_it_greets_with_the_previous_key_then_told_before_it_is_on_the_ring() -> None:
+def test_node_with_previous_key_is_updated_before_joining() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
@@ -300,7 +298,7 @@ def test_node_when_it_greets_with_the_previous_key_then_told_before_it_is_on_the
     assert world.disks[3].previous == OLD
 
 
-def test_node_when_down_until_the_old_key_is_removed_then_refused_and_named_by_remove() -> None:
+def test_remove_names_absent_node_that_it_locks_out() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
@@ -314,7 +312,7 @@ def test_node_when_down_until_the_old_key_is_removed_then_refused_and_named_by_r
     assert world.contexts[1].keyring.retired == (OLD.kid,)
 
 
-def test_node_when_it_had_the_next_key_and_slept_until_the_removal_then_comes_back_by_it() -> None:
+def test_absent_node_with_next_key_rejoins_after_removal() -> None:
     world = World(3)
     world.do(1, INSTALL, NEW.raw)
     world.crash(3)
@@ -329,7 +327,7 @@ def test_node_when_it_had_the_next_key_and_slept_until_the_removal_then_comes_ba
     assert world.disks[3].retired == (OLD.kid,)
 
 
-def test_part_when_apart_for_a_whole_rotation_with_sessions_alive_then_follows() -> None:
+def test_partitioned_node_with_live_sessions_catches_up() -> None:
     world = World(3)
     world.settle()
     world.part([1, 2], [3])
@@ -343,7 +341,7 @@ def test_part_when_apart_for_a_whole_rotation_with_sessions_alive_then_follows()
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_parts_when_each_has_rotated_then_one_key_for_all(seed: int) -> None:
+def test_diverged_partitions_converge_on_one_key(seed: int) -> None:
     world = World(5, seed)
     world.settle()
     world.part([1, 2, 3], [4, 5])
@@ -357,7 +355,7 @@ def test_parts_when_each_has_rotated_then_one_key_for_all(seed: int) -> None:
     assert everywhere(world, "active", NEW)
 
 
-def test_installer_when_it_dies_before_telling_then_installs_when_it_is_back() -> None:
+def test_install_resumes_after_installer_restart() -> None:
     world = World(3)
     world.lost_tells = 1.0
     world.command(1, INSTALL, NEW.raw)
@@ -373,7 +371,7 @@ def test_installer_when_it_dies_before_telling_then_installs_when_it_is_back() -
     assert everywhere(world, "next", NEW)
 
 
-def test_command_when_the_ring_changes_before_all_spoke_then_its_order_is_sent_again() -> None:
+def test_command_is_resent_after_membership_change() -> None:
     world = World(3, seed=3)
     request = world.command(1, INSTALL, NEW.raw)
     world.meet([1, 2])
@@ -386,7 +384,7 @@ def test_command_when_the_ring_changes_before_all_spoke_then_its_order_is_sent_a
 # -- forged and stale ------------------------------------------------------------------------------
 
 
-def test_key_when_told_under_a_false_name_then_refused() -> None:
+def test_key_with_wrong_fingerprint_is_rejected() -> None:
     world = World(2)
     world.settle()
 
@@ -401,7 +399,7 @@ def test_key_when_told_under_a_false_name_then_refused() -> None:
     assert world.disks[2].next is None
 
 
-def test_key_when_told_late_after_its_removal_then_not_taken() -> None:
+def test_delayed_transfer_of_removed_key_is_ignored() -> None:
     world = World(2)
     late: list[tuple[int, Effect]] = []
     world.on_effect = lambda node, effect: (
@@ -415,7 +413,7 @@ def test_key_when_told_late_after_its_removal_then_not_taken() -> None:
 
 
 def lone(keys: Authkeys) -> Rotation:
-    """Node 1 of 3, on no ring yet."""
+    """Return the rotation machine of node 1 of 3, before it has joined a ring."""
     context = Context(NodeId(1), "demo", Keyring(OLD.keys), CIPHERS["aes256"], bytes, bytes(16))
     return Rotation(context, keys, [NodeId(node) for node in (1, 2, 3)])
 
@@ -425,14 +423,14 @@ def lone(keys: Authkeys) -> Rotation:
     [Authkeys(OLD, retired=(NEW.kid,)), Authkeys(OLD, previous=NEW)],
     ids=["removed", "previous"],
 )
-def test_key_when_told_by_a_node_that_is_behind_then_not_taken(keys: Authkeys) -> None:
+def test_stale_key_from_lagging_node_is_ignored(keys: Authkeys) -> None:
     rotation = lone(keys)
     (record,) = rotate_records(NEW.kid, NEW.raw, is_active=True)
     rotation.submit(KeyReceived(NodeId(2), record), NOW)
     assert rotation.keys == keys
 
 
-def test_order_when_not_every_member_has_spoken_then_void() -> None:
+def test_command_before_all_reports_is_ignored() -> None:
     keys = Authkeys(OLD, previous=NEW)
     rotation = lone(keys)
     rotation.receive(KeyringView((NodeId(1), NodeId(2))), NOW)
@@ -446,7 +444,7 @@ def test_order_when_not_every_member_has_spoken_then_void() -> None:
     assert rotation.keys == Authkeys(OLD, retired=(NEW.kid,))
 
 
-def test_order_when_void_then_its_sender_says_it_again() -> None:
+def test_ignored_command_is_resent() -> None:
     rotation = lone(Authkeys(OLD))
     members = NodeId(1), NodeId(2)
 
@@ -472,7 +470,7 @@ def test_order_when_void_then_its_sender_says_it_again() -> None:
     assert orders() == [order]
 
 
-def test_roll_when_an_older_word_comes_later_then_the_newer_one_counts() -> None:
+def test_stale_report_does_not_replace_newer_one() -> None:
     member_keys = MemberKeys()
     member_keys.begin((NodeId(1), NodeId(2)))
     assert member_keys.report(NodeId(1), Authkeys(OLD, next=NEW).held(2))
@@ -481,7 +479,7 @@ def test_roll_when_an_older_word_comes_later_then_the_newer_one_counts() -> None
     assert member_keys.reports[NodeId(1)].next == NEW.kid
 
 
-def test_roll_when_an_order_has_its_place_then_its_key_is_taken_before_any_row_says_so() -> None:
+def test_delivered_command_reserves_key_before_reports() -> None:
     member_keys = MemberKeys()
     member_keys.begin((NodeId(1),))
     member_keys.report(NodeId(1), Authkeys(OLD, next=NEW).held(1))
@@ -492,7 +490,7 @@ def test_roll_when_an_order_has_its_place_then_its_key_is_taken_before_any_row_s
     assert member_keys.conflicting_role(OTHER.kid) == "is already active"
 
 
-def test_assembly_when_a_key_is_whole_then_the_next_begins_anew() -> None:
+def test_assembly_resets_after_complete_key() -> None:
     assembly = KeyAssembly()
     key = bytes(2_000)
     first, second = rotate_records(NEW.kid, key, is_active=False)
@@ -500,7 +498,7 @@ def test_assembly_when_a_key_is_whole_then_the_next_begins_anew() -> None:
     assert assembly.add(first) is None
 
 
-def test_node_beside_the_ring_when_told_often_enough_then_left_alone_without_complaint() -> None:
+def test_transfer_to_non_member_gives_up_silently() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
@@ -514,7 +512,7 @@ def test_node_beside_the_ring_when_told_often_enough_then_left_alone_without_com
     assert world.logged(LogEvent.KEY_NOT_TAKEN) == []
 
 
-def test_installer_when_its_disk_is_full_and_the_ring_changes_then_installs_in_the_end() -> None:
+def test_install_survives_full_disk_and_membership_change() -> None:
     world = World(3)
     world.settle()
     world.full_disks.add(1)
@@ -532,7 +530,7 @@ def test_installer_when_its_disk_is_full_and_the_ring_changes_then_installs_in_t
 
 
 def script(world: World) -> None:
-    """A whole rotation; each step that fails is asked for again, as an operator would."""
+    """Run a full rotation, retrying failed steps as an operator would."""
     for verb, argument in ((INSTALL, NEW.raw), (USE, b""), (REMOVE, b"")):
         for _ in range(3):
             at = min(world.up)
@@ -545,7 +543,7 @@ def script(world: World) -> None:
 
 
 class Death:
-    """Kills a node before it carries out the effect of this number, and starts it anew."""
+    """An effect hook that crashes and restarts a node just before its n-th effect."""
 
     def __init__(self, world: World, victim: int, at: int) -> None:
         self.world = world
@@ -565,7 +563,7 @@ class Death:
 
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
-def test_node_when_it_dies_at_any_effect_then_its_disk_lets_it_join_and_all_follow(
+def test_rotation_survives_crash_at_any_effect(
     victim: int,
 ) -> None:
     for crash_at in range(200):
@@ -583,7 +581,7 @@ def test_node_when_it_dies_at_any_effect_then_its_disk_lets_it_join_and_all_foll
 
 
 @in_one_test("seed", range(150))
-def test_cluster_when_everything_happens_at_once_then_one_key_and_every_disk_has_it(
+def test_cluster_converges_after_random_faults(
     seed: int,
 ) -> None:
     world = World(4, seed)

@@ -1,4 +1,4 @@
-"""Sender keys: frames open once, at whoever was told the key, and only from then on."""
+"""Tests for sender keys, their generations and replay protection."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ def opened(peer: PeerKeys, packet: bytes, now: Nanos = NOW) -> bytes | None:
 
 
 @pytest.mark.parametrize("cipher", CIPHERS)
-def test_frame_when_sealed_then_opens_once_and_is_not_in_clear(cipher: str) -> None:
+def test_frame_is_encrypted_and_opens_once(cipher: str) -> None:
     key = own(cipher=cipher)
     peer = told(key, cipher=cipher)
     packet = key.seal(b"a frame of the ring", salt=7)
@@ -40,7 +40,7 @@ def test_frame_when_sealed_then_opens_once_and_is_not_in_clear(cipher: str) -> N
     assert (peer.replayed, peer.forged) == (1, 0)
 
 
-def test_frame_when_opened_in_two_steps_then_counts_as_seen_from_the_second_on() -> None:
+def test_unseal_does_not_update_replay_window() -> None:
     key = own()
     peer = told(key)
     prefix, sealed = key.seal_parts(b"frame", salt=7)
@@ -55,13 +55,13 @@ def test_frame_when_opened_in_two_steps_then_counts_as_seen_from_the_second_on()
 
 
 @given(at=st.integers(0, (24 + 5 + 16) * 8 - 1))
-def test_frame_when_a_bit_flips_then_does_not_open(at: int) -> None:
+def test_bit_flip_fails_authentication(at: int) -> None:
     key = own()
     peer = told(key)
     packet = bytearray(key.seal(b"frame", salt=1))
     packet[at // 8] ^= 1 << at % 8
     header = decode_header(key.seal(b"frame", salt=1))._replace(counter=0)
-    if at // 8 >= 12:  # the header's other fields decide who is asked at all
+    if at // 8 >= 12:  # earlier header fields select the key instead
         header = header._replace(
             salt=int.from_bytes(packet[12:16], "big"), counter=int.from_bytes(packet[16:24], "big")
         )
@@ -69,13 +69,13 @@ def test_frame_when_a_bit_flips_then_does_not_open(at: int) -> None:
     assert peer.forged == 1
 
 
-def test_frames_when_sealed_then_no_nonce_comes_twice() -> None:
+def test_nonces_are_unique() -> None:
     key = own()
     headers = [decode_header(key.seal(b"", salt=5)) for _ in range(100)]
     assert len({(header.salt, header.counter) for header in headers}) == 100
 
 
-def test_frames_of_before_when_the_key_is_learnt_late_then_never_open() -> None:
+def test_frames_from_before_key_distribution_are_rejected() -> None:
     key = own()
     recorded = [key.seal(b"old", salt=1) for _ in range(5)]
     peer = told(key)
@@ -84,7 +84,7 @@ def test_frames_of_before_when_the_key_is_learnt_late_then_never_open() -> None:
     assert opened(peer, key.seal(b"new", salt=1)) == b"new"
 
 
-def test_key_when_told_again_then_replays_stay_closed() -> None:
+def test_relearning_key_keeps_replay_window() -> None:
     key = own()
     peer = told(key)
     packet = key.seal(b"x", salt=1)
@@ -93,7 +93,7 @@ def test_key_when_told_again_then_replays_stay_closed() -> None:
     assert opened(peer, packet) is None
 
 
-def test_generation_when_a_newer_one_speaks_then_the_older_lingers_and_goes() -> None:
+def test_old_generation_expires_after_linger_time() -> None:
     first, second = own(1, b"1" * 32), own(2, b"2" * 32)
     peer = told(first, second)
     late = [first.seal(b"late", salt=1) for _ in range(3)]
@@ -110,24 +110,24 @@ def test_generation_when_a_newer_one_speaks_then_the_older_lingers_and_goes() ->
     assert peer.deadline is None
 
 
-def test_generations_when_a_third_comes_then_the_oldest_goes_at_once() -> None:
+def test_third_generation_evicts_oldest() -> None:
     peer = told(*(own(number, bytes([number]) * 32) for number in (1, 2, 3)))
     assert [peer.knows(number) for number in (1, 2, 3)] == [False, True, True]
 
 
-def test_peer_when_forgotten_then_knows_nothing() -> None:
+def test_forget_drops_all_keys() -> None:
     peer = told(own())
     peer.forget()
     assert not peer.knows(1)
 
 
-def test_frame_when_from_another_sender_or_generation_then_does_not_open() -> None:
+def test_frame_from_another_sender_is_rejected() -> None:
     peer = told(own())
     other = OwnKey(CIPHERS["aes256"], NodeId(4), 1, b"s" * 32)
     assert opened(peer, other.seal(b"x", salt=1)) is None
 
 
-def test_key_when_worn_then_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_is_exhausted_at_frame_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("unisono._engine.net.ust.sender_keys.FRAMES_PER_KEY_MAX", 3)
     key = own()
     for _ in range(3):
@@ -136,18 +136,18 @@ def test_key_when_worn_then_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     assert key.is_exhausted
 
 
-def test_key_when_erased_then_the_secret_is_gone() -> None:
+def test_erase_zeroes_secret() -> None:
     key = own()
     key.erase()
     assert key.secret == bytes(32)
 
 
-def test_key_when_of_a_wrong_length_then_usage_error() -> None:
+def test_wrong_key_size_is_rejected() -> None:
     with pytest.raises(UsageError):
         own(secret=b"short")
 
 
-def test_generation_when_an_older_one_is_told_again_then_the_newer_stays() -> None:
+def test_relearning_old_generation_keeps_newer_one() -> None:
     first, second = own(1, b"1" * 32), own(2, b"2" * 32)
     peer = told(first, second, first)
     assert opened(peer, first.seal(b"old", salt=1)) == b"old"

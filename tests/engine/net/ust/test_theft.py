@@ -1,4 +1,4 @@
-"""The authkey is stolen after the traffic was recorded: what was sent stays closed."""
+"""Tests for forward secrecy: a stolen authkey does not decrypt recorded traffic."""
 
 from tests.engine.net.ust.attacker import Thief
 from tests.engine.net.ust.wires import KEYS, Wires
@@ -10,13 +10,13 @@ CLOSED = (PacketType.ANSWER, PacketType.PAIR, PacketType.GROUP)
 
 
 def recorded_traffic() -> tuple[list[bytes], list[bytes]]:
-    """Packets of a talk, and every 32 bytes of entropy that the machines drew."""
+    """Return the packets of a session, and every 32-byte secret that the nodes generated."""
     wires = Wires(3)
     drawn: list[bytes] = []
     for context in wires.contexts.values():
         draw = context.entropy
 
-        def leaking(size: int, draw=draw) -> bytes:  # type: ignore[no-untyped-def]  # bound early
+        def leaking(size: int, draw=draw) -> bytes:  # type: ignore[no-untyped-def]  # binds `draw` early
             value: bytes = draw(size)
             if size == 32:
                 drawn.append(value)
@@ -31,18 +31,18 @@ def recorded_traffic() -> tuple[list[bytes], list[bytes]]:
     return [packet for _, _, _, packet in wires.recorded], drawn
 
 
-def test_traffic_when_the_authkey_is_stolen_later_then_it_stays_closed() -> None:
+def test_stolen_authkey_does_not_decrypt_recorded_traffic() -> None:
     packets, _ = recorded_traffic()
     loot = Thief(AUTHKEY, "demo").rob(packets)
     assert all(loot.seen[kind] >= 3 for kind in CLOSED)
-    # The stolen key is the right one: what it does protect, it opens.
+    # The stolen key is genuine: it decrypts the HELLOs and verifies their MACs.
     assert loot.genuine_macs == loot.seen[PacketType.HELLO] + loot.seen[PacketType.ANSWER] > 0
     assert loot.opened[PacketType.HELLO] == loot.seen[PacketType.HELLO]
     assert [loot.opened[kind] for kind in CLOSED] == [0, 0, 0]
     assert all(SECRET not in packet for packet in packets)
 
 
-def test_traffic_when_the_secrets_of_the_handshakes_are_known_then_the_same_code_opens_it() -> None:
+def test_attacker_decrypts_everything_given_handshake_secrets() -> None:
     packets, drawn = recorded_traffic()
     loot = Thief(AUTHKEY, "demo", more=drawn).rob(packets)
     assert loot.opened[PacketType.ANSWER] == loot.seen[PacketType.ANSWER]
@@ -50,7 +50,7 @@ def test_traffic_when_the_secrets_of_the_handshakes_are_known_then_the_same_code
     assert len([frame for frame in loot.frames if SECRET in frame]) == 100
 
 
-def test_recordings_when_the_thief_has_another_key_then_not_even_a_mac_is_right() -> None:
+def test_wrong_authkey_verifies_no_mac() -> None:
     packets, _ = recorded_traffic()
     thief = Thief(AUTHKEY[::-1], "demo")
     assert thief.keys.kid != KEYS.kid

@@ -1,4 +1,4 @@
-"""UST/1 packets: what is written is read again, and nothing else is."""
+"""Tests for encoding and decoding UST/1 packets."""
 
 from collections.abc import Callable
 
@@ -62,7 +62,7 @@ RECORDS: st.SearchStrategy[records.Record] = st.one_of(
 
 
 @given(kind=st.sampled_from(PacketType), key=U32, sender=U32, salt=U32, counter=U64, cut=st.data())
-def test_header_when_written_then_read_and_refused_when_cut(
+def test_header_round_trips_and_is_rejected_if_truncated(
     kind: PacketType, key: int, sender: int, salt: int, counter: int, cut: st.DataObject
 ) -> None:
     header = Header(kind, 0, key, NodeId(sender), salt, counter)
@@ -75,19 +75,19 @@ def test_header_when_written_then_read_and_refused_when_cut(
 
 
 @in_one_test(("at", "value"), [(0, 0x54), (1, 0x21), (1, 0x13), (1, 0x10), (3, 8), (3, 3), (2, 1)])
-def test_header_when_foreign_then_refused(at: int, value: int) -> None:
+def test_invalid_header_is_rejected(at: int, value: int) -> None:
     packet = bytearray(GROUP.encode())
     packet[at] = value
     with pytest.raises(WireError):
         decode_header(bytes(packet))
 
 
-def test_header_when_a_handshake_has_flags_then_refused() -> None:
+def test_handshake_header_with_flags_is_rejected() -> None:
     with pytest.raises(WireError):
         decode_header(HELLO._replace(flags=1).encode())
 
 
-def test_handshake_packets_when_written_then_read() -> None:
+def test_handshake_packets_round_trip() -> None:
     macs = b"a" * 16 + b"b" * 16
     noise = bytes(range(handshake.NOISE_HELLO_BYTES))
     packet = handshake.encode_hello(HELLO, NodeId(2), noise) + macs
@@ -109,7 +109,7 @@ def test_handshake_packets_when_written_then_read() -> None:
     ],
     ids=["hello", "answer", "cookie"],
 )
-def test_handshake_packet_when_of_any_other_size_then_refused(
+def test_handshake_packet_of_wrong_size_is_rejected(
     decode: Callable[[bytes], object], size: int
 ) -> None:
     decode(bytes(size))
@@ -119,7 +119,7 @@ def test_handshake_packet_when_of_any_other_size_then_refused(
 
 
 @given(st.binary(min_size=16, max_size=16), U32, U32, U64, U64, U32)
-def test_payload_when_written_then_read(
+def test_payload_round_trips(
     boot: bytes, index: int, capabilities: int, version: int, wall: int, generation: int
 ) -> None:
     payload = handshake.Payload(boot, index, capabilities, version, wall)
@@ -129,17 +129,17 @@ def test_payload_when_written_then_read(
 
 
 @pytest.mark.parametrize("size", [0, 39, 41, 83, 85])
-def test_payload_when_of_another_size_then_refused(size: int) -> None:
+def test_payload_of_wrong_size_is_rejected(size: int) -> None:
     with pytest.raises(WireError):
         handshake.decode_payload(bytes(size))
 
 
 @given(st.lists(RECORDS, max_size=records.RECORDS_MAX))
-def test_records_when_written_then_read(some: list[records.Record]) -> None:
+def test_records_round_trip(some: list[records.Record]) -> None:
     assert records.decode_records(records.encode_records(some)) == some
 
 
-def test_records_when_a_kind_is_unknown_then_the_others_are_read() -> None:
+def test_unknown_record_type_is_skipped() -> None:
     body = records.encode_records([records.KeyAck(1)]) + b"\xc8\0\0\3abc"
     body += records.encode_records([records.Bye()])
     assert records.decode_records(body) == [records.KeyAck(1), records.Bye()]
@@ -157,13 +157,13 @@ def test_records_when_a_kind_is_unknown_then_the_others_are_read() -> None:
         records.encode_records([records.Bye()] * (records.RECORDS_MAX + 1)),
     ],
 )
-def test_records_when_malformed_then_refused(body: bytes) -> None:
+def test_malformed_records_are_rejected(body: bytes) -> None:
     with pytest.raises(WireError):
         records.decode_records(body)
 
 
 @given(st.binary(max_size=200))
-def test_records_when_anything_at_all_then_records_or_wire_error(body: bytes) -> None:
+def test_random_records_raise_only_wire_error(body: bytes) -> None:
     try:
         found = records.decode_records(body)
     except WireError:
@@ -172,9 +172,7 @@ def test_records_when_anything_at_all_then_records_or_wire_error(body: bytes) ->
 
 
 @given(sealed=st.binary(min_size=1, max_size=6000), max_payload=st.integers(64, 1500), frame=U64)
-def test_pieces_when_put_together_then_the_frame(
-    sealed: bytes, max_payload: int, frame: int
-) -> None:
+def test_fragments_round_trip(sealed: bytes, max_payload: int, frame: int) -> None:
     bodies = fragments.encode_fragments(frame, sealed, max_payload)
     assert max(map(len, bodies)) <= max_payload
     found = [fragments.decode_fragment(body) for body in bodies]
@@ -183,7 +181,7 @@ def test_pieces_when_put_together_then_the_frame(
     assert b"".join(fragment.data for fragment in found) == sealed
 
 
-def test_pieces_when_a_frame_is_too_large_or_space_too_small_then_usage_error() -> None:
+def test_fragmentation_rejects_impossible_sizes() -> None:
     for sealed, max_payload in (
         (bytes(fragments.FRAME_BYTES_MAX + 1), 1472),
         (b"x", 16),
@@ -194,7 +192,7 @@ def test_pieces_when_a_frame_is_too_large_or_space_too_small_then_usage_error() 
 
 
 @given(U64, U16, U16, U32, st.integers(0, 1500))
-def test_piece_when_anything_at_all_then_a_place_inside_the_frame_or_wire_error(
+def test_decoded_fragment_lies_within_its_frame(
     frame: int, index: int, count: int, total: int, size: int
 ) -> None:
     body = fragments._LAYOUT.pack(frame, index, count, total) + bytes(size)
@@ -208,7 +206,7 @@ def test_piece_when_anything_at_all_then_a_place_inside_the_frame_or_wire_error(
 
 
 @pytest.mark.parametrize("size", [128, 256, 1024, 1025, 4096])
-def test_authkey_when_told_then_in_pieces_that_fit_any_path_and_make_it_whole(size: int) -> None:
+def test_authkey_chunks_fit_minimum_mtu(size: int) -> None:
     key = bytes(number % 251 for number in range(size))
     told = records.rotate_records(b"kid!", key, is_active=True)
     assert b"".join(record.chunk for record in told) == key
@@ -224,6 +222,6 @@ def test_authkey_when_told_then_in_pieces_that_fit_any_path_and_make_it_whole(si
         records.Rotate(True, b"kid!", 4096, 0, b"x" * 1025),
     ],
 )
-def test_rotate_when_its_piece_is_out_of_bounds_then_refused(record: records.Rotate) -> None:
+def test_out_of_bounds_rotate_chunk_is_rejected(record: records.Rotate) -> None:
     with pytest.raises(WireError):
         records.decode_records(records.encode_records([record]))

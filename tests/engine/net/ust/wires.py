@@ -1,4 +1,4 @@
-"""Some nodes' secure machines on wires."""
+"""A harness that connects secure transport state machines over a simulated network."""
 
 from random import Random
 
@@ -16,7 +16,7 @@ KEYS = derive(bytes(range(256)), "demo")
 
 
 def link_settings(count: int, ping_ms: int = 100) -> tuple[LinkSettings, ...]:
-    """Links 0 .. count-1 as a configuration with defaults has them."""
+    """Return `count` links with the default settings."""
     return tuple(
         LinkSettings(
             number=number,
@@ -32,7 +32,7 @@ def link_settings(count: int, ping_ms: int = 100) -> tuple[LinkSettings, ...]:
 
 
 class Wires(LinkedWires[SecureTransport]):
-    """Formed when everybody can send frames to everybody."""
+    """A ust cluster, which is formed once every node can send frames to every other."""
 
     own_effects = (PeerExcluded, SessionEstablished, KeyReceived)
 

@@ -24,8 +24,8 @@ class KeySlots:
     """The crypto settings with which one node sends and receives."""
 
     __slots__ = (
-        "_entropy", "_others", "_prepared", "_readers", "_batch_readers", "peer_has_switched",
-        "crypto", "seal",
+        "_batch_readers", "_entropy", "_others", "_prepared", "_readers", "crypto",
+        "peer_has_switched", "seal",
     )  # fmt: skip
 
     def __init__(self, crypto: PacketCrypto, entropy: Entropy) -> None:
@@ -43,9 +43,7 @@ class KeySlots:
         """The seals that may be used to decrypt a whole batch."""
 
     def prepare(self, crypto: PacketCrypto) -> None:
-        """Also accept packets under `crypto`; passing the active settings cancels a prepared
-        change.
-        """
+        """Also accept packets under `crypto`; passing the active settings cancels a change."""
         previous, self._prepared = self._prepared, None
         if crypto != self.crypto:
             known = [slot for slot in self._others if slot.crypto == crypto]
@@ -69,7 +67,7 @@ class KeySlots:
         return True
 
     def finish(self) -> None:
-        """Stop accepting the previous settings, but keep any that are prepared for the next change."""
+        """Stop accepting the previous settings, but keep any prepared for the next change."""
         self._others = [] if self._prepared is None else [self._prepared]
         self._rebuild_readers()
 

@@ -74,9 +74,9 @@ class KnetTransport:
     """One node's endpoint of the knet transport."""
 
     __slots__ = (
-        "_reload_backoff_ns", "_next_reload_at", "_rejected", "_context", "_deadline", "_dropped", "_effects",
-        "_old_crypto_expires_at", "_hosts", "_is_stale", "_limits", "_mode", "_recipients", "_sealer",
-        "_slots", "_is_started",
+        "_context", "_deadline", "_dropped", "_effects", "_hosts", "_is_stale", "_is_started",
+        "_limits", "_mode", "_next_reload_at", "_old_crypto_expires_at", "_recipients", "_rejected",
+        "_reload_backoff_ns", "_sealer", "_slots",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: KnetContext, now: Nanos) -> None:
@@ -213,9 +213,7 @@ class KnetTransport:
         return None if packet is None else Transmit(to.paths, [packet])
 
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """Decrypt one unfragmented packet directly, or return None if the caller must use
-        `receive`.
-        """
+        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
         host = self._hosts.get(node)
         if host is None or not self._is_started or self._effects or link not in host.statistics:
             return None
@@ -263,7 +261,7 @@ class KnetTransport:
             self._effects.append(Transmit(recipients.paths, small))
 
     def _announce(self, now: Nanos) -> None:
-        """Ping all hosts with our sequence number, so that rarely addressed ones keep up with it."""
+        """Ping all hosts with our sequence number, so that rarely addressed ones keep up."""
         for host in self._hosts.values():
             host.links.ping_all(now)
             self._send_probes(host, is_timed=False)
@@ -333,7 +331,7 @@ class KnetTransport:
         self._update_deadline(host)
 
     def _is_misdirected(self, message: Buffer) -> bool:
-        """Return True for a message that is addressed to another node; the shared key cannot tell."""
+        """Return True, and count the drop, if `message` is addressed to another node."""
         if target_of(message) in (ALL_NODES, self._context.me):
             return False
         self._dropped["misdirected"] += 1
@@ -422,7 +420,7 @@ class KnetTransport:
                 self._start_host(host, now)
 
     def _switch(self, now: Nanos) -> None:
-        """Activate the prepared crypto settings and rediscover the MTU, since the overhead changes."""
+        """Activate the prepared crypto settings and rediscover the MTU for their overhead."""
         if self._slots.switch():
             for host in self._hosts.values():
                 host.links.restart_mtu_discovery(now)
@@ -442,7 +440,7 @@ class KnetTransport:
     # -- status ------------------------------------------------------------------------------------
 
     def status(self, now: Nanos) -> "TransportStatus":
-        """Return the transport's status, with the same keys as the secure transport where possible."""
+        """Return the transport's status, using the secure transport's keys where possible."""
         crypto = self._slots.crypto
         return {
             "crypto": "none" if crypto.is_clear else f"{crypto.cipher}/{crypto.hash}",

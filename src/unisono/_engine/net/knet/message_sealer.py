@@ -23,7 +23,7 @@ THRESHOLD_BYTES: Final = 100
 
 
 def data_bytes_max(seal: Seal, payload: int) -> int:
-    """Return the message bytes per packet; libknet reserves space for its largest header, a ping's."""
+    """Return the message bytes per packet; libknet reserves space for a ping's header."""
     return seal.plain_bytes_max(payload) - PING_BYTES
 
 
@@ -72,14 +72,12 @@ class MessageSealer:
         """The number of messages compressed, and their original and compressed bytes."""
 
     def advance_seq(self) -> bool:
-        """Advance the sequence number, and return True if all hosts must be pinged with it first."""
+        """Advance the sequence number, and return True if all hosts must be pinged first."""
         self.seq = self.seq % SEQ_MAX + 1
         return not self.seq % AHEAD_MAX
 
     def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
-        """Number and encrypt a message that fits in one packet, or return None if it needs more
-        work.
-        """
+        """Encrypt the next message if it fits in one packet and needs no ping, or return None."""
         seq = self.seq % SEQ_MAX + 1
         if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
             return None
@@ -89,7 +87,7 @@ class MessageSealer:
         return packet
 
     def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
-        """Return the packets for `message`, using the sequence number from the last `advance_seq`."""
+        """Return the packets for `message`, numbered by the last call to `advance_seq`."""
         number, text = self._compress(message)
         packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
         seal = self._slots.seal

@@ -15,8 +15,8 @@ LINK_KEYS_U32: Final = (
     *(f"tx_{packet_type}_{what}" for packet_type in PACKET_TYPES for what in ("errors", "retries")),
 )  # fmt: skip
 LINK_KEYS_U64: Final = (
-    *(f"{direction}_{packet_type}_{what}" for packet_type in PACKET_TYPES for direction in ("tx", "rx")
-      for what in ("packets", "bytes")),
+    *(f"{direction}_{packet_type}_{what}" for packet_type in PACKET_TYPES
+      for direction in ("tx", "rx") for what in ("packets", "bytes")),
     "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
     "rx_total_retries",
 )  # fmt: skip
@@ -25,7 +25,8 @@ HANDLE_KEYS: Final = (
     "tx_uncompressed_packets",
     *(f"{direction}_compressed_{what}" for direction in ("tx", "rx")
       for what in ("packets", "original_bytes", "size_bytes")),
-    *(f"{direction}_compress_time_{what}" for direction in ("tx", "rx") for what in ("min", "max", "ave")),
+    *(f"{direction}_compress_time_{what}" for direction in ("tx", "rx")
+      for what in ("min", "max", "ave")),
     "tx_crypt_packets", "tx_crypt_byte_overhead", "tx_crypt_time_min", "tx_crypt_time_max",
     "tx_crypt_time_ave", "rx_crypt_packets", "rx_crypt_time_min", "rx_crypt_time_max",
     "rx_crypt_time_ave",
@@ -76,7 +77,7 @@ class LinkStatistics:
         counts["latency_samples"] = samples
 
     def as_dict(self) -> dict[str, int]:
-        """Return all values of `stats.knet.nodeID.linkN` except `enabled`, `connected` and `mtu`."""
+        """Return the link's CMAP values, except `enabled`, `connected` and `mtu`."""
         counts = self._counts | {
             "rx_data_packets": self.rx_data_packets,
             "rx_data_bytes": self.rx_data_bytes,

@@ -70,8 +70,7 @@ class Assembly(Generic[Tag]):
         bodies: Iterable[Buffer],
         now: Nanos,
     ) -> bytes | None:
-        """Add fragments starting at the zero-based index `number`, and return the frame if
-        complete.
+        """Add fragments from the zero-based index `number`, and return the frame if complete.
 
         All fragments with the same `key` must have the same fragment count. A completed frame is
         removed, whether or not it turns out to be authentic.

@@ -31,9 +31,10 @@ class Link:
     """One link to one peer. It sends pings only between `start` and `stop`."""
 
     __slots__ = (
-        "_last_heartbeat_at", "_is_running", "_check_next", "_frames", "_pongs_needed", "_outstanding", "_ping_at",
-        "_is_postponed", "_silent_since", "_pong_streak", "_up_since", "_yields", "answered_at", "changes",
-        "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "config",
+        "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
+        "_outstanding", "_ping_at", "_pong_streak", "_pongs_needed", "_silent_since", "_up_since",
+        "_yields", "answered_at", "changes", "config", "interval_ns", "is_idle", "is_one_way",
+        "is_up", "latency_ns", "losses", "path",
     )  # fmt: skip
 
     def __init__(
@@ -116,7 +117,7 @@ class Link:
             self._ping_at = now
 
     def ping_soon(self, now: Nanos) -> None:
-        """Bring the next ping forward if the link is down, because the peer is known to be alive."""
+        """Bring the next ping forward if the link is down although the peer is alive."""
         if self._is_running and not self.is_up:
             self._ping_at = min(
                 self._ping_at, Nanos(max(now, self._last_heartbeat_at + FAST_PING_NS))
@@ -165,7 +166,7 @@ class Link:
     # -- timers ------------------------------------------------------------------------------------
 
     def compensate_pause(self, late: int, now: Nanos) -> None:
-        """Extend the ping timeout by `late` nanoseconds, during which this process was not running."""
+        """Extend the ping timeout by the `late` nanoseconds for which the process was paused."""
         self.answered_at = Nanos(min(self.answered_at + late, now))
         self._silent_since = Nanos(min(self._silent_since + late, now))
 

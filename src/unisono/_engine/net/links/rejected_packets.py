@@ -58,7 +58,8 @@ _REMEDIES: Final = {
     ),
     Reason.UNENCRYPTED_PEER: "{peer} sends clear text, this node requires crypto",
     Reason.OTHER_TRANSPORT: (
-        'peer appears to use transport knet, but this node uses ust; set "transport: knet" in the totem section of corosync.conf here, or "transport: ust" on all nodes'
+        'peer appears to use transport knet, but this node uses ust; set "transport: knet" in the'
+        ' totem section of corosync.conf here, or "transport: ust" on all nodes'
     ),
     Reason.RETIRED_KEY: (
         "the peer's key has been removed from this node; copy this node's authkey to the peer "
@@ -72,7 +73,8 @@ _REMEDIES: Final = {
         "same values on all nodes"
     ),
     Reason.SECURE_PEER: (
-        'peer uses transport ust, but this node uses knet; set "transport: knet" in the totem section of its corosync.conf, or "transport: ust" on all nodes'
+        'peer uses transport ust, but this node uses knet; set "transport: knet" in the totem '
+        'section of its corosync.conf, or "transport: ust" on all nodes'
     ),
     Reason.PLAIN_PEER: (
         "peer uses transport udpu or udp, but this node uses knet; set the same transport in the "
@@ -101,7 +103,7 @@ class _Entry:
     """The rejected packets of one source address and reason."""
 
     __slots__ = (
-        "last_at", "link", "node", "ours", "source", "theirs", "logged_at", "total", "unlogged",
+        "last_at", "link", "logged_at", "node", "ours", "source", "theirs", "total", "unlogged",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -158,7 +160,7 @@ class RejectedPackets:
         return line
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
-        """Return the entries that were active in the last minute, with their total packet counts."""
+        """Return the entries active in the last minute, with their total packet counts."""
         return [
             {
                 "source": "others" if reason is None else entry.source,

@@ -12,7 +12,7 @@ from unisono._engine.net.sockets.interface import OnLog
 from unisono._linux.sockets import SocketAddress, grow_buffers, open_udp, socket_address
 
 _REMEDIES: Final = {
-    errno.EADDRINUSE: "another program is using it; stop that program, or choose another address or port",
+    errno.EADDRINUSE: "another program is using it; stop it, or use another address or port",
     errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or the "
     "`listen` of an embedded member",
     errno.EACCES: "the port is privileged; choose a mcastport or `listen` port of 1026 or higher",

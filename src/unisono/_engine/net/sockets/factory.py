@@ -23,5 +23,5 @@ def open_transport(
     plain = PLAIN.get(kind)
     if plain is None:
         allowed = ", ".join((*LINKED, *PLAIN))
-        raise ConfigError(f"totem.transport: found {kind}; allowed {allowed}")
+        raise ConfigError(f"invalid totem.transport {kind!r}: expected one of {allowed}")
     return plain(settings, receive, on_log=on_log, loop=loop)

@@ -112,7 +112,7 @@ class FailureDetector:
         self._watched_by.clear()
 
     def disown(self) -> None:
-        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
+        """Close the sockets in a forked child without touching the parent's event loop."""
         self._probe.disown()
         for sock in chain(self._watching.values(), *self._watched_by.values()):
             sock.close()

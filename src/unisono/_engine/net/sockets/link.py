@@ -54,27 +54,9 @@ class Link:
     """This node's socket on one link, with its peers' addresses and its interface's MTU."""
 
     __slots__ = (
-        "_address",
-        "_checks_ports",
-        "_counters",
-        "_failure_detector",
-        "_family",
-        "_hint",
-        "_interface",
-        "_is_busy",
-        "_known",
-        "_limit",
-        "_local",
-        "_loop",
-        "_mtu_bytes",
-        "_on_log",
-        "_peers",
-        "_recvmsg",
-        "_socket",
-        "_on_reads",
-        "max_payload",
-        "number",
-        "sender",
+        "_address", "_checks_ports", "_counters", "_failure_detector", "_family", "_hint",
+        "_interface", "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log",
+        "_on_reads", "_peers", "_recvmsg", "_socket", "max_payload", "number", "sender",
     )  # fmt: skip
 
     def __init__(
@@ -234,7 +216,7 @@ class Link:
 
     @property
     def is_interface_stale(self) -> bool:
-        """Whether the socket is bound to a link-local address on an interface that was recreated."""
+        """Whether the socket's link-local address belongs to a since recreated interface."""
         with suppress(OSError):
             return socket_address(self._local, self._address[1]) != self._address
         return False  # the interface does not exist yet
@@ -251,7 +233,7 @@ class Link:
         return max_payload + udp_header_bytes(self._family)
 
     def _measure(self) -> int:
-        """Return the largest UDP payload for the interface's MTU, or the last value if unavailable."""
+        """Return the largest UDP payload that the interface accepts, or the last known one."""
         try:
             if not self._interface:
                 entry = interface_of(self._local)
@@ -279,7 +261,7 @@ class Link:
             self._loop.call_soon(self._limit, self.number, max_payload)
 
     def disown(self) -> None:
-        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
+        """Close the sockets in a forked child without touching the parent's event loop."""
         self._socket.close()
         if self._failure_detector is not None:
             self._failure_detector.disown()

@@ -64,9 +64,7 @@ class Machine(Protocol):
         """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
 
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """Decrypt one unfragmented packet directly, or return None if the caller must use
-        `receive`.
-        """
+        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -85,27 +83,9 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns",
-        "_deferred",
-        "_handlers",
-        "_checks_ports",
-        "_clock",
-        "_closed",
-        "_detects_ends",
-        "_on_peer_exit",
-        "_links",
-        "_poll_timer",
-        "_loop",
-        "_machine",
-        "_me",
-        "_nodes",
-        "_on_failure",
-        "_on_log",
-        "_pause_ns",
-        "_receive",
-        "_routes",
-        "_timer",
-        "_wanted",
+        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_detects_ends",
+        "_handlers", "_links", "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log",
+        "_on_peer_exit", "_pause_ns", "_poll_timer", "_receive", "_routes", "_timer", "_wanted",
         "counters",
     )  # fmt: skip
 
@@ -124,9 +104,9 @@ class LinkedTransport:
     ) -> None:
         """Bind the links and start the machine, or raise `ConfigError` if no link can be opened.
 
-        `on_peer_gone` is called when a peer's daemon has exited. `on_failure` is called with any unexpected
-        exception, after the transport has been closed. Set `detects_exits` if the peers run a
-        `FailureDetector`.
+        `on_peer_gone` is called when a peer's daemon has exited. `on_failure` is called with any
+        unexpected exception, after the transport has been closed. Set `detects_exits` if the peers
+        run a `FailureDetector`.
         """
         self.counters = TransportCounters()
         self._receive = receive
@@ -247,7 +227,7 @@ class LinkedTransport:
         self._send(request)
 
     def disown(self) -> None:
-        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
+        """Close the sockets in a forked child without touching the parent's event loop."""
         self._closed = True
         for link in self._links.values():
             link.disown()
@@ -370,7 +350,7 @@ class LinkedTransport:
         self._submit_safely(PathLimit(link, max_payload))
 
     def _submit_safely(self, request: Any) -> None:
-        """Submit a request from an event-loop callback, where no caller could handle an exception."""
+        """Submit a request from an event-loop callback, reporting errors to `on_failure`."""
         self._attempt(lambda now: self._submit(request, now))
 
     def _attempt(self, action: Callable[[Nanos], None]) -> None:

@@ -76,7 +76,7 @@ class PortProbe:
         hint: OnHint,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Prepare to probe from the numeric address `local`. `peers` is consulted on each connect."""
+        """Prepare to probe `peers` from the numeric address `local`."""
         self._local = local
         self._peers = peers
         self._hint = hint
@@ -130,7 +130,7 @@ class PortProbe:
                 port.probe()
 
     def disown(self) -> None:
-        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
+        """Close the sockets in a forked child without touching the parent's event loop."""
         for port in self._ports.values():
             port.socket.close()
 

@@ -79,7 +79,8 @@ class DatagramReader:
     """Reads from one bound, non-blocking UDP socket until it is closed."""
 
     __slots__ = (
-        "_counters", "_loop", "_on_log", "_receive", "_recvmsg", "_sources", "_logged_sources", "socket",
+        "_counters", "_logged_sources", "_loop", "_on_log", "_receive", "_recvmsg", "_sources",
+        "socket",
     )  # fmt: skip
 
     def __init__(
@@ -113,9 +114,7 @@ class DatagramReader:
         return READS_PER_WAKE_UP_MAX
 
     def read_one(self, receive: Receive) -> bool:
-        """Read once and pass on the data unless its source is ignored; return False if there is
-        none.
-        """
+        """Read once and pass the data on unless its source is ignored; return False if empty."""
         try:
             data, ancillary, _, address = self._recvmsg(DATAGRAM_BYTES_MAX, GRO_ANCILLARY_BYTES)
         except BlockingIOError:

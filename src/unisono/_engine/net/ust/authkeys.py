@@ -24,7 +24,7 @@ class Authkey:
 
     @classmethod
     def from_bytes(cls, raw: bytes, cluster: str) -> Self:
-        """Derive an authkey from a key file's contents; raise `UsageError` if the size is invalid."""
+        """Derive an authkey from a key file's contents, or raise `UsageError` for a bad size."""
         return cls(raw, derive(raw, cluster))
 
     @property
@@ -44,7 +44,7 @@ class Authkeys:
     """The fingerprints of removed keys, oldest first."""
 
     def normalized(self) -> Self:
-        """Return a copy in which each key has one role; a crash between file writes can break that."""
+        """Return a copy in which each key has one role, repairing an interrupted update."""
         active = self.active.kid
         retired = tuple(kid for kid in self.retired if kid != active)
         next_key, previous = self.next, self.previous

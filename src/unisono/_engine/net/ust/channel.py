@@ -110,8 +110,7 @@ class Channel:
     def on_frames(
         self, batch: Sequence[Buffer], offset: int, frames: list[Buffer], link: int, now: Nanos
     ) -> int:
-        """Decrypt consecutive GROUP packets starting at `offset`, appending valid frames to
-        `frames`.
+        """Decrypt consecutive GROUP packets from `offset`, appending their frames to `frames`.
 
         Returns:
             The index of the first packet that was not consumed.
@@ -191,7 +190,7 @@ class Channel:
             self.links.resume(now)
 
     def _mark_gone(self, now: Nanos) -> None:
-        """Mark the peer as gone and start a handshake, in case it restarts or the report was wrong."""
+        """Mark the peer as gone and send a HELLO, in case it is still or again running."""
         self.is_gone = True
         self.links.stop(now)
         self.peer.on_peer_exit(now)
@@ -203,9 +202,7 @@ class Channel:
         return started
 
     def is_silent(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
-        """Return True if the peer is gone or has been silent for `silence_ns`, counted from
-        `since`.
-        """
+        """Return True if the peer is gone, or silent for `silence_ns` counted from `since`."""
         heard_at = self.peer.heard_at or self._created_at
         return self.is_gone or now - max(heard_at, since) > silence_ns
 
@@ -238,9 +235,7 @@ class Channel:
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` must be called next; may be early if frames have arrived since it was
-        cached.
-        """
+        """When `expire` must be called next; possibly early, since the value is cached."""
         if self.is_stale:
             self.is_stale = False
             self._due = _earlier(self.peer.deadline, self.links.deadline)

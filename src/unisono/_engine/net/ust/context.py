@@ -77,6 +77,6 @@ class Context:
                 return index
 
     def prologue(self, keys: ClusterKeys, initiator: NodeId, responder: NodeId) -> bytes:
-        """Return the Noise prologue, which binds a handshake to the cluster, the nodes and the key."""
+        """Return the Noise prologue, which binds a handshake to the cluster, nodes and key."""
         ends = initiator.to_bytes(4, "big") + responder.to_bytes(4, "big")
         return _PROLOGUE + b"\0" + self.cluster.encode() + b"\0" + ends + keys.kid

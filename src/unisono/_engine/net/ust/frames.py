@@ -91,9 +91,11 @@ class FrameSealer:
 class FrameOpener:
     """Reassembles and decrypts one peer's frames."""
 
-    __slots__ = ("_unverified", "_foreign", "_frames", "_keys", "_lost", "_malformed",
-                 "_fragments", "_replayed", "_sealed", "_corrupted", "_corrupted_unreported", "_unknown",
-                 "_unknown_generation")  # fmt: skip
+    __slots__ = (
+        "_corrupted", "_corrupted_unreported", "_foreign", "_fragments", "_frames", "_keys",
+        "_lost", "_malformed", "_replayed", "_sealed", "_unknown", "_unknown_generation",
+        "_unverified",
+    )  # fmt: skip
 
     def __init__(self, keys: PeerKeys) -> None:
         self._keys = keys
@@ -265,9 +267,7 @@ class FrameOpener:
     def _process_fragments(
         self, header: Header, batch: Sequence[Buffer], offset: int, frames: list[Buffer], now: Nanos
     ) -> int:
-        """Process consecutive fragments of a frame that was encrypted whole, and return their
-        count.
-        """
+        """Process consecutive unauthenticated fragments of one frame, and return their count."""
         prefix = bytes(batch[offset][:HEADER_BYTES])
         fragment = decode_fragment(memoryview(batch[offset])[HEADER_BYTES:])
         frame, _, fragments, total, step, _ = fragment

@@ -122,8 +122,7 @@ class Handshakes:
     # -- responder ---------------------------------------------------------------------------------
 
     def respond(self, hello: Hello, keys: ClusterKeys, own: OwnKey, now: Nanos) -> bytes | None:
-        """Return the ANSWER to a HELLO with verified MACs, or None if our own HELLO takes
-        precedence.
+        """Return the ANSWER to a verified HELLO, or None if our own HELLO takes precedence.
 
         The ANSWER carries our sender key, `own`.
 

@@ -39,9 +39,7 @@ class KeyDistribution:
             self.retry_at = None
 
     def requested(self, generation: int) -> list[Key]:
-        """Return a requested key without changing state, since a forged frame can provoke a
-        request.
-        """
+        """Return a requested key without changing state, since forgeries can cause requests."""
         keys = [key for key in self._keys if key.generation == generation and key.is_shareable]
         return [_key(key) for key in keys]
 
@@ -50,9 +48,7 @@ class KeyDistribution:
         self._acknowledged.clear()
 
     def resume(self, now: Nanos) -> None:
-        """Schedule the unacknowledged keys for immediate resending once the peer is reachable
-        again.
-        """
+        """Resend the unacknowledged keys now that the peer is reachable again."""
         self.retry_at = now if self._unacknowledged() else None
 
     def take_unacknowledged(self, now: Nanos) -> list[Key]:

@@ -88,7 +88,7 @@ class KeyEpochs:
         return True
 
     def try_switch(self, now: Nanos, has_all: Callable[[int], bool]) -> bool:
-        """Switch to the pending key and return True if all peers have it or the wait has timed out."""
+        """Switch to the next key and return True if all peers have it or the wait is over."""
         next_key = self._next_key
         if next_key is None or not (has_all(next_key.generation) or now >= self._switch_at):
             return False

@@ -79,7 +79,7 @@ class KeyAssembly:
         self._chunks: dict[int, bytes] = {}
 
     def add(self, record: Rotate) -> bytes | None:
-        """Add a chunk and return the key if it is complete; raise `WireError` for an invalid size."""
+        """Add a chunk and return the key if complete; raise `WireError` for an invalid size."""
         if not AUTHKEY_BYTES_MIN <= record.size <= AUTHKEY_BYTES_MAX:
             raise WireError(
                 f"invalid authkey size {record.size}: expected {AUTHKEY_BYTES_MIN} to "

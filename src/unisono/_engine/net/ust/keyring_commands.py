@@ -165,9 +165,7 @@ class KeyringCommands:
             self.effects.append(Progress(command.client, command.request, body))
 
     def _was_interrupted(self, kid: bytes) -> bool:
-        """Return True if a membership change interrupted the installation before any node had the
-        key.
-        """
+        """Return True if a membership change occurred before any node had the new key."""
         member_keys = self._member_keys
         return member_keys.wanted != kid and not any(
             kid in held.accepted for held in member_keys.reports.values()

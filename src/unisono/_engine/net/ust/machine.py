@@ -57,9 +57,9 @@ class SecureTransport:
     """One node's endpoint of the secure transport."""
 
     __slots__ = (
-        "_channels", "_context", "_deadline", "_effects", "_is_stale", "_keys", "_limits",
-        "_listening_since", "_checked_at", "_reachability", "_packet_input", "_recipients", "_sealer",
-        "_silence_ns", "_is_started", "_is_round_robin", "_no_recipients",
+        "_channels", "_checked_at", "_context", "_deadline", "_effects", "_is_round_robin",
+        "_is_stale", "_is_started", "_keys", "_limits", "_listening_since", "_no_recipients",
+        "_packet_input", "_reachability", "_recipients", "_sealer", "_silence_ns",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: Context, now: Nanos) -> None:
@@ -224,9 +224,7 @@ class SecureTransport:
         return Transmit(paths, packets)
 
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """Decrypt one unfragmented packet directly, or return None if the caller must use
-        `receive`.
-        """
+        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
         channel = self._channels.get(node)
         if channel is None or not self._is_started or self._effects or self._reachability.excluded:
             return None

@@ -35,7 +35,7 @@ REASONS: Final = (
 
 
 class Origin(NamedTuple):
-    """A packet's source address and port, the node configured for it, and the link it arrived on."""
+    """A packet's source address and port, the node configured for it, and its link."""
 
     source: str
     node: NodeId | None
@@ -46,7 +46,7 @@ class PacketInput:
     """Validates handshake and session packets and passes them to the peers' channels."""
 
     __slots__ = (
-        "_channels", "_rejected", "_context", "_limiter", "_keys", "_logged_sources", "counters",
+        "_channels", "_context", "_keys", "_limiter", "_logged_sources", "_rejected", "counters",
         "effects",
     )  # fmt: skip
 

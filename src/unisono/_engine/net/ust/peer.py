@@ -172,7 +172,7 @@ class Peer:
             self._hello_at = now  # our HELLO may have arrived before the peer was listening
 
     def _is_duplicate_daemon(self, peer: Payload, now: Nanos) -> bool:
-        """Return True if a second daemon is using the live peer's node ID. The first one is kept."""
+        """Return True if a second daemon is using the node ID of a peer that is still alive."""
         if not self.boot or peer.boot == self.boot or self.heard_at is None:
             return False
         if now - self.heard_at >= ALIVE_NS:

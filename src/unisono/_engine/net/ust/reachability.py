@@ -60,23 +60,9 @@ class Reachability:
     """One node's view of connectivity. A pair is broken if either side reports the other."""
 
     __slots__ = (
-        "_created_at",
-        "_changed_at",
-        "_is_open",
-        "_checked_at",
-        "_newcomers",
-        "_nodes",
-        "_own",
-        "_reached_at",
-        "_reports",
-        "_logged",
-        "_silent",
-        "_timeout_ns",
-        "_differs_since",
-        "excluded",
-        "has_changed_report",
-        "is_stale",
-        "log_events",
+        "_changed_at", "_checked_at", "_created_at", "_differs_since", "_is_open", "_logged",
+        "_newcomers", "_nodes", "_own", "_reached_at", "_reports", "_silent", "_timeout_ns",
+        "excluded", "has_changed_report", "is_stale", "log_events",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, *, is_open: bool = False) -> None:
@@ -318,7 +304,10 @@ class Reachability:
         )
         first, second = min(pairs, default=(me, min(self.excluded)))
         left = " ".join(map(str, sorted(self.excluded)))
-        return f"Nodes {first} and {second} cannot reach each other: excluding node {left} from the ring"
+        return (
+            f"Nodes {first} and {second} cannot reach each other: "
+            f"excluding node {left} from the ring"
+        )
 
 
 def _fit_heartbeat(records: list[Record], now: Nanos) -> list[Record]:

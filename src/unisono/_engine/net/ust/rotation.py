@@ -40,8 +40,8 @@ class Rotation:
     """The state machine that rotates one node's authkeys."""
 
     __slots__ = (
-        "_assemblies", "_checks", "_context", "_early_key", "_effects", "_installing_kid", "_keys",
-        "_commands", "_member_keys", "_serial", "_store_at", "_stored", "_transfers",
+        "_assemblies", "_checks", "_commands", "_context", "_early_key", "_effects",
+        "_installing_kid", "_keys", "_member_keys", "_serial", "_store_at", "_stored", "_transfers",
     )  # fmt: skip
 
     def __init__(self, context: Context, keys: Authkeys, nodes: Sequence[NodeId]) -> None:
@@ -270,7 +270,7 @@ class Rotation:
         self._transfers.start(event.node, KeyTransfer(kid, True, now, KEY_TRANSFERS_OUTSIDE_MAX))
 
     def _on_key_chunk(self, event: KeyReceived) -> None:
-        """Process a chunk of an authkey; raise `WireError` or `UsageError` if the key is invalid."""
+        """Process an authkey chunk; raise `WireError` or `UsageError` if the key is invalid."""
         assembly = self._assemblies.get(event.node)
         raw = assembly.add(event.record) if assembly is not None else None
         if raw is None:

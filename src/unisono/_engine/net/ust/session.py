@@ -39,8 +39,8 @@ class Session:
     """The local end of an encrypted session with one peer."""
 
     __slots__ = (
-        "_counter", "_me", "_receive", "_send", "_window", "created_at", "clock_ahead_ms", "index", "kid",
-        "name", "peer", "read_until",
+        "_counter", "_me", "_receive", "_send", "_window", "clock_ahead_ms", "created_at", "index",
+        "kid", "name", "peer", "read_until",
     )  # fmt: skip
 
     def __init__(

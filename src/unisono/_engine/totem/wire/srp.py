@@ -336,7 +336,7 @@ def _decode_join(datagram: Buffer) -> Join:
             f"{NODES_MAX} each)"
         )
     _check_length(
-        datagram, JOIN_LAYOUT.size + 4 * (proc_count + failed_count), "join with its lists"
+        datagram, JOIN_LAYOUT.size + 4 * (proc_count + failed_count), "join with node lists"
     )
     nodes = Struct(f"<{proc_count + failed_count}I").unpack_from(datagram, JOIN_LAYOUT.size)
     return Join(
@@ -361,7 +361,7 @@ def _decode_commit(datagram: Buffer) -> CommitToken:
         )
     start = COMMIT_LAYOUT.size + 4 * count
     end = start + COMMIT_ENTRY_LAYOUT.size * count
-    _check_length(datagram, end, "commit token with its lists")
+    _check_length(datagram, end, "commit token with member list")
     addr = list(Struct(f"<{count}I").unpack_from(datagram, COMMIT_LAYOUT.size))
     entries = [
         CommitEntry(RingId(r, s), aru, high, flag)

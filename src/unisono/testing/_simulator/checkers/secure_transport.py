@@ -6,28 +6,28 @@ See docs/explanation/security.md, section 8 of NIST SP 800-38D, and RFC 6479.
 from hashlib import blake2b
 from struct import Struct
 from typing import Final
+
 from unisono._base.ids import NodeId
-from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES
-from unisono._engine.net.ust.wire.handshake import HELLO_BYTES
-from unisono._engine.net.ust.wire.header import HEADER_BYTES
-from unisono._engine.net.ust.wire.header import MAGIC
-from unisono._engine.net.ust.wire.header import PacketType
+from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
+from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.fabric import packet_type
-from unisono.testing._simulator.trace import Booted
-from unisono.testing._simulator.trace import Crashed
-from unisono.testing._simulator.trace import FrameAccepted
-from unisono.testing._simulator.trace import FrameSubmitted
-from unisono.testing._simulator.trace import Installed
-from unisono.testing._simulator.trace import KeysHeld
-from unisono.testing._simulator.trace import MessageSent
-from unisono.testing._simulator.trace import PacketSent
-from unisono.testing._simulator.trace import Process
-from unisono.testing._simulator.trace import Ring
-from unisono.testing._simulator.trace import RolledBack
-from unisono.testing._simulator.trace import Sealed
-from unisono.testing._simulator.trace import Secret
-from unisono.testing._simulator.trace import Synced
+from unisono.testing._simulator.trace import (
+    Booted,
+    Crashed,
+    FrameAccepted,
+    FrameSubmitted,
+    Installed,
+    KeysHeld,
+    MessageSent,
+    PacketSent,
+    Process,
+    Ring,
+    RolledBack,
+    Sealed,
+    Secret,
+    Synced,
+)
 
 PROBE_BYTES: Final = 16
 VARIED_MIN: Final = 6

@@ -26,9 +26,7 @@ _PREFIX_BYTES: Final = DATA_HEAD_BYTES - 2
 def encode_message(
     host: NodeId, seq: int, compression: int, is_broadcast: bool, message: Buffer, data_max: int
 ) -> list[bytes]:
-    """Split a message into packets of at most `data_max` data bytes; raise `UsageError` if too
-    large.
-    """
+    """Split a message into packets of at most `data_max` data bytes, or raise `UsageError`."""
     size = len(message)
     if size <= data_max:
         return [encode_data_head(host, seq, compression, is_broadcast, 1, 0) + message]

@@ -104,7 +104,7 @@ Packet: TypeAlias = Data | Ping | MtuProbe | MtuReply
 
 
 def is_packet(packet: Buffer) -> bool:
-    """Return True if the version and type are valid, which is unlikely after using the wrong key."""
+    """Return True if version and type are valid, which is unlikely with the wrong key."""
     return len(packet) > _HEAD.size and packet[0] == VERSION and packet[1] in _TYPES
 
 

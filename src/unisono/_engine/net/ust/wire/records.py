@@ -96,7 +96,7 @@ class Bye(NamedTuple):
 
 
 class Corrupted(NamedTuple):
-    """A report that this many of the recipient's frames arrived complete but failed authentication."""
+    """A report of how many of the recipient's frames failed authentication after reassembly."""
 
     frames: int
 
@@ -192,7 +192,7 @@ def _encode(record: Record) -> bytes:
 
 
 def decode_records(body: Buffer) -> list[Record]:
-    """Decode the body of a PAIR packet, skipping unknown records; raise `WireError` if malformed."""
+    """Decode a PAIR packet's body, skipping unknown records, or raise `WireError`."""
     records: list[Record] = []
     offset, end = 0, len(body)
     for _ in range(RECORDS_MAX):

@@ -1,4 +1,4 @@
-"""The short way of a message does the same as the long one, or is closed and changes nothing."""
+"""Tests that the fast paths either match the general path or decline without side effects."""
 
 from copy import deepcopy
 from random import Random
@@ -25,11 +25,11 @@ from unisono.testing._simulator.fast_path import compare_receiving, compare_send
 
 GROUP = b"g"
 LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)
-"""Payload bytes beside a part's length and the prefix of one group."""
+"""The largest payload that fits in one packet with its length and group prefix."""
 
 
 class BothWays(Ring):
-    """Compares the ways of each message, then takes either; `taken` counts the short ones."""
+    """A ring that compares both paths for each message, then takes one at random."""
 
     def __init__(self, count: int, seed: int) -> None:
         self.random = Random(seed)
@@ -37,7 +37,6 @@ class BothWays(Ring):
         super().__init__(count, all_unisono=True)
 
     def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
-        """The short way, if it is drawn and open."""
         machine = self.machines[number]
         if not safe:
             compare_sending(machine, Multicast(GROUP, text), self.now)
@@ -52,7 +51,6 @@ class BothWays(Ring):
         return super().send(number, text, safe=safe)
 
     def hand(self, number: int, datagram: bytes) -> None:
-        """The short way, if it is drawn and open."""
         machine = self.machines[number]
         if srp.HEADER_LAYOUT.unpack_from(datagram)[2] == srp.TYPE_MCAST:
             compare_receiving(machine, datagram, None, self.now)
@@ -85,7 +83,7 @@ STEPS = st.one_of(
 @pytest.mark.timeout(300)
 @settings(max_examples=examples(60), deadline=None)
 @given(st.lists(STEPS, max_size=30), st.integers(0, 1000))
-def test_short_way_when_anything_happens_then_does_the_same(
+def test_fast_path_matches_general_path_under_random_events(
     steps: list[tuple[object, ...]], seed: int
 ) -> None:
     ring = BothWays(3, seed)
@@ -112,7 +110,7 @@ def test_short_way_when_anything_happens_then_does_the_same(
 
 
 def resting() -> tuple[Ring, Totem]:
-    """A ring whose token rests at node 2."""
+    """Return a ring whose token is held by node 2, and that node."""
     ring = Ring(3, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
@@ -121,7 +119,7 @@ def resting() -> tuple[Ring, Totem]:
     return ring, ring.machines[2]
 
 
-def test_message_when_it_is_alone_then_both_ways_are_short() -> None:
+def test_single_message_uses_fast_send_and_receive() -> None:
     ring, two = resting()
     three = ring.machines[3]
     effects = two.try_fast_send(GROUP, b"second", ring.now)
@@ -137,19 +135,19 @@ def test_message_when_it_is_alone_then_both_ways_are_short() -> None:
 
 
 @pytest.mark.parametrize("size", [LARGEST, LARGEST + 1])
-def test_message_when_it_fits_a_packet_then_short_way_is_open(size: int) -> None:
+def test_fast_send_requires_message_to_fit_one_packet(size: int) -> None:
     ring, two = resting()
     assert compare_sending(two, Multicast(GROUP, bytes(size)), ring.now) == (size == LARGEST)
 
 
-def test_message_when_others_wait_before_it_then_short_way_is_closed() -> None:
+def test_fast_send_declines_if_messages_are_queued() -> None:
     ring, two = resting()
     two.submit(Multicast(GROUP, b"second"), ring.now)
     assert two.try_fast_send(GROUP, b"third", ring.now) is None
     assert [e.payload for e in two.drain(ring.now) if isinstance(e, Delivered)] == [b"second"]
 
 
-def test_datagram_when_bent_anywhere_then_both_ways_say_the_same() -> None:
+def test_both_paths_agree_on_corrupted_datagrams() -> None:
     ring, two = resting()
     effects = two.try_fast_send(GROUP, b"second", ring.now)
     assert effects is not None
@@ -163,7 +161,7 @@ def test_datagram_when_bent_anywhere_then_both_ways_say_the_same() -> None:
         compare_receiving(ring.machines[3], datagram[:place], NodeId(2), ring.now)
 
 
-def test_safe_message_when_it_is_next_then_short_way_is_closed() -> None:
+def test_fast_receive_declines_safe_message() -> None:
     ring, two = resting()
     two.submit(Multicast(GROUP, b"safe", Guarantee.SAFE), ring.now)
     (sent,) = [effect for effect in two.drain(ring.now) if isinstance(effect, SendAll)]

@@ -1,4 +1,4 @@
-"""Whatever a node of the cluster sends, another one goes on, and holds a bounded amount of it."""
+"""Tests that arbitrary packets from a peer cause no lasting harm and use bounded memory."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -30,7 +30,7 @@ READS = st.lists(st.one_of(PACKETS.map(encode_packet), st.binary(max_size=40)), 
 
 
 @given(st.lists(st.tuples(READS, st.integers(0, 1), st.integers(0, 900)), max_size=6))
-def test_machine_when_it_gets_anything_then_goes_on_and_hears_the_next_true_message(
+def test_transport_recovers_from_arbitrary_packets(
     steps: list[tuple[list[bytes], int, int]],
 ) -> None:
     wires = Wires(2, links=2, crypto=CLEAR)
@@ -38,14 +38,14 @@ def test_machine_when_it_gets_anything_then_goes_on_and_hears_the_next_true_mess
     for packets, link, wait_ms in steps:
         wires.hand(2, packets, 1, link)
         wires.run(wait_ms)
-    wires.run(5_000)  # the pings of two seconds put everything right
+    wires.run(5_000)  # pings repair the window within two seconds
     wires.frames[2].clear()
     wires.send(1, b"true")
     wires.run(5)
     assert wires.frames[2] == [(1, b"true")]
 
 
-def test_pieces_when_their_messages_are_never_whole_then_a_bounded_number_is_kept() -> None:
+def test_incomplete_messages_use_bounded_memory() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     for seq in range(1, 8_000):

@@ -1,4 +1,4 @@
-"""Pieces: their numbers, and which of them follow each other."""
+"""Tests for fragment headers and for recognising consecutive fragments."""
 
 from struct import pack
 
@@ -29,7 +29,7 @@ def run_from(packets: list[bytes], at: int) -> int:
 
 
 @given(size=st.integers(1, 6_000), max_payload=st.integers(64, 1_500))
-def test_pieces_when_they_have_a_lead_then_fit_with_it(size: int, max_payload: int) -> None:
+def test_fragments_fit_with_prefix(size: int, max_payload: int) -> None:
     packets = cut(size, max_payload)
     assert {len(packet) for packet in packets[:-1]} <= {max_payload}
     assert len(packets[-1]) <= max_payload
@@ -41,8 +41,8 @@ def test_pieces_when_they_have_a_lead_then_fit_with_it(size: int, max_payload: i
 
 
 @pytest.mark.parametrize("size", [1, 499, 501, 980])
-def test_last_piece_when_the_others_cannot_have_one_size_then_wire_error(size: int) -> None:
-    """1,480 bytes in three pieces: 500, 500 and 480, or others of which no two sizes agree."""
+def test_inconsistent_last_fragment_is_rejected(size: int) -> None:
+    """1,480 bytes split as 500, 500 and 480; the tested sizes allow no equal split."""
     packets = cut(1_480, 520)
     assert [len(packet) for packet in packets] == [520, 520, 500]
     head = packets[2][len(PREFIX) : len(PREFIX) + FRAGMENT_HEADER_BYTES]
@@ -51,15 +51,13 @@ def test_last_piece_when_the_others_cannot_have_one_size_then_wire_error(size: i
 
 
 @given(size=st.integers(1, 6_000), max_payload=st.integers(64, 1_500))
-def test_join_when_a_run_is_all_pieces_of_a_frame_then_its_body(
-    size: int, max_payload: int
-) -> None:
+def test_complete_batch_is_joined(size: int, max_payload: int) -> None:
     body = bytes(n % 251 for n in range(size))
     assert join_fragments(encode_fragments(5, body, max_payload, PREFIX), len(PREFIX)) == body
 
 
 @given(st.data())
-def test_join_when_a_run_is_anything_else_then_nothing(data: st.DataObject) -> None:
+def test_incomplete_or_mixed_batch_is_not_joined(data: st.DataObject) -> None:
     packets = cut(4_000, 200)
     start = data.draw(st.integers(0, len(packets) - 1))
     end = data.draw(st.integers(start + 1, len(packets)))
@@ -72,12 +70,12 @@ def test_join_when_a_run_is_anything_else_then_nothing(data: st.DataObject) -> N
 
 
 @given(st.binary(min_size=1, max_size=400), st.integers(1, 400))
-def test_join_when_a_run_is_noise_then_nothing_is_raised(noise: bytes, step: int) -> None:
+def test_join_never_raises_on_random_input(noise: bytes, step: int) -> None:
     join_fragments(DatagramBatch(noise, step), 24)
 
 
 @given(st.data())
-def test_run_when_packets_follow_each_other_then_counted_to_the_first_stranger(
+def test_consecutive_count_stops_at_first_unrelated_packet(
     data: st.DataObject,
 ) -> None:
     packets = cut(data.draw(st.integers(1, 4_000)), 200)
@@ -91,24 +89,24 @@ def test_run_when_packets_follow_each_other_then_counted_to_the_first_stranger(
     assert run_from(before + row, len(before)) == end - start
 
 
-def test_run_when_a_frame_ends_then_the_next_is_not_of_it() -> None:
+def test_consecutive_count_stops_at_end_of_frame() -> None:
     packets = cut(1_000, 200)
     assert run_from(packets * 2, 0) == len(packets)
 
 
-def test_run_when_a_place_is_missing_or_doubled_then_ends_there() -> None:
+def test_consecutive_count_stops_at_gap_or_duplicate() -> None:
     packets = cut(2_000, 200)
     assert run_from([*packets[:4], *packets[5:]], 0) == 4
     assert run_from([*packets[:4], packets[3], *packets[4:]], 1) == 3
 
 
-def test_pieces_when_there_are_the_most_then_all_follow() -> None:
+def test_maximum_fragment_count_is_accepted() -> None:
     packets = encode_fragments(1, bytes(FRAGMENTS_MAX * 100), 120, PREFIX)
     assert len(packets) == FRAGMENTS_MAX
     assert run_from(packets, 0) == FRAGMENTS_MAX
 
 
-def test_piece_when_its_frame_has_more_than_the_most_then_wire_error() -> None:
+def test_excess_fragment_count_is_rejected() -> None:
     with pytest.raises(WireError):
         decode_fragment(
             pack(">QHHI", 1, 0, FRAGMENTS_MAX + 1, (FRAGMENTS_MAX + 1) * 100) + bytes(100)

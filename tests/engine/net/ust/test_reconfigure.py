@@ -1,4 +1,4 @@
-"""Another plan while the machines run: nodes come and go, links change their ranks and times."""
+"""Tests for reconfiguring nodes, links, priorities and timeouts at run time."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ def reconfigure(wires: Wires, members: set[int], others: set[int]) -> None:
         wires.submit(number, plan_for(wires, number, others))
 
 
-def test_priority_when_it_changes_then_the_other_link_carries_and_nothing_goes_down() -> None:
+def test_priority_change_switches_link_without_outage() -> None:
     one = World([plan(0), plan(1)]).adopt()
     one.run(1)
     assert one.links.chosen() == (0,)
@@ -33,7 +33,7 @@ def test_priority_when_it_changes_then_the_other_link_carries_and_nothing_goes_d
     assert len(one.changes) == changes
 
 
-def test_times_when_they_change_then_a_dead_link_is_noticed_by_the_new_ones() -> None:
+def test_new_ping_timeouts_take_effect() -> None:
     one = World([plan(0), plan(1)]).adopt()
     one.run(2.05)
     quick = [replace(plan(n), ping_interval_ns=20 * MS, ping_timeout_ns=80 * MS) for n in (0, 1)]
@@ -45,7 +45,7 @@ def test_times_when_they_change_then_a_dead_link_is_noticed_by_the_new_ones() ->
     assert one.links.is_up(1)
 
 
-def test_node_when_added_then_it_is_greeted_and_frames_flow_and_the_others_notice_nothing() -> None:
+def test_added_node_connects_without_disturbing_others() -> None:
     wires = Wires(3, links=2)
     reconfigure(wires, {1, 2}, {1, 2})
     wires.kill(3)
@@ -66,13 +66,13 @@ def test_node_when_added_then_it_is_greeted_and_frames_flow_and_the_others_notic
     assert between == []
 
 
-def test_node_when_taken_away_then_told_goodbye_and_not_heard_any_more() -> None:
+def test_removed_node_gets_bye_and_is_ignored() -> None:
     wires = Wires(3)
     wires.form()
     reconfigure(wires, {1, 2}, {1, 2})
     wires.run(5)
     status = wires.machines[3].status(wires.now)
-    peers = {peer["node"]: peer["gone"] for peer in status["peers"]}  # type: ignore[index, attr-defined]  # plain values by contract
+    peers = {peer["node"]: peer["gone"] for peer in status["peers"]}  # type: ignore[index, attr-defined]  # status holds only JSON values
     assert peers == {1: True, 2: True}
     before = len(wires.frames[1])
     wires.send(3, b"anybody?")
@@ -84,7 +84,7 @@ def test_node_when_taken_away_then_told_goodbye_and_not_heard_any_more() -> None
     assert wires.frames[2] == [(1, b"we two")]
 
 
-def test_ways_when_a_node_has_another_link_then_a_new_session_and_frames_flow() -> None:
+def test_added_link_is_used() -> None:
     wires = Wires(2, links=2)
     only = LinkConfig({NodeId(2): wires.links[:1]})
     wires.submit(1, Reconfigure(only))
@@ -101,7 +101,7 @@ def test_ways_when_a_node_has_another_link_then_a_new_session_and_frames_flow() 
     assert {link for source, _, link, _ in wires.recorded[-50:] if source == 1} == {0, 1}
 
 
-def test_limits_when_known_before_then_a_new_node_s_links_keep_to_them() -> None:
+def test_added_node_inherits_interface_limits() -> None:
     wires = Wires(3, limit=1_300)
     reconfigure(wires, {1, 2}, {1, 2})
     reconfigure(wires, {1, 2}, {1, 2, 3})
@@ -119,7 +119,7 @@ def test_limits_when_known_before_then_a_new_node_s_links_keep_to_them() -> None
     assert wires.frames[3][-1] == (1, bytes(10_000))
 
 
-def test_links_when_they_come_and_go_then_the_session_goes_on_and_nobody_seems_gone() -> None:
+def test_link_changes_keep_session() -> None:
     wires = Wires(2, links=2)
     wires.form()
     wires.run(1_000)

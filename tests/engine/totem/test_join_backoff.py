@@ -1,4 +1,4 @@
-"""Doubts: who asks for rings in vain waits longer each time, and is trusted again on a ring."""
+"""Tests for the back-off applied to nodes that repeatedly fail to join."""
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
@@ -18,7 +18,7 @@ def waits(backoff: JoinBackoff, seconds: float) -> bool:
     return backoff.should_ignore(OTHER, agrees=True, now=Nanos(int(seconds * SECOND)))
 
 
-def test_node_when_rings_form_without_it_then_it_waits_twice_as_long_each_time() -> None:
+def test_delay_doubles_with_each_failed_join() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS)
     assert not waits(backoff, 0)
@@ -28,13 +28,13 @@ def test_node_when_rings_form_without_it_then_it_waits_twice_as_long_each_time()
         assert backoff.until == 2**doubling * SECOND
 
 
-def test_node_when_it_does_not_agree_then_it_waits_for_ever() -> None:
+def test_disagreeing_node_is_ignored_indefinitely() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 1)
     assert backoff.should_ignore(OTHER, agrees=False, now=Nanos(1 << 60))
 
 
-def test_node_when_it_gets_into_a_ring_then_it_is_trusted_as_at_first() -> None:
+def test_successful_join_resets_backoff() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 3)
     backoff.on_ring_formed(RING, (*RING, OTHER), SECOND, Nanos(0))
@@ -42,7 +42,7 @@ def test_node_when_it_gets_into_a_ring_then_it_is_trusted_as_at_first() -> None:
     assert not waits(backoff, 0)
 
 
-def test_member_when_it_falls_out_of_the_ring_then_that_is_no_try() -> None:
+def test_leaving_the_ring_is_not_a_failed_attempt() -> None:
     backoff = JoinBackoff()
     for _ in range(FREE_ATTEMPTS + 1):
         backoff.proposers.add(OTHER)
@@ -50,7 +50,7 @@ def test_member_when_it_falls_out_of_the_ring_then_that_is_no_try() -> None:
     assert not waits(backoff, 0)
 
 
-def test_node_when_it_is_alone_then_it_doubts_only_whom_it_cannot_agree_with() -> None:
+def test_single_node_backs_off_only_from_rejected_proposals() -> None:
     backoff = JoinBackoff()
     for _ in range(FREE_ATTEMPTS + 1):
         backoff.proposers.add(OTHER)
@@ -60,7 +60,7 @@ def test_node_when_it_is_alone_then_it_doubts_only_whom_it_cannot_agree_with() -
     assert backoff.should_ignore(NodeId(8), agrees=True, now=Nanos(0))
 
 
-def test_node_when_a_member_proposes_it_then_it_need_not_wait() -> None:
+def test_proposal_by_a_member_ends_the_delay() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 5)
     assert waits(backoff, 1)
@@ -68,7 +68,7 @@ def test_node_when_a_member_proposes_it_then_it_need_not_wait() -> None:
     assert not waits(backoff, 1)
 
 
-def test_node_when_asked_then_not_again_at_once_and_its_refusal_is_told_once() -> None:
+def test_probes_are_rate_limited_and_refusal_is_logged_once() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 1)
     pause = SECOND
@@ -82,8 +82,8 @@ def test_node_when_asked_then_not_again_at_once_and_its_refusal_is_told_once() -
     assert backoff.try_probe(OTHER, pause, Nanos(2 * SECOND))
 
 
-def test_node_when_the_ring_loses_a_member_then_it_need_not_wait() -> None:
-    """Two of three cannot serve without the third: when one dies, the one in doubt is needed."""
+def test_losing_a_member_ends_the_delay() -> None:
+    """The node in back-off may now be needed for quorum."""
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 5)
     assert waits(backoff, 1)
@@ -92,7 +92,7 @@ def test_node_when_the_ring_loses_a_member_then_it_need_not_wait() -> None:
     assert backoff.should_ignore(OTHER, agrees=False, now=Nanos(SECOND))
 
 
-def test_names_when_somebody_makes_them_up_then_memory_is_bounded() -> None:
+def test_forged_proposals_use_bounded_memory() -> None:
     backoff = JoinBackoff()
     for start in range(1, 100 * NODES_MAX, NODES_MAX):
         backoff.on_proposal(OTHER, [NodeId(node) for node in range(start, start + NODES_MAX)])
@@ -102,7 +102,7 @@ def test_names_when_somebody_makes_them_up_then_memory_is_bounded() -> None:
     assert len(backoff.proposals) <= NODES_MAX and len(backoff.proposals[OTHER]) < 2 * NODES_MAX
 
 
-def test_node_when_the_lists_differ_then_it_is_asked_less_and_less_until_they_do_not() -> None:
+def test_probe_interval_grows_while_nodelists_differ() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 1)
     now = 100 * SECOND
@@ -112,14 +112,14 @@ def test_node_when_the_lists_differ_then_it_is_asked_less_and_less_until_they_do
         now += SECOND << doubling
         assert not backoff.try_probe(OTHER, SECOND, Nanos(now - 1))
         backoff.on_rejected_proposal(OTHER)
-        backoff.on_rejected_proposal(OTHER)  # each join is sent again and again
+        backoff.on_rejected_proposal(OTHER)  # joins are retransmitted
         now += SECOND << doubling
         assert backoff.merge_delay_ns(SECOND) == SECOND << min(doubling + 1, DOUBLINGS_MAX)
     backoff.on_proposal(OTHER, RING)
     assert not backoff.merge_delay_ns(SECOND) and backoff.try_probe(OTHER, SECOND, Nanos(now))
 
 
-def test_proposals_when_their_node_gets_into_the_ring_then_forgotten() -> None:
+def test_proposals_are_discarded_after_joining() -> None:
     backoff = JoinBackoff()
     backoff.on_proposal(OTHER, RING)
     assert backoff.proposals == {OTHER: set(RING)}
@@ -127,7 +127,7 @@ def test_proposals_when_their_node_gets_into_the_ring_then_forgotten() -> None:
     assert not backoff.proposals
 
 
-def test_node_ids_when_made_up_without_end_then_few_are_kept() -> None:
+def test_forged_node_ids_use_bounded_memory() -> None:
     backoff = JoinBackoff()
     for number in range(3 * NODES_MAX):
         backoff.on_proposal(NodeId(100 + number), RING)

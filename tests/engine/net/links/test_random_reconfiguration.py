@@ -1,4 +1,4 @@
-"""Nodes, links, priorities and sizes change in any order, under load: then all hear all again."""
+"""Tests that both transports recover from random reconfigurations and faults under load."""
 
 from dataclasses import replace
 from random import Random
@@ -24,7 +24,7 @@ def others(wires: LinkedWires[Any], number: int) -> list[int]:
 
 
 def some_of(wires: LinkedWires[Any], number: int, random: Random) -> Reconfigure:
-    """A node list in which nodes and addresses may be missing."""
+    """Return a reconfiguration that omits random nodes and links."""
     links = {
         NodeId(other): tuple(
             replace(link, priority=random.randint(0, 3))
@@ -38,7 +38,7 @@ def some_of(wires: LinkedWires[Any], number: int, random: Random) -> Reconfigure
 
 
 def disturb(wires: LinkedWires[Any], random: Random) -> None:
-    """One thing happens to one node."""
+    """Apply one random event to a random node."""
     number = random.choice(list(wires.machines))
     link, other = random.choice(wires.links).number, random.choice(others(wires, number))
     match random.randrange(12):
@@ -62,7 +62,7 @@ def disturb(wires: LinkedWires[Any], random: Random) -> None:
 
 
 def mend(wires: LinkedWires[Any]) -> None:
-    """All run, with the same file."""
+    """Heal the network and run all nodes with the full configuration."""
     wires.lose = lambda *_: False
     for number in range(1, wires.count + 1):
         if number not in wires.machines:
@@ -76,7 +76,7 @@ def mend(wires: LinkedWires[Any]) -> None:
 
 @pytest.mark.parametrize("kind", [SecureWires, KnetWires])
 @in_one_test("seed", (1, 7, 17, 25))
-def test_nodes_and_links_when_they_come_and_go_then_all_hear_all_again(
+def test_transport_recovers_from_random_reconfigurations(
     kind: type[LinkedWires[Any]], seed: int
 ) -> None:
     random = Random(seed)
