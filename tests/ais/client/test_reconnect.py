@@ -178,7 +178,7 @@ async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
             await waiting
             assert isinstance(await here.wait_lost(timeout=30), ConnectionLost)
             for _ in range(2):
-                with pytest.raises(ConnectionLost, match="a lock of this program has ended"):
+                with pytest.raises(ConnectionLost, match="a lock was lost"):
                     await table.set("a", b"1")
             assert not lock.is_held
         await table.set("a", b"1")
@@ -212,8 +212,10 @@ async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisClus
         alice.queue("jobs", create=KEPT) as jobs,
         ais.connect(cluster.user("alice-2")) as other,
     ):
-        cluster.restart_ais(1)
+        cluster.crash_ais(1)
+        await asyncio.sleep(1)
         async with other.queue("jobs", create=KEPT):
+            cluster.start_ais(1)
             with pytest.raises(ClusterError, match="already open for reading"):
                 await jobs.get(timeout=30)
             with pytest.raises(ClusterError) as caught:

@@ -62,7 +62,7 @@ def test_out_of_range_values_are_rejected() -> None:
     data = encode(Iterate, Iterate(1, SectionFilter.ANY, 0))
     with pytest.raises(WireError):
         decode(Iterate, data[:8] + b"\6" + data[9:])
-    with pytest.raises(WireError, match="items"):
+    with pytest.raises(WireError, match="item count"):
         decode(Read, bytes(8) + b"\xff" * 4)
 
 
