@@ -84,14 +84,14 @@ def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], clock: None) -> Run:
 
 
 def test_power_commands_report_old_and_new_state(run: Run) -> None:
-    place = "(host 127.0.0.1)"
-    assert run("status", "--timeout", "60", "vm1") == (0, f"vm1 is on {place}\n", "")
-    assert run("off", "vm1") == (0, f"vm1 {place} was on and is now off\n", "")
-    assert run("status", "vm1") == (3, f"vm1 is off {place}\n", "")
-    assert run("off", "vm1") == (0, f"vm1 {place} was already off\n", "")
+    suffix = "(host 127.0.0.1)"
+    assert run("status", "--timeout", "60", "vm1") == (0, f"vm1 is on {suffix}\n", "")
+    assert run("off", "vm1") == (0, f"vm1 {suffix} was on and is now off\n", "")
+    assert run("status", "vm1") == (3, f"vm1 is off {suffix}\n", "")
+    assert run("off", "vm1") == (0, f"vm1 {suffix} was already off\n", "")
     assert "stays off: use `unisono fence on` to start it" in run("reboot", "vm1")[1]
-    assert run("on", "vm1") == (0, f"vm1 {place} was off and is now on\n", "")
-    assert run("reboot", "vm1") == (0, f"vm1 {place} was rebooted\n", "")
+    assert run("on", "vm1") == (0, f"vm1 {suffix} was off and is now on\n", "")
+    assert run("reboot", "vm1") == (0, f"vm1 {suffix} was rebooted\n", "")
 
 
 def test_vm_can_be_addressed_by_uuid(run: Run) -> None:
