@@ -121,6 +121,7 @@ def test_no_response_without_quorum() -> None:
 PURE = [mutant for mutant in (*FENCING, *RULES) if mutant.owner in (decision, HostState)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutant", PURE, ids=[mutant.name for mutant in PURE])
 def test_exhaustive_check_kills_mutant(mutant: Mutant) -> None:
     def check_rules() -> None:

@@ -207,5 +207,5 @@ def test_running_vm_is_never_reported_off(length: int) -> None:
         if len(events) < length:
             saved = pickle.dumps(history)
             waiting.extend(((*events, event), saved) for event in history.events())
-    assert histories > 1_000
+    assert histories > 4**length
     assert certain > histories / 10
