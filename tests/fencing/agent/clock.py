@@ -27,7 +27,8 @@ class AgentClock:
         monkeypatch.setattr(multicast, "monotonic", lambda: self.now)
         monkeypatch.setattr(multicast, "time_ns", lambda: wall_ns + int(self.now * 1e9))
         monkeypatch.setattr(multicast, "_last_tick", _last_tick)
-        monkeypatch.setattr(multicast, "sleep", self.advance)
+        # Shortened, so that even a 1 s timeout can skip an earlier run's ports in TIME_WAIT.
+        monkeypatch.setattr(multicast, "sleep", lambda seconds: self.advance(seconds / 10))
         monkeypatch.setattr(multicast, "poll", lambda: _Poll(self))
 
     def advance(self, seconds: float) -> None:

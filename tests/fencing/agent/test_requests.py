@@ -64,8 +64,8 @@ def test_late_response_cannot_reach_next_request(run: Run, host: MulticastHost) 
 def test_silent_or_unauthenticated_peers_do_not_block_host(run: Run, host: MulticastHost) -> None:
     def serve() -> None:
         host.receive_request()
-        with host.call_back(), host.call_back() as impostor, host.call_back() as gone:
-            gone.close()
+        with host.call_back(), host.call_back() as impostor, host.call_back() as disconnected:
+            disconnected.close()
             receive(impostor, fv.BLOCK_BYTES)
             impostor.sendall(bytes(fv.BLOCK_BYTES) + DONE)
             assert impostor.recv(1) == b""
@@ -153,18 +153,18 @@ def test_host_challenge_may_arrive_after_host_is_authenticated(
 
 
 def test_reflected_challenge_is_not_answered(run: Run, host: MulticastHost) -> None:
-    captured_output = []
+    replies = []
 
     def serve() -> None:
         host.receive_request()
         with host.call_back() as connection:
             challenge = receive(connection, fv.BLOCK_BYTES)
             connection.sendall(fv.answer_challenge(2, KEY, challenge) + challenge)
-            captured_output.append(connection.recv(fv.BLOCK_BYTES))
+            replies.append(connection.recv(fv.BLOCK_BYTES))
 
     with running(serve):
         status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "1"))
-    assert (status, captured_output) == (1, [b""])
+    assert (status, replies) == (1, [b""])
     assert errors == f"Invalid response to challenge\nOperation failed\n{HINT}"
 
 

@@ -36,39 +36,39 @@ def can_run(host: HostState) -> bool:
     return host.power_state in (PowerState.ON, PowerState.NONE)
 
 
-def reports_off(situation: Situation, found: Decision) -> bool:
+def reports_off(situation: Situation, result: Decision) -> bool:
     """Return True if the decision relies on the VM not running anywhere."""
-    if found.step is Step.EXECUTE:
-        return found.action == ON
-    is_done = found.outcome is Outcome.DONE and situation.action in (OFF, REBOOT)
-    return found.step is Step.RESPOND and (found.outcome is Outcome.IS_OFF or is_done)
+    if result.step is Step.EXECUTE:
+        return result.action == ON
+    is_done = result.outcome is Outcome.DONE and situation.action in (OFF, REBOOT)
+    return result.step is Step.RESPOND and (result.outcome is Outcome.IS_OFF or is_done)
 
 
 def check(situation: Situation) -> None:
     """Assert that the decision for one situation obeys all rules."""
-    found = decide(situation)
-    there = [host for host in situation.hosts if not host.lost_at]
-    running = {host.node for host in there if host.power_state is PowerState.ON}
+    result = decide(situation)
+    present = [host for host in situation.hosts if not host.lost_at]
+    running = {host.node for host in present if host.power_state is PowerState.ON}
     if not situation.is_quorate:
-        assert found.step is Step.WAIT
+        assert result.step is Step.WAIT
         return
-    if reports_off(situation, found):
+    if reports_off(situation, result):
         for host in situation.hosts:
             is_new_instance = host.node in situation.restarted and host.node in running
-            is_known_place = host.was_running or not situation.was_stopped
-            assert is_new_instance or not (can_run(host) and is_known_place)
+            is_relevant = host.was_running or not situation.was_stopped
+            assert is_new_instance or not (can_run(host) and is_relevant)
         assert situation.was_stopped or situation.was_stopped_everywhere, (
             "one query can miss a migrating VM"
         )
-    if found.step is Step.EXECUTE:
-        off = {host.node for host in there if host.power_state is PowerState.OFF}
-        assert found.hosts
-        assert {*found.hosts} <= (off if found.action == ON else running)
-        assert found.action != ON or len(found.hosts) == 1
+    if result.step is Step.EXECUTE:
+        off = {host.node for host in present if host.power_state is PowerState.OFF}
+        assert result.hosts
+        assert {*result.hosts} <= (off if result.action == ON else running)
+        assert result.action != ON or len(result.hosts) == 1
     if not any(map(can_run, situation.hosts)) and situation.was_stopped_everywhere:
-        assert found.step is not Step.WAIT, "all states are known"
-    if found.step is Step.RESPOND and not (situation.is_known or situation.unknown_is_off):
-        assert found.outcome is Outcome.FAILED or running
+        assert result.step is not Step.WAIT, "all states are known"
+    if result.step is Step.RESPOND and not (situation.is_known or situation.unknown_is_off):
+        assert result.outcome is Outcome.FAILED or running
 
 
 def check_all(count: int) -> int:
@@ -77,7 +77,7 @@ def check_all(count: int) -> int:
     facts = list(product((OFF, REBOOT, ON, STATUS), (True, False), (True, False), (True, False)))
     restarts: tuple[frozenset[int], ...] = (frozenset(), frozenset({1}))
     for group in combinations_with_replacement(list(hosts(0)), count):
-        around = tuple(host._replace(node=node) for node, host in enumerate(group, 1))
+        situation_hosts = tuple(host._replace(node=node) for node, host in enumerate(group, 1))
         for (action, was_stopped_everywhere, was_stopped, is_known), restarted in product(
             facts, restarts
         ):
@@ -87,7 +87,7 @@ def check_all(count: int) -> int:
                 check(
                     Situation(
                         action,
-                        around,
+                        situation_hosts,
                         is_known=is_known,
                         was_stopped_everywhere=was_stopped_everywhere,
                         was_stopped=was_stopped,
@@ -135,8 +135,8 @@ def test_exhaustive_check_kills_mutant(mutant: Mutant) -> None:
 
 
 def test_ambiguous_target_fails() -> None:
-    found = decide(Situation(OFF, (HostState(1, "host1", PowerState.ON),), is_ambiguous=True))
-    assert (found.step, found.outcome) == (Step.RESPOND, Outcome.FAILED)
+    result = decide(Situation(OFF, (HostState(1, "host1", PowerState.ON),), is_ambiguous=True))
+    assert (result.step, result.outcome) == (Step.RESPOND, Outcome.FAILED)
 
 
 CONFIRM = "run `unisono fence confirm a` if it is off"
@@ -157,5 +157,5 @@ CONFIRM = "run `unisono fence confirm a` if it is off"
     ],
 )
 def test_wait_reason_includes_remedy(host: HostState, reason: str) -> None:
-    found = decide(Situation(OFF, (host,)))
-    assert found == Decision(Step.WAIT, f"the VM may be running on a, which {reason}")
+    result = decide(Situation(OFF, (host,)))
+    assert result == Decision(Step.WAIT, f"the VM may be running on a, which {reason}")

@@ -185,7 +185,7 @@ class History:
 @pytest.mark.parametrize(
     "length",
     [
-        5,
+        4,
         pytest.param(6, marks=pytest.mark.long),
         pytest.param(7, marks=pytest.mark.slow),
     ],

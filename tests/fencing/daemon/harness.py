@@ -80,8 +80,8 @@ class FakeHypervisor:
     async def close(self) -> None:
         self.operations.append(("close", ""))
 
-    def _order(self, what: str, machine: Machine, *, is_on: bool) -> None:
-        self.operations.append((what, machine.name))
+    def _order(self, operation: str, machine: Machine, *, is_on: bool) -> None:
+        self.operations.append((operation, machine.name))
         if self.obeys:
             self.vms[machine.name] = machine._replace(is_on=is_on)
 

@@ -170,13 +170,13 @@ async def test_responses_match_captures() -> None:
 async def check_exchange(name: str) -> None:
     exchange = EXCHANGES[name]
     answer, _ = await replay(exchange, 'unknown = "off";')
-    wanted = b"".join(comparable(name, step) for step in sent_by(exchange, "daemon"))
-    assert answer == wanted, name
+    expected = b"".join(comparable(name, step) for step in sent_by(exchange, "daemon"))
+    assert answer == expected, name
     strict, strict_lines = await replay(exchange)
     if name in UNKNOWN:
-        assert strict == wanted[:-1] + b"\1", name
+        assert strict == expected[:-1] + b"\1", name
         assert any(
             "unknown: no VM on this host has that name or UUID" in line for line in strict_lines
         )
     else:
-        assert strict == wanted, name
+        assert strict == expected, name

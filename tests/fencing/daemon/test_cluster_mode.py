@@ -223,11 +223,11 @@ class Manager:
 
     def __init__(self) -> None:
         self.fenced = 0.0
-        self.asked = 0
+        self.calls = 0
 
     async def find_last(self, host: str, node: int) -> float | None:
-        self.asked += 1
-        if self.asked == 1:
+        self.calls += 1
+        if self.calls == 1:
             raise OSError("busy")
         return self.fenced
 
@@ -242,10 +242,10 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
     group.deliver(2, HostInventory(7, 0, "host2", []))
     group.cluster.on_view((1, 2), (), group.now)
     checking = asyncio.create_task(Confirmer(group, [manager]).run())
-    while manager.asked < 1:
+    while manager.calls < 1:
         await asyncio.sleep(0)
     group.lose(2)
-    while manager.asked < 5 and not group.cluster.records.hosts[2].is_clear:
+    while manager.calls < 5 and not group.cluster.records.hosts[2].is_clear:
         await asyncio.sleep(0)
     assert not group.cluster.records.hosts[2].is_clear
     assert group.last_logged == ["cannot read the fencing history of host2 from manager: busy"]

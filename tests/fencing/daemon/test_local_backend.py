@@ -55,7 +55,7 @@ async def test_actions_return_documented_results(
 ) -> None:
     machines = FakeHypervisor(machine)
     assert await backend(machines).execute(action, "test") == Result(*result)
-    assert [what for what, _ in machines.operations] == operations
+    assert [operation for operation, _ in machines.operations] == operations
 
 
 async def test_start_on_reboot_starts_stopped_vm(backend: Factory) -> None:
@@ -145,8 +145,8 @@ async def test_reboot_does_not_start_vm_that_stopped_concurrently(
         machines.vms["test"] = TEST
         machines.left.clear()
         moved = Result(Outcome.UNKNOWN, local_backend.MIGRATED)
-        wanted = moved if has_moved else Result(Outcome.DONE, reason)
-        assert await backend(machines).execute(action, "test") == wanted
+        expected = moved if has_moved else Result(Outcome.DONE, reason)
+        assert await backend(machines).execute(action, "test") == expected
     assert not machines.operations
 
 
@@ -163,7 +163,7 @@ async def test_concurrent_reboots_are_serialised(backend: Factory) -> None:
     local = backend(machines)
     results = await asyncio.gather(local.execute(REBOOT, "test"), local.execute(REBOOT, UUID))
     assert results == [ENDED] * 2
-    assert [what for what, _ in machines.operations] == ["stop", "start"] * 2
+    assert [operation for operation, _ in machines.operations] == ["stop", "start"] * 2
     assert not local._locks
 
 
@@ -180,12 +180,12 @@ async def test_cancellation_abandons_only_unstarted_operations(
 
     monkeypatch.setattr(machines, "stop", stop_slowly)
     here = backend(machines)
-    asked = [asyncio.create_task(here.execute(action, "test")) for action in (OFF, ON)]
+    calls = [asyncio.create_task(here.execute(action, "test")) for action in (OFF, ON)]
     while not machines.operations:
         await asyncio.sleep(0)
-    for task in asked:
+    for task in calls:
         task.cancel()
-    await asyncio.wait(asked)
+    await asyncio.wait(calls)
     resume.set()
     while here._tasks:
         await asyncio.sleep(0)

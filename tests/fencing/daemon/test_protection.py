@@ -51,24 +51,24 @@ listeners { tcp { HERE } }
 Factory = Callable[..., Harness]
 
 
-def configure(text: str, more: str = "", listener_options: str = "") -> str:
-    return text.replace("MORE", more).replace("HERE", listener_options)
+def configure(text: str, extra: str = "", listener_options: str = "") -> str:
+    return text.replace("MORE", extra).replace("HERE", listener_options)
 
 
-def make_request(action: int = OFF, domain: str = "test", key: bytes = KEY, **more: Any) -> bytes:
+def make_request(action: int = OFF, domain: str = "test", key: bytes = KEY, **extra: Any) -> bytes:
     """Return a signed multicast request from the agent at AGENT."""
     fields = {
         "hash_type": 2, "address": socket.inet_aton(AGENT), "port": 1229, "family": FAMILY_IPV4,
         "random": os.urandom(6), "seqno": int.from_bytes(os.urandom(2)),
-    } | more  # fmt: skip
+    } | extra  # fmt: skip
     return encode_request(Request(action, domain, **fields), key)
 
 
 def make_tcp_request(
-    action: int = OFF, domain: str = "test", key: bytes = KEY, **more: Any
+    action: int = OFF, domain: str = "test", key: bytes = KEY, **extra: Any
 ) -> bytes:
     """Return a signed request for a stream transport."""
-    return make_request(action, domain, key, **{"address": b"", "port": 0, "family": 0} | more)
+    return make_request(action, domain, key, **{"address": b"", "port": 0, "family": 0} | extra)
 
 
 @pytest.fixture
@@ -76,8 +76,8 @@ async def serve(virtual_time: None) -> AsyncIterator[Factory]:
     """Yield a factory for harnesses that are closed after the test."""
     created: list[Harness] = []
 
-    def make(configuration: str, *machines: Any, **more: Any) -> Harness:
-        created.append(Harness(configuration, *(machines or (TEST,)), **more))
+    def make(configuration: str, *machines: Any, **extra: Any) -> Harness:
+        created.append(Harness(configuration, *(machines or (TEST,)), **extra))
         return created[-1]
 
     yield make

@@ -220,14 +220,14 @@ async def test_start_fails_if_port_is_in_use(files: Files, start: Start) -> None
 
 async def test_replay_is_rejected_after_restart(files: Files, start: Start) -> None:
     order = make_tcp_request(OFF, "web")
-    for wanted in (BLOCK_BYTES, 0):
+    for expected in (BLOCK_BYTES, 0):
         service = await start()
         reader, writer = await asyncio.open_connection("127.0.0.1", files.port)
         writer.write(order + bytes(BLOCK_BYTES))
         try:
-            assert len(await reader.read(BLOCK_BYTES)) == wanted
+            assert len(await reader.read(BLOCK_BYTES)) == expected
         except ConnectionResetError:
-            assert not wanted
+            assert not expected
         writer.close()
         await service.close()
     assert len((files.directory / FILE_NAME).read_bytes()) == FINGERPRINT_BYTES

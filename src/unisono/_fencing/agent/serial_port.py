@@ -74,4 +74,4 @@ class SerialPort:
         ready = poll()
         ready.register(self._descriptor, event)
         if not ready.poll(self._timeout_ms):
-            raise TimeoutError("timed out")
+            raise TimeoutError("timed out waiting for the serial port")

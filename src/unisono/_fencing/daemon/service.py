@@ -271,12 +271,13 @@ class FencingService:
         return QmpHypervisor(location) if kind == "qmp" else NullHypervisor(location)
 
     def _make_responder(self, settings: FencingSettings) -> Responder:
-        access, context = Access(settings.groups), (self._log, self._statistics, time.monotonic_ns)
+        access = Access(settings.groups)
+        reporting = self._log, self._statistics, time.monotonic_ns
         if self._cluster is None:
-            return Responder(self._backend, access, settings.unknown, *context)
+            return Responder(self._backend, access, settings.unknown, *reporting)
         self._cluster.backend.unknown_is_off = settings.unknown == "off"
         self._cluster.backend.start_on_reboot = settings.start_on_reboot
-        return Responder(self._cluster.backend, access, settings.unknown, *context)
+        return Responder(self._cluster.backend, access, settings.unknown, *reporting)
 
     def _make_cluster(self, settings: FencingSettings, instance: Path | None) -> ClusterMode | None:
         if settings.cluster is None:

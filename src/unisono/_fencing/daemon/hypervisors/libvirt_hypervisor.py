@@ -201,7 +201,7 @@ class LibvirtHypervisor:
         """Forward a disconnect from libvirt's event thread to the asyncio loop."""
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(
-                self._on_connection_lost, connection, f"reason {reason}"
+                self._on_connection_lost, connection, f"close reason {reason}"
             )
 
     def _on_event(self, *_arguments: object) -> None:
