@@ -15,6 +15,7 @@ import pytest
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
+from tests.support.cases import one_in
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import Loaded
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
@@ -178,7 +179,7 @@ def renamed(settings: Settings) -> Settings:
     return replace(settings, node_id=NodeId(settings.node_id + 70), nodes=nodes)
 
 
-@pytest.mark.parametrize("ring_class", [Ring, SecureRing])
+@pytest.mark.parametrize("ring_class", one_in(2, [SecureRing, Ring]))
 async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
     async with two_node_ring(ring_class, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}

@@ -155,12 +155,12 @@ def test_callbacks_may_read_but_not_block(
     node: blocking.Node,
 ) -> None:
     carts = node.replicated("carts", Dict)
-    with pytest.raises(UsageError, match="let it only read"):
+    with pytest.raises(UsageError, match="only read in the callback"):
         carts.until(lambda: carts.set("a", 1))
     stock = node.replicated("stock", Stock)
     stock.add("tea")
     assert stock.find(lambda name: name not in carts) == ["tea"]
-    with pytest.raises(UsageError, match="let it only read"):
+    with pytest.raises(UsageError, match="only read in the callback"):
         stock.find(stock.take)
 
 
@@ -216,7 +216,7 @@ def test_forked_child_must_open_its_own_node(
         try:
             carts.set("child", 1)
         except ConnectionLost as error:
-            os._exit(7 if "after the fork" in str(error) else 8)
+            os._exit(7 if "fork" in str(error) else 8)
         finally:
             os._exit(9)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
@@ -250,5 +250,5 @@ def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
 
 def test_unopened_node_raises_usage_error() -> None:
     node = blocking.embedded("test", listen="127.0.0.1:1026")
-    with pytest.raises(UsageError, match="use it within `with node:`"):
+    with pytest.raises(UsageError, match="the node is not open"):
         node.replicated("carts", Dict)

@@ -104,7 +104,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
             await nodes[2].__aexit__(None, None, None)
             assert (await wait_for_view(first, 1)).left == {gone: Reason.LEAVE}
             await until(nodes[0], lambda status: status["members"] == [1, 2])
-        with pytest.raises(UsageError, match="not in the group"):
+        with pytest.raises(UsageError, match="not joined"):
             await last.send(b"too late")
 
 

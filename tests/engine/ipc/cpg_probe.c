@@ -2,11 +2,11 @@
  *
  *   cpg_probe COUNT SIZE          COUNT messages of SIZE bytes (above 1047552 libcpg sends fragments)
  *   cpg_probe COUNT SIZE hang     joins, prints "joined" and sleeps until it is killed
- *   cpg_probe COUNT SIZE lazy     sends all before it reads any delivery
- *   cpg_probe COUNT SIZE deaf     the same, but after the first refusal it tries for DEAF_SECONDS without a read
- *   cpg_probe COUNT SIZE buffer   sends each from a zero-copy buffer of its own, and frees every other one
+ *   cpg_probe COUNT SIZE lazy     sends all messages before reading any delivery
+ *   cpg_probe COUNT SIZE deaf     like lazy, but keeps retrying for DEAF_SECONDS without reading
+ *   cpg_probe COUNT SIZE buffer   uses a new zero-copy buffer per message and frees every second one
  *
- * Prints one line of JSON and exits 0 if all came back.
+ * Prints one line of JSON and exits 0 if every message was delivered.
  */
 #include <corosync/cpg.h>
 #include <poll.h>

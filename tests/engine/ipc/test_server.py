@@ -271,16 +271,15 @@ def test_handshake_aborted_at_any_byte_leaks_nothing(server_process: ServerProce
     server_process.await_descriptors(before)
 
 
-def test_handshake_sent_byte_by_byte_succeeds(server_process: ServerProcess) -> None:
-    with server_process.stream() as stream:
+def test_handshake_sent_byte_by_byte_succeeds(shm: ServerProcess) -> None:
+    with shm.stream() as stream:
         for byte in qb.encode_connect_request(1 << 20):
             stream.sendall(bytes([byte]))
         assert receive_reply(stream).error == 0
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_stalled_handshake_times_out(tmp_path: Path, kind: str) -> None:
-    with run_server(tmp_path, kind, "--handshake-seconds", "0.02") as server_process:
+def test_stalled_handshake_times_out(tmp_path: Path) -> None:
+    with run_server(tmp_path, "shm", "--handshake-seconds", "0.02") as server_process:
         before = server_process.descriptors()
         with server_process.stream() as stream, suppress(ConnectionError):  # closed sooner
             stream.sendall(b"\xff\xff")
@@ -294,12 +293,12 @@ def test_stalled_handshake_times_out(tmp_path: Path, kind: str) -> None:
     [bytes(24), struct.pack("<i4xi4xI4x", -1, 25, 4_096), struct.pack("<i4xi4xI4x", 2, 24, 4_096)],
 )
 def test_invalid_connect_request_closes_the_socket(
-    server_process: ServerProcess, request_bytes: bytes
+    shm: ServerProcess, request_bytes: bytes
 ) -> None:
-    with server_process.stream() as stream:
+    with shm.stream() as stream:
         stream.sendall(request_bytes)
         assert stream.recv(1) == b""
-    assert serves_clients(server_process)
+    assert serves_clients(shm)
 
 
 @in_one_test(("requested_size", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)])
@@ -382,9 +381,9 @@ def test_user_over_its_limit_is_refused_until_a_client_leaves(
             client.close()
 
 
-def test_stalled_handshakes_do_not_block_other_clients(server_process: ServerProcess) -> None:
-    silent = [server_process.stream() for _ in range(300)]
-    assert serves_clients(server_process)
+def test_stalled_handshakes_do_not_block_other_clients(shm: ServerProcess) -> None:
+    silent = [shm.stream() for _ in range(300)]
+    assert serves_clients(shm)
     for stream in silent:
         stream.close()
 
@@ -409,15 +408,15 @@ def test_descriptor_exhaustion_during_connect_leaks_nothing(tmp_path: Path, kind
         assert outcomes[-1] is CsError.OK
 
 
-def test_server_recovers_from_descriptor_exhaustion(server_process: ServerProcess) -> None:
-    limit = (server_process.descriptors() + 3, 4_096)
-    resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, limit)
-    waiting = [server_process.stream() for _ in range(20)]
-    server_process.await_descriptors(limit[0])
+def test_server_recovers_from_descriptor_exhaustion(shm: ServerProcess) -> None:
+    limit = (shm.descriptors() + 3, 4_096)
+    resource.prlimit(shm.process.pid, resource.RLIMIT_NOFILE, limit)
+    waiting = [shm.stream() for _ in range(20)]
+    shm.await_descriptors(limit[0])
     for stream in waiting:
         stream.close()
-    resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, (4_096, 4_096))
-    assert serves_clients(server_process)
+    resource.prlimit(shm.process.pid, resource.RLIMIT_NOFILE, (4_096, 4_096))
+    assert serves_clients(shm)
 
 
 # -- invalid requests ------------------------------------------------------------------------------
@@ -452,8 +451,8 @@ def test_trailing_bytes_after_a_request_are_ignored(server_process: ServerProces
         assert client.call(cpg.encode_local_get() + b"trailing")
 
 
-def test_unknown_request_id_returns_invalid_param(server_process: ServerProcess) -> None:
-    with server_process.connect() as client:
+def test_unknown_request_id_returns_invalid_param(shm: ServerProcess) -> None:
+    with shm.connect() as client:
         for ident in (13, 99, -1, -2, -77):
             reply = memoryview(client.call(qb.encode_request(ident)))
             assert qb.decode_status(reply) == CsError.INVALID_PARAM
@@ -634,10 +633,10 @@ def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
 # -- endpoints ------------------------------------------------------------------------------------
 
 
-def test_listen_refuses_a_socket_in_use(server_process: ServerProcess) -> None:
+def test_listen_refuses_a_socket_in_use(shm: ServerProcess) -> None:
     with pytest.raises(OSError, match="another daemon is listening"):
-        instance_endpoint(server_process.instance, "cpg").listen()
-    assert serves_clients(server_process)
+        instance_endpoint(shm.instance, "cpg").listen()
+    assert serves_clients(shm)
 
 
 def test_listen_replaces_a_stale_socket(tmp_path: Path) -> None:

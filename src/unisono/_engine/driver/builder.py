@@ -65,7 +65,7 @@ def build_node(
         on_failure: Called with an unexpected exception, after which the member must be closed.
         clock: Returns the monotonic time in nanoseconds.
         highest_expected_votes: The value stored by `expected_votes_tracking`, or 0.
-        are_clients_apart: Whether the clients run in other processes.
+        has_external_clients: Whether the clients run in other processes.
         config_file: The file that the settings came from, which may contain a key.
         load: Reads the configuration again.
     """

@@ -57,7 +57,7 @@ def embedded(
 
     Example:
         >>> with blocking.embedded("shop", listen="127.0.0.1:17402") as member:
-        ...     counts = member.dict("counts")
+        ...     counts = member.replicated("counts", replicated.Dict)
         ...     counts.set("apples", 3)
         ...     counts.get("apples")
         3

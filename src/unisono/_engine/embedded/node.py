@@ -77,7 +77,7 @@ def embedded(
 
     Example:
         >>> async with unisono.embedded("shop", listen="127.0.0.1:17401") as member:
-        ...     counts = await member.dict("counts")
+        ...     counts = await member.replicated("counts", replicated.Dict)
         ...     await counts.set("apples", 3)
         ...     print(counts.get("apples"))
         3
@@ -122,11 +122,11 @@ class EmbeddedNode(Node):
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
-        await self.stop()
+        await self._stop()
 
     async def open(self) -> None:
         """Start the member and wait until it has formed a ring.
@@ -147,10 +147,10 @@ class EmbeddedNode(Node):
         try:
             await super().open()
         except BaseException:
-            await self.stop()
+            await self._stop()
             raise
 
-    async def stop(self) -> None:
+    async def _stop(self) -> None:
         """Leave all groups and then the ring, so that the other members see a clean departure."""
         try:
             await self._close_objects()
