@@ -66,7 +66,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(config_files, "load", load_with_short_delays)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
-    monkeypatch.setattr(link, "SOON_NS", 5 * MS)
+    monkeypatch.setattr(link, "FAST_PING_NS", 5 * MS)
 
 
 class ObservedNode(Node):

@@ -32,4 +32,4 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
-    monkeypatch.setattr(link, "SOON_NS", 5 * MS)
+    monkeypatch.setattr(link, "FAST_PING_NS", 5 * MS)

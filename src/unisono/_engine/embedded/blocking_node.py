@@ -46,8 +46,8 @@ def embedded(
         key_file: The file that holds the cluster's shared key. It is created if it does not exist,
             and is required if the cluster has more than one member.
         reconnect: Ignored; accepted for compatibility with `connect`.
-        timeout: Maximum time to wait for the member to start, and the default timeout of the node's
-            operations, in seconds.
+        timeout: Maximum time for starting the member, and for joining, leaving and queries, in
+            seconds.
 
     Returns:
         A node that is not yet open.

@@ -66,8 +66,8 @@ def embedded(
             if the cluster has more than one member.
         reconnect: Ignored; accepted for compatibility with `connect`. A member rejoins its peers
             automatically, and one that has failed is not restarted.
-        timeout: Maximum time to wait for the member to start, and the default timeout of the node's
-            operations, in seconds.
+        timeout: Maximum time for starting the member, and for joining, leaving and queries, in
+            seconds.
 
     Returns:
         A node that is not yet open.
