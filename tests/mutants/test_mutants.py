@@ -64,6 +64,6 @@ def test_mutant_is_reverted_after_exception() -> None:
 
 @pytest.mark.parametrize("right", ["if earliest > then:", "earliest"])
 def test_missing_or_ambiguous_snippet_is_rejected(right: str) -> None:
-    mutant = Mutant("error", "", Timers, "take_expired", right, "pass")
+    mutant = Mutant("gone", "", Timers, "take_expired", right, "pass")
     with pytest.raises(SnippetMismatch, match="gone"), mutant.applied():
         pass

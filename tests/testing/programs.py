@@ -16,13 +16,13 @@ async def collect(group: unisono.Group, events: list[Event]) -> None:
 
 async def listen(instance: Process, events: list[Event], *, reconnect: bool = True) -> None:
     """Join group "x" and record its events."""
-    async with unisono.connect(instance, reconnect=reconnect) as node, node.services("x") as group:
+    async with unisono.connect(instance, reconnect=reconnect) as node, node.group("x") as group:
         await collect(group, events)
 
 
 async def chatter(instance: Process, events: list[Event], count: int, pause: float) -> None:
     """Join group "x", record its events, and send `count` messages after one second."""
-    async with unisono.connect(instance, reconnect=True) as node, node.services("x") as group:
+    async with unisono.connect(instance, reconnect=True) as node, node.group("x") as group:
         async with asyncio.TaskGroup() as tasks:
             listening = tasks.create_task(collect(group, events))
             await asyncio.sleep(1)

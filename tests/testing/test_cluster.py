@@ -197,7 +197,7 @@ def test_killed_process_is_reported_as_procdown(cluster: MakeCluster) -> None:
 
     async def main() -> None:
         victim = c.spawn(2, listen, [])
-        async with c.connect(1) as node, node.services("x") as group:
+        async with c.connect(1) as node, node.group("x") as group:
             await asyncio.sleep(1)
             victim.kill()
             assert await victim.wait() is None
@@ -239,13 +239,13 @@ def test_process_can_join_a_group_only_once_at_a_time(
 
     async def main() -> None:
         async with c.process(1).connect() as node:
-            async with node.services("x") as first:
+            async with node.group("x") as first:
                 with pytest.raises(ClusterError) as caught:
-                    await node.services("x").join()
+                    await node.group("x").join()
                 assert caught.value.code is CsError.EXIST
-                async with node.services("y") as other:
+                async with node.group("y") as other:
                     assert other.me == first.me
-            async with node.services("x") as again:
+            async with node.group("x") as again:
                 assert again.me == first.me
                 assert (await again.next(timeout=1)) == View(
                     (again.me,), {again.me: Reason.JOIN}, {}
@@ -351,7 +351,7 @@ def test_daemon_disconnects_client_that_never_reads(
     c = cluster(2)
 
     async def main() -> None:
-        async with c.connect(1) as node, node.services("x") as group:
+        async with c.connect(1) as node, node.group("x") as group:
             with pytest.raises(ConnectionLost):
                 await group.send_many([bytes(100_000)] * 300)
 
@@ -503,7 +503,7 @@ async def replica(
     instance: Process, replicas_by_node: dict[int, str], *, applies_early: bool
 ) -> None:
     """Replicate one value. With `applies_early`, apply the local write before its delivery."""
-    async with unisono.connect(instance) as node, node.services("x") as group:
+    async with unisono.connect(instance) as node, node.group("x") as group:
         await asyncio.sleep(1)
         mine = f"from {instance.node}"
         if applies_early:

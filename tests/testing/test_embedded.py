@@ -27,7 +27,7 @@ class Shop:
             unisono.embedded(
                 "shop", listen=PEERS[number - 1], peers=PEERS, key_file="shop.key"
             ) as node,
-            node.services("orders") as group,
+            node.group("orders") as group,
         ):
             assert node.node_id == number
             await group.send(b"%d" % number)
@@ -76,7 +76,7 @@ def test_commit_succeeds_only_in_majority_partition(
         node = unisono.embedded(
             "shop", listen=PEERS[instance.node - 1], peers=PEERS, key_file="shop.key"
         )
-        async with node, node.services("orders") as group:
+        async with node, node.group("orders") as group:
             await asyncio.sleep(20)
             try:
                 await group.commit(b"order")

@@ -13,7 +13,7 @@ MakeCluster = Callable[..., Cluster]
 
 
 async def listen(instance: Process, seen: list[unisono.View | Message]) -> None:
-    async with unisono.connect(instance, reconnect=True) as node, node.services("x") as group:
+    async with unisono.connect(instance, reconnect=True) as node, node.group("x") as group:
         async for event in group:
             if isinstance(event, View | Message):
                 seen.append(event)
@@ -73,7 +73,7 @@ def test_commits_before_a_partition_reach_the_majority(
     unknown: list[bytes] = []
 
     async def write(instance: Process) -> None:
-        async with unisono.connect(instance) as node, node.services("x") as group:
+        async with unisono.connect(instance) as node, node.group("x") as group:
             for number in range(2_000):
                 data = b"%d" % number
                 try:
@@ -104,7 +104,7 @@ def test_commit_waits_for_paused_daemon(cluster: MakeCluster) -> None:
     c = cluster(3)
 
     async def main() -> None:
-        async with c.connect(1) as node, node.services("x") as group:
+        async with c.connect(1) as node, node.group("x") as group:
             c.pause(1)
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(5):

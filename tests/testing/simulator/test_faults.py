@@ -424,7 +424,7 @@ def perform_action(
     cluster: Cluster, node: NodeId, verb: str, *sizes: int, stall_ns: int = 0
 ) -> None:
     action = ClientAction(cluster.now, node, verb, 0, b"red", True, sizes, False, stall_ns)
-    cluster.ipc[node].perform_action(action, cluster.payload_generator)
+    cluster.ipc[node].perform(action, cluster.payload_generator)
 
 
 def test_lagging_client_throttles_its_daemon_until_it_reads() -> None:

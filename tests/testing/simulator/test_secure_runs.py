@@ -124,7 +124,7 @@ def test_identical_plaintexts_are_attributed_to_distinct_nonces() -> None:
     options = [subject.seal_of(b"join") for _ in range(3)]
     assert options[:2] == [bytes(32) + nonce for nonce in nonces]
     assert options[2] == options[0], "the third must be one that was named before"
-    subject.forget()
+    subject.reset_attribution()
     assert subject.seal_of(b"join") == options[0]
     assert subject.seal_of(b"other") == b""
 

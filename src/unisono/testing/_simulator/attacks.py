@@ -27,8 +27,8 @@ REPLAY_TIMEOUTS: Final = 20.0
 NEXT_KEY: Final = 2
 FOREIGN_KEY: Final = 9
 _ALWAYS_HARMLESS: Final = frozenset(
-    {"eavesdrop", "replay", "flood", "forge_packets", "redirect", "spoil", "forge_unreachable", "rekey",
-     "snapshot"}
+    {"eavesdrop", "replay", "flood", "forge_packets", "redirect", "spoil", "forge_unreachable",
+     "rekey", "snapshot"}
 )  # fmt: skip
 """Verbs that must not cause a view change. `rekey` qualifies only for live key rotation."""
 

@@ -100,7 +100,8 @@ def order(env: ScenarioEnv, args: list[str]) -> list[str]:
         sequences.setdefault(tuple(orders.get(subject, ())), []).append(subject)
     orders.clear()
     return [
-        f"{','.join(names)}: {len(keys)} messages{' in one order' if len(names) > 1 and keys else ''}"
+        f"{','.join(names)}: {len(keys)} messages"
+        + (" in one order" if len(names) > 1 and keys else "")
         for keys, names in sequences.items()
     ]
 

@@ -281,8 +281,8 @@ class VirtualSynchrony(HistoryChecker, ViewChangeChecker[Entry]):
         ]
         raise self.fail(
             time,
-            f"{process} ({len(log)} messages) and {other} ({len(other_log)} messages) both moved from "
-            f"{view_change[0]} to {view_change[1]}; "
+            f"{process} ({len(log)} messages) and {other} ({len(other_log)} messages) both moved "
+            f"from {view_change[0]} to {view_change[1]}; "
             + ("; ".join(only[:4]) or "their delivery orders differ"),
         )
 
@@ -355,6 +355,6 @@ class SafeDelivery(HistoryChecker):
                     ):
                         raise self.fail(
                             record.time,
-                            f"{process} installed {ring} and did not crash in it, but never delivered "
-                            f"this safe message: {record}",
+                            f"{process} installed {ring} and did not crash in it, but never "
+                            f"delivered this safe message: {record}",
                         )

@@ -206,8 +206,8 @@ class GroupAgreement(Checker):
                 raise self.fail(
                     time,
                     f"clients {log.member} and {other.member} of {log.group.decode()} both moved "
-                    f"from {before} to {after}, but differ at event {index} (of {len(own_events)} and "
-                    f"{len(theirs)}): {_text(own_events, index)} versus {_text(theirs, index)}",
+                    f"from {before} to {after}, but differ at event {index} (of {len(own_events)} "
+                    f"and {len(theirs)}): {_text(own_events, index)} versus {_text(theirs, index)}",
                 )
         others.append(log)
 
@@ -379,7 +379,8 @@ class NoStaleMembers(Checker):
         if stale_members:
             raise self.fail(
                 view.time,
-                f"{stale_members[0]} is listed, but its node is not in the ring {sorted(nodes)}: {view}",
+                f"{stale_members[0]} is listed, but its node is not in the ring {sorted(nodes)}: "
+                f"{view}",
             )
 
     def conclude(self, time: int) -> None:

@@ -62,7 +62,8 @@ class UniqueViews(Checker):
         if record.ring.seq <= self._highest.get(process.node, -1):
             raise self.fail(
                 record.time,
-                f"{process} had already installed ring sequence {self._highest[process.node]}: {record}",
+                f"{process} had already installed ring sequence {self._highest[process.node]}: "
+                f"{record}",
             )
         self._highest[process.node] = record.ring.seq
 

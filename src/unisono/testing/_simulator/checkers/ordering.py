@@ -183,8 +183,8 @@ class AruSafety(Checker):
         if aru != received_set.upto and seq_less(received_set.upto, aru):
             raise self.fail(
                 fact.time,
-                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru}, but "
-                f"has only received messages up to {received_set.upto}",
+                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru}, "
+                f"but has only received messages up to {received_set.upto}",
             )
         token_state = received_set.token_state
         if token_state is None:
@@ -211,8 +211,8 @@ class AruSafety(Checker):
             if seq_less(item.upto, safe):
                 raise self.fail(
                     fact.time,
-                    f"{fact.process} saw aru {last} and then {current_aru} on {fact.ring}, but {item.process} "
-                    f"has only received messages up to {item.upto}",
+                    f"{fact.process} saw aru {last} and then {current_aru} on {fact.ring}, but "
+                    f"{item.process} has only received messages up to {item.upto}",
                 )
         token_state.floor = safe
 

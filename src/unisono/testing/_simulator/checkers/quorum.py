@@ -104,8 +104,8 @@ class SyncBarrier(Checker):
             if rounds < sync.sent:
                 raise self.fail(
                     time,
-                    f"{process} {description} of the sync of {sync.ring}, but node {node} had completed "
-                    f"only {rounds} of {sync.sent} rounds",
+                    f"{process} {description} of the sync of {sync.ring}, but node {node} had "
+                    f"completed only {rounds} of {sync.sent} rounds",
                 )
 
 
@@ -158,8 +158,8 @@ class CommonSettings(ViewChangeChecker[str]):
         if first[1][1:] != second[1][1:] and longer[-len(shorter) :] != shorter:
             raise self.fail(
                 time,
-                f"{first[0]} applied {first[1]} but {second[0]} applied {second[1]} between {view_change[0]} and "
-                f"{view_change[1]}",
+                f"{first[0]} applied {first[1]} but {second[0]} applied {second[1]} between "
+                f"{view_change[0]} and {view_change[1]}",
             )
 
 
@@ -272,13 +272,15 @@ class StableMajority(Checker):
     def conclude(self, time: int) -> None:
         if not any(map(self._is_stable, set(self._views.values()))):
             found = "; ".join(
-                f"{process} {'quorate' if process in self._quorate_since else 'inquorate'} on {ring} of "
-                f"{sorted(members)} since {self._quorate_since.get(process, 0) / MS:g} ms"
+                f"{process} {'quorate' if process in self._quorate_since else 'inquorate'} on "
+                f"{ring} of {sorted(members)} since {self._quorate_since.get(process, 0) / MS:g} "
+                "ms"
                 for process, (ring, members) in sorted(self._views.items())
             )
             raise self.fail(
                 time,
-                f"no stable majority after the last fault at {self._last_fault_ns / MS:g} ms: {found}",
+                f"no stable majority after the last fault at {self._last_fault_ns / MS:g} ms: "
+                f"{found}",
             )
 
     def _is_stable(self, view: tuple[Ring, frozenset[NodeId]]) -> bool:

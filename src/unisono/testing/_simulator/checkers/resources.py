@@ -88,8 +88,8 @@ class BoundedMemory(Checker):
         if seq_distance(fact.aru, fact.seq) > STORED_MESSAGES_MAX:
             raise self.fail(
                 fact.time,
-                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru} and "
-                f"seq {fact.seq}, but at most {STORED_MESSAGES_MAX} messages can be stored",
+                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru} "
+                f"and seq {fact.seq}, but at most {STORED_MESSAGES_MAX} messages can be stored",
             )
 
     def on_memory_measured(self, fact: MemoryMeasured) -> None:

@@ -95,8 +95,8 @@ class WireSecrecy(Checker):
             if description and probe in packet:
                 raise self.fail(
                     fact.time,
-                    f"{description} is readable in a {len(packet)}-byte packet from {fact.process} to "
-                    f"{fact.target} on link {fact.link}",
+                    f"{description} is readable in a {len(packet)}-byte packet from "
+                    f"{fact.process} to {fact.target} on link {fact.link}",
                 )
 
 
@@ -141,8 +141,8 @@ class NonceUniqueness(Checker):
         if writer != fact.process.node or fact.nonce in nonces:
             raise self.fail(
                 fact.time,
-                f"{fact.process} reused nonce {fact.nonce.hex()} or a key owned by node {writer} (key "
-                f"used {len(nonces)} times)",
+                f"{fact.process} reused nonce {fact.nonce.hex()} or a key owned by node {writer} "
+                f"(key used {len(nonces)} times)",
             )
         nonces.add(fact.nonce)
 
@@ -232,8 +232,8 @@ class SingleAcceptance(Checker):
             ):
                 raise self.fail(
                     fact.time,
-                    f"{fact.process} accepted a frame from {fact.origin} that was encrypted at {encrypted_at} "
-                    "ns, before the receiver started",
+                    f"{fact.process} accepted a frame from {fact.origin} that was encrypted at "
+                    f"{encrypted_at} ns, before the receiver started",
                 )
         digest = _digest(fact.frame)
         key = (fact.process, fact.origin, digest)
@@ -242,8 +242,8 @@ class SingleAcceptance(Checker):
         if accept_count > sent:
             raise self.fail(
                 fact.time,
-                f"{fact.process} accepted a {len(fact.frame)}-byte frame from {fact.origin} {accept_count} "
-                f"times, but it was sent {sent} times",
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame from {fact.origin} "
+                f"{accept_count} times, but it was sent {sent} times",
             )
 
 
@@ -277,13 +277,14 @@ class Authenticity(Checker):
         if targets is None:
             raise self.fail(
                 fact.time,
-                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} never sent",
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} never "
+                "sent",
             )
         if ALL_NODES not in targets and fact.process.node not in targets:
             raise self.fail(
                 fact.time,
-                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} sent only "
-                f"to {sorted(targets)}",
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} sent "
+                f"only to {sorted(targets)}",
             )
 
 
