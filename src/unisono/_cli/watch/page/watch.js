@@ -127,7 +127,7 @@ async function poll() {
   } catch {
     draw({ ...last, daemon: null, rates: null, error: "`unisono view` has exited or is not responding" });
   }
-  setTimeout(ask, POLL_INTERVAL_MS);
+  setTimeout(poll, POLL_INTERVAL_MS);
 }
 
 poll();
