@@ -53,7 +53,7 @@ PHRASES = {
     r"(?<=[`( ])await (?=\w+[.(])": "",
     r"\ba(next|iter)\(": r"\1(",
     r"\bunisono\.connect\(": "blocking.connect(",
-    r"\bais\.connect\(": "ais.blocking.connect(",
+    r"\bais\.(connect|Timer)\(": r"ais.blocking.\1(",
 }
 """Patterns to replace in the code that docstrings and error messages quote."""
 PARAGRAPHS = {

@@ -1,9 +1,10 @@
-"""A daemon that drops its clients' connections at random moments, in a process of its own.
+"""A fake daemon that drops client connections at random, for use in a separate process.
 
     python -m tests.client.dropping_daemon DIRECTORY {stream|qb} SEED
 
-Prints "ready". While a line on its standard input says "drop", each new connection ends at a
-moment that the seed decides; after "calm" none does. Ends with its standard input.
+It prints "ready" and then reads commands from standard input. After "drop", it closes each
+connection at a point determined by the seed; after "stop", it no longer does. It exits at end of
+input.
 """
 
 import asyncio
@@ -27,48 +28,48 @@ from unisono._base.ipc_interface import (
 from unisono._base.wire import stream_protocol
 
 FRAMES_MAX: Final = 8
-"""A connection ends after at most so many frames or requests: greeting, joining, or sending."""
+"""The maximum number of frames or requests that a connection survives."""
 
 
 class DroppingDaemon(FakeDaemon):
-    """The stream protocol: ends before HELLO is read, in a frame, or between two."""
+    """A stream-protocol daemon that disconnects before HELLO, within a frame or between frames."""
 
-    def __init__(self, directory: Path, dice: random.Random) -> None:
+    def __init__(self, directory: Path, rng: random.Random) -> None:
         super().__init__(directory, distinct_pids=True)
-        self.dice = dice
-        self.drops = False
-        self.left: dict[Client, int] = {}
-        """Frames after which a connection ends."""
+        self.rng = rng
+        self.is_dropping = False
+        self.remaining: dict[Client, int] = {}
+        """The number of frames until each connection is dropped."""
 
     async def _read(self, reader: asyncio.StreamReader, client: Client) -> None:
-        if self.drops and self.dice.random() < 0.1:
+        if self.is_dropping and self.rng.random() < 0.1:
             return
         try:
             await super()._read(reader, client)
         finally:
-            self.left.pop(client, None)
+            self.remaining.pop(client, None)
 
     def _on_frame(self, client: Client, frame: stream_protocol.ToDaemon) -> None:
         super()._on_frame(client, frame)
         self.batches.clear()
         self.frames.clear()
-        if self.drops:
-            left = self.left.get(client) or self.dice.randint(1, FRAMES_MAX)
-            self.left[client] = left - 1
-            if left == 1:
-                half = stream_protocol.encode_answer(1, bytes(100))
-                client.send(half[: self.dice.choice([0, 1, 20, 107])])
+        if self.is_dropping:
+            remaining = self.remaining.get(client) or self.rng.randint(1, FRAMES_MAX)
+            self.remaining[client] = remaining - 1
+            if remaining == 1:
+                frame_bytes = stream_protocol.encode_answer(1, bytes(100))
+                client.send(frame_bytes[: self.rng.choice([0, 1, 20, 107])])
                 raise ConnectionError("dropped")
 
 
 class DroppingCpg(LocalCpg):
-    """libqb: ends after some requests. What the client's process was to the group is forgotten."""
+    """A libqb CPG server that disconnects clients, and gives each connection a new pid."""
 
-    def __init__(self, dice: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         super().__init__(frozenset(range(100_000)))
-        self.dice = dice
-        self.drops = False
-        self.left: dict[ClientId, int] = {}
+        self.rng = rng
+        self.is_dropping = False
+        self.remaining: dict[ClientId, int] = {}
         self.numbers = count(1001)
 
     def admit(self, service: Service, credentials: Credentials) -> int:
@@ -80,37 +81,41 @@ class DroppingCpg(LocalCpg):
         if isinstance(request, ClientConnected):
             self.pids[client] = Pid(next(self.numbers))
         elif isinstance(request, ClientGone):
-            self.left.pop(client, None)
-        elif self.drops:
-            left = self.left.get(client) or self.dice.randint(1, FRAMES_MAX)
-            self.left[client] = left - 1
-            if left == 1:
+            self.remaining.pop(client, None)
+        elif self.is_dropping:
+            remaining = self.remaining.get(client) or self.rng.randint(1, FRAMES_MAX)
+            self.remaining[client] = remaining - 1
+            if remaining == 1:
                 self.clients.disconnect(client, "dropped")
 
 
 async def serve(directory: Path, protocol: str, seed: int) -> None:
-    """Serve until standard input ends."""
-    dice = random.Random(seed)
-    orders: asyncio.Queue[str] = asyncio.Queue()
+    """Serve clients until standard input is closed."""
+    rng = random.Random(seed)
+    commands: asyncio.Queue[str] = asyncio.Queue()
     asyncio.get_running_loop().add_reader(
-        sys.stdin, lambda: orders.put_nowait(sys.stdin.readline())
+        sys.stdin, lambda: commands.put_nowait(sys.stdin.readline())
     )
     if protocol == "stream":
-        async with DroppingDaemon(directory, dice) as daemon:
-            await obey(orders, lambda drops: setattr(daemon, "drops", drops))
+        async with DroppingDaemon(directory, rng) as daemon:
+            await run_commands(
+                commands, lambda is_dropping: setattr(daemon, "is_dropping", is_dropping)
+            )
     else:
-        handler = DroppingCpg(dice)
+        handler = DroppingCpg(rng)
         make_servers(handler, "shm", directory)
-        await obey(orders, lambda drops: setattr(handler, "drops", drops))
+        await run_commands(
+            commands, lambda is_dropping: setattr(handler, "is_dropping", is_dropping)
+        )
         for server in handler.servers.values():
             server.close()
 
 
-async def obey(orders: asyncio.Queue[str], set_drops: Callable[[bool], None]) -> None:
-    """Begin and end dropping connections as told, until there are no more orders."""
+async def run_commands(commands: asyncio.Queue[str], set_drops: Callable[[bool], None]) -> None:
+    """Turn dropping on and off as commanded, until the end of input."""
     print("ready", flush=True)
-    while order := await orders.get():
-        set_drops(order == "drop\n")
+    while command := await commands.get():
+        set_drops(command == "drop\n")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""A stand-in for the daemon: one node, the stream protocol over a real socket, one total order.
+"""A fake single-node daemon that serves the stream protocol on a real socket.
 
-It keeps CPG's rules (join completes with its view, own messages come back, a dead client leaves
-with reason PROCDOWN) and can misbehave on request: be busy, refuse, die, cut frames, not read.
+It follows the rules of CPG: a join completes with a view, senders receive their own messages, and a
+client that disconnects leaves with reason PROCDOWN. Tests can make it report that it is busy,
+reject requests, crash, send arbitrary bytes or stop reading.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ T = TypeVar("T")
 
 
 class Client:
-    """One connection."""
+    """The daemon's record of one connection."""
 
     def __init__(self, writer: asyncio.StreamWriter, pid: Pid) -> None:
         self.writer = writer
@@ -40,31 +41,33 @@ class Client:
 
 
 class FakeDaemon:
-    """Serves `directory`/unisono.sock while its context lasts, and again after `restart`."""
+    """A daemon that listens on `directory`/unisono.sock. It can be killed and started again."""
 
     def __init__(self, directory: Path, *, node_id: int = 1, distinct_pids: bool = False) -> None:
         self.path = directory / "unisono.sock"
         self.node_id = NodeId(node_id)
         self.ring = RingId(NodeId(node_id), RingSeq(4))
         self.pids = count(1001) if distinct_pids else None
-        """Give each connection a pid of its own, so that one process may be several members."""
+        """If set, each connection gets its own pid, so that one process can act as several members.
+        """
         self.busy_hellos = 0
-        """So many more greetings are answered TRY_AGAIN."""
+        """The number of upcoming handshakes to reject with TRY_AGAIN."""
         self.busy = 0
-        """So many more joins and leaves are answered TRY_AGAIN."""
+        """The number of upcoming joins and leaves to reject with TRY_AGAIN."""
         self.refuse_hello: CsError | None = None
         self.version = stream_protocol.VERSION
         self.reading = asyncio.Event()
         self.reading.set()
         self.echo_limit: int | None = None
-        """Unread output of a client above which nothing is read from it."""
+        """If set, the daemon stops reading from a client that has this many bytes of unread output.
+        """
         self.transitional = False
-        """Deliver as when the ring has broken."""
+        """Whether to mark deliveries as transitional."""
         self.quorate = True
         self.batches: list[bytes] = []
-        """Every block that was ordered, as it came."""
+        """Every batch received, in order."""
         self.frames: list[stream_protocol.ToDaemon] = []
-        """Every frame but SEND, as it came."""
+        """Every frame received, except SEND frames."""
         self.clients: list[Client] = []
         self._server: asyncio.Server | None = None
         self._serving: set[asyncio.Task[None]] = set()
@@ -80,7 +83,7 @@ class FakeDaemon:
         self._server = await asyncio.start_unix_server(self._serve, self.path, limit=RECEIVE_BYTES)
 
     async def die(self) -> None:
-        """As by SIGKILL: every connection and the listener are gone."""
+        """Drop all connections and the listener, as SIGKILL would."""
         server, self._server = self._server, None
         if server is None:
             return
@@ -93,16 +96,16 @@ class FakeDaemon:
         while self._serving:
             await asyncio.wait(self._serving)
 
-    # -- what tests make happen --------------------------------------------------------------------
+    # -- controls for tests ------------------------------------------------------------------------
 
     def change_ring(self, members: Iterable[int] = (1,)) -> None:
-        """The ring below changed."""
+        """Announce a new ring to the clients that asked for ring events."""
         self.ring = RingId(self.ring.rep, RingSeq(self.ring.seq + 4))
         for client in self.clients:
             if client.group is not None and client.rings:
                 client.send(stream_protocol.encode_ring(self.ring, list(members)))
 
-    def say(self, data: bytes) -> None:
+    def send_raw(self, data: bytes) -> None:
         """Send raw bytes to every client."""
         for client in self.clients:
             client.send(data)
@@ -130,7 +133,7 @@ class FakeDaemon:
         finally:
             if client in self.clients:
                 self.clients.remove(client)
-                self._depart(client, Reason.PROCDOWN)
+                self._remove_member(client, Reason.PROCDOWN)
             writer.transport.abort()
 
     async def _read(self, reader: asyncio.StreamReader, client: Client) -> None:
@@ -148,22 +151,22 @@ class FakeDaemon:
 
     def _on_frame(self, client: Client, frame: stream_protocol.ToDaemon) -> None:
         if isinstance(frame, stream_protocol.Send):
-            self._order(client, frame.batch)
+            self._multicast(client, frame.batch)
             return
         self.frames.append(frame)
         match frame:
             case stream_protocol.Hello():
-                self._greet(client)
+                self._on_hello(client)
             case stream_protocol.Join(name, rings):
                 answer = self._join(client, name, rings)
                 client.send(stream_protocol.encode_reply(stream_protocol.Kind.JOIN, answer))
                 if answer == CsError.OK:
                     self._announce_join(client)
             case stream_protocol.Leave():
-                answer = self._try()
+                answer = self._busy_or_ok()
                 client.send(stream_protocol.encode_reply(stream_protocol.Kind.LEAVE, answer))
                 if answer == CsError.OK:
-                    self._depart(client, Reason.LEAVE, to=[client])
+                    self._remove_member(client, Reason.LEAVE, to=[client])
             case stream_protocol.Query(request, stream_protocol.What.STATUS, _):
                 status = json.dumps({"node_id": self.node_id, "clients": len(self.clients)})
                 client.send(stream_protocol.encode_answer(request, status.encode()))
@@ -176,7 +179,7 @@ class FakeDaemon:
             case stream_protocol.Query(request):
                 client.send(stream_protocol.encode_answer(request, error=CsError.NOT_SUPPORTED))
 
-    def _greet(self, client: Client) -> None:
+    def _on_hello(self, client: Client) -> None:
         rejection = self.refuse_hello
         if self.busy_hellos:
             self.busy_hellos -= 1
@@ -189,7 +192,7 @@ class FakeDaemon:
             stream_protocol.encode_welcome(self.node_id, client.pid, self.ring, self.version)
         )
 
-    def _try(self) -> CsError:
+    def _busy_or_ok(self) -> CsError:
         if self.busy:
             self.busy -= 1
             return CsError.TRY_AGAIN
@@ -198,7 +201,7 @@ class FakeDaemon:
     def _join(self, client: Client, name: bytes, rings: bool) -> CsError:
         if Member(self.node_id, client.pid) in self.members(name):
             return CsError.EXIST
-        answer = self._try()
+        answer = self._busy_or_ok()
         if answer == CsError.OK:
             client.group, client.rings = name, rings
         return answer
@@ -213,7 +216,7 @@ class FakeDaemon:
         if client.rings:
             client.send(stream_protocol.encode_ring(self.ring, [self.node_id]))
 
-    def _depart(self, client: Client, reason: Reason, to: Iterable[Client] = ()) -> None:
+    def _remove_member(self, client: Client, reason: Reason, to: Iterable[Client] = ()) -> None:
         group, client.group = client.group, None
         if group is None:
             return
@@ -223,7 +226,7 @@ class FakeDaemon:
         for other in to:
             other.send(view)
 
-    def _order(self, client: Client, batch: memoryview) -> None:
+    def _multicast(self, client: Client, batch: memoryview) -> None:
         if client.group is None:
             return
         payload = bytes(batch)
@@ -240,19 +243,19 @@ class FakeDaemon:
 
     @property
     def messages(self) -> list[bytes]:
-        """Every message that was ordered."""
+        """The payloads of all messages received, in order."""
         return [message for batch in self.batches for message in decode_batch(batch)]
 
 
 class ThreadedDaemon:
-    """The fake daemon in a thread of its own, for clients that batch."""
+    """A handle on a fake daemon that runs in another thread."""
 
     def __init__(self, daemon: FakeDaemon, loop: asyncio.AbstractEventLoop) -> None:
         self.daemon = daemon
         self._loop = loop
 
     def run(self, call: Callable[[FakeDaemon], T]) -> T:
-        """Call in the daemon's thread and wait."""
+        """Call a function in the daemon's thread and return its result."""
 
         async def do() -> T:
             return call(self.daemon)
@@ -260,7 +263,7 @@ class ThreadedDaemon:
         return asyncio.run_coroutine_threadsafe(do(), self._loop).result(60)
 
     def wait(self, call: Callable[[FakeDaemon], Awaitable[None]]) -> None:
-        """Run a coroutine of the daemon in its thread and wait."""
+        """Run a coroutine function in the daemon's thread and wait for it."""
 
         async def do() -> None:
             await call(self.daemon)
@@ -270,7 +273,7 @@ class ThreadedDaemon:
 
 @contextmanager
 def daemon_in_thread(directory: Path, *, distinct_pids: bool = False) -> Iterator[ThreadedDaemon]:
-    """A fake daemon for blocking clients and for other processes."""
+    """Run a fake daemon in a thread, for blocking clients and other processes."""
     ready = threading.Event()
     running: list[ThreadedDaemon] = []
     finished: list[asyncio.Event] = []

@@ -1,8 +1,8 @@
-"""What the client library costs, beside a fake daemon in another process.
+"""Measure the CPU cost of the client library against a fake daemon in another process.
 
     python -m tests.client.measure [MESSAGES]
 
-Prints microseconds of this process's CPU for each message, and round trips of one message.
+Prints this process's CPU time per message and the round-trip time, in microseconds.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ async def receive_batches(group: unisono.Group, count: int) -> None:
 
 
 async def start_peer(directory: str, work: str, count: int) -> asyncio.subprocess.Process:
-    """Let another process join and do `work`, so that only the measured side costs CPU here."""
+    """Start a second member in another process, so that its CPU time is not measured."""
     code = (
         "import asyncio, unisono; from tests.client import measure\n"
         "async def main():\n"
@@ -84,7 +84,7 @@ async def cost(
         other = await start_peer(directory, peer, count)
         start, cpu = time.perf_counter(), time.process_time()
         if work in (send_each, send_lists):
-            # Own messages come back; they are read by the other task so that nothing fills up.
+            # Drain our own messages concurrently, so that the inbox does not fill up.
             drop = asyncio.create_task(receive_batches(group, count))
             await work(group, count)
             await drop
@@ -126,7 +126,7 @@ def report(name: str, times: list[float]) -> None:
 
 
 def in_memory(count: int) -> None:
-    """The core alone: no socket, no loop."""
+    """Measure the core on its own, without a socket or an event loop."""
     from tests.client.test_stream_core import drain, feed, joined
     from unisono._base.wire import stream_protocol
     from unisono._base.wire.batch import encode_batch

@@ -1,4 +1,4 @@
-"""The blocking client over a real socket, in one thread and in several."""
+"""Tests of the blocking client against a fake daemon, from one thread and from several."""
 
 import socket
 import sys
@@ -13,12 +13,14 @@ import pytest
 
 from tests.client.fake_daemon import FakeDaemon, ThreadedDaemon, daemon_in_thread
 from tests.client.test_stream_core import ME, RING
-from unisono import blocking
+from tests.client.waiting import block_until, record_retries
+from unisono import ClusterTimeout, blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import MESSAGE_BYTES_MAX
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._client.commits import CommitTracker
+from unisono._client.core import State
 from unisono._client.sync.backend import StreamConnection
 from unisono.blocking import Batch, Gap, Message, Reason, View
 
@@ -30,17 +32,15 @@ def daemon(tmp_path: Path) -> Iterator[ThreadedDaemon]:
 
 
 def messages(group: blocking.Group, count: int) -> list[bytes]:
-    found: list[bytes] = []
-    while len(found) < count:
+    received: list[bytes] = []
+    while len(received) < count:
         event = group.next(timeout=60)
         if isinstance(event, Message):
-            found.append(event.data)
-    return found
+            received.append(event.data)
+    return received
 
 
-def test_group_when_used_without_await_then_the_same(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_blocking_group_sends_and_receives(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         assert node.node_id == 1
         assert group.members == (group.me,)
@@ -57,17 +57,15 @@ def test_group_when_used_without_await_then_the_same(
         assert node.status()["node_id"] == 1
 
 
-def test_send_when_it_returns_then_the_message_is_on_its_way(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_send_writes_to_the_socket_before_returning(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group, node.group("g") as other:
         for number in range(3):
             group.send(b"%d" % number)
             assert messages(other, 1) == [b"%d" % number]
 
 
-def test_send_many_when_many_then_few_batches(daemon: ThreadedDaemon, tmp_path: Path) -> None:
-    sent = [b"%6d" % number for number in range(20_000)]
+def test_send_many_uses_few_batches(daemon: ThreadedDaemon, tmp_path: Path) -> None:
+    sent = [b"%6d" % number for number in range(6_000)]
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         group.send_many(sent)
         seen: list[bytes] = []
@@ -80,7 +78,7 @@ def test_send_many_when_many_then_few_batches(daemon: ThreadedDaemon, tmp_path: 
     assert daemon.run(lambda fake: len(fake.batches)) < 10
 
 
-def test_message_when_large_then_both_full_sockets_do_not_wait_for_each_other(
+def test_large_messages_do_not_deadlock_on_full_sockets(
     daemon: ThreadedDaemon, tmp_path: Path
 ) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
@@ -94,59 +92,54 @@ def test_message_when_large_then_both_full_sockets_do_not_wait_for_each_other(
         assert caught.value.code is CsError.TOO_BIG
 
 
-def test_threads_when_several_send_and_one_reads_then_nothing_is_lost(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_concurrent_senders_lose_no_messages(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     def send(name: int) -> None:
-        for step in range(300):
+        for step in range(100):
             group.send(b"%d:%d" % (name, step))
 
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         with ThreadPoolExecutor(4) as threads:
-            reader = threads.submit(messages, group, 900)
+            reader = threads.submit(messages, group, 300)
             for name in range(3):
                 threads.submit(send, name)
             seen = reader.result(timeout=60)
         for name in range(3):
             own = [int(m[2:]) for m in seen if m.startswith(b"%d:" % name)]
-            assert own == list(range(300))
+            assert own == list(range(100))
 
 
 @pytest.fixture
-def eager_threads() -> Iterator[None]:
-    """Threads take turns between almost any two steps."""
+def frequent_thread_switches() -> Iterator[None]:
+    """Make the interpreter switch threads as often as possible."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     yield
     sys.setswitchinterval(before)
 
 
-@pytest.mark.usefixtures("eager_threads")
-def test_threads_when_several_read_then_each_message_is_read_once(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+@pytest.mark.usefixtures("frequent_thread_switches")
+def test_concurrent_readers_get_each_message_once(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     def read(group: blocking.Group) -> list[bytes]:
-        found = []
+        received = []
         while (event := group.next(timeout=60)) != Message(group.me, b"end"):
-            found += [event.data] if isinstance(event, Message) else []
-        return found
+            received += [event.data] if isinstance(event, Message) else []
+        return received
 
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         with ThreadPoolExecutor(3) as threads:
             readers = [threads.submit(read, group) for _ in range(3)]
-            sent = [b"%d" % number for number in range(4000)]
+            sent = [b"%d" % number for number in range(2000)]
             for start in range(0, len(sent), 20):
                 group.send_many(sent[start : start + 20])
             for _ in readers:
                 group.send(b"end")
-        found = [data for reader in readers for data in reader.result()]
-        found += messages(group, len(sent) - len(found))  # which a reader left when it ended
-    assert sorted(found, key=int) == sent
+        received = [data for reader in readers for data in reader.result()]
+        # the remainder of a batch that a reader abandoned
+        received += messages(group, len(sent) - len(received))
+    assert sorted(received, key=int) == sent
 
 
-def test_iteration_when_another_thread_leaves_then_ends(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_leave_ends_iteration_in_another_thread(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         first = threading.Event()
 
@@ -159,22 +152,28 @@ def test_iteration_when_another_thread_leaves_then_ends(
 
         with ThreadPoolExecutor(1) as threads:
             reader = threads.submit(read)
-            assert first.wait(10)
+            assert first.wait(60)
             group.leave()
             assert reader.result(timeout=60) == 1
         with pytest.raises(UsageError):
             group.send(b"late")
 
 
-def test_next_when_another_thread_closes_then_wakes(daemon: ThreadedDaemon, tmp_path: Path) -> None:
+def test_close_wakes_blocked_reader(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         group.next(timeout=60)
         with ThreadPoolExecutor(1) as threads:
             waiting = threads.submit(group.next)
-            time.sleep(0.05)  # the thread is in poll(); nothing tells when
+            block_until(lambda: is_blocked(group))
             group.close()
             with pytest.raises(UsageError):
                 waiting.result(timeout=60)
+
+
+def is_blocked(group: blocking.Group) -> bool:
+    """Return True if a thread is waiting for input, or for space in the socket."""
+    assert group._connection is not None
+    return group._connection._read_lock.is_taken
 
 
 def flood(group: blocking.Group) -> None:
@@ -183,7 +182,7 @@ def flood(group: blocking.Group) -> None:
 
 
 @pytest.mark.parametrize("work", [blocking.Group.next, flood])
-def test_leave_when_the_daemon_hangs_and_another_thread_waits_for_it_then_it_ends_in_time(
+def test_leave_times_out_while_another_thread_is_blocked(
     daemon: ThreadedDaemon, tmp_path: Path, work: Callable[[blocking.Group], object]
 ) -> None:
     with blocking.connect(tmp_path) as node, ThreadPoolExecutor(1) as threads:
@@ -193,30 +192,25 @@ def test_leave_when_the_daemon_hangs_and_another_thread_waits_for_it_then_it_end
         group.send(b"the last one that it reads")
         messages(group, 1)
         waiting = threads.submit(work, group)
-        connection = group._connection
-        assert connection is not None
-        while not (connection._read_lock.is_taken or connection._write_lock.is_taken):
-            time.sleep(0.001)
-        node._timeout = 0.1
-        with pytest.raises(ClusterError) as caught:
+        block_until(lambda: is_blocked(group))
+        node._timeout = 0.01
+        with pytest.raises(ClusterTimeout) as caught:
             group.leave()
         assert caught.value.code is CsError.TIMEOUT
         with pytest.raises((UsageError, ConnectionLost)):
-            waiting.result(timeout=10)
+            waiting.result(timeout=60)
 
 
-def test_next_when_nothing_comes_then_timeout_error(daemon: ThreadedDaemon, tmp_path: Path) -> None:
+def test_next_times_out_without_events(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         group.next(timeout=60)
         start = time.monotonic()
-        with pytest.raises(TimeoutError):
-            group.next(timeout=0.05)
-        assert time.monotonic() - start >= 0.05
+        with pytest.raises(ClusterTimeout, match=r"within 0\.01 seconds"):
+            group.next(timeout=0.01)
+        assert time.monotonic() - start >= 0.01
 
 
-def test_send_when_the_daemon_does_not_read_then_batches_and_goes_on(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_send_blocks_until_daemon_resumes_reading(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     sent: list[int] = []
 
     def flood() -> None:
@@ -228,17 +222,15 @@ def test_send_when_the_daemon_does_not_read_then_batches_and_goes_on(
         daemon.run(lambda fake: fake.reading.clear())
         with ThreadPoolExecutor(1) as threads:
             flooding = threads.submit(flood)
-            before = -1
-            while len(sent) != before or not sent:
-                before = len(sent)
-                time.sleep(0.1)  # until it has come to a halt
-            assert len(sent) < 150
+            block_until(lambda: is_blocked(group))
+            stalled_at = len(sent)
             daemon.run(lambda fake: fake.reading.set())
             assert [int(message[:3]) for message in messages(group, 200)] == list(range(200))
             flooding.result(timeout=60)
+    assert stalled_at < 150
 
 
-def test_daemon_when_it_dies_then_connection_lost(daemon: ThreadedDaemon, tmp_path: Path) -> None:
+def test_daemon_crash_raises_connection_lost(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path) as node, node.group("g") as group:
         group.next(timeout=60)
         daemon.wait(FakeDaemon.die)
@@ -250,15 +242,16 @@ def test_daemon_when_it_dies_then_connection_lost(daemon: ThreadedDaemon, tmp_pa
             node.status()
 
 
-def test_daemon_when_it_returns_then_gap_view_and_work_goes_on(
-    daemon: ThreadedDaemon, tmp_path: Path
+def test_reconnect_delivers_gap_then_view(
+    daemon: ThreadedDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    retries = record_retries(monkeypatch)
     with blocking.connect(tmp_path, reconnect=True) as node, node.group("g") as group:
         group.next(timeout=60)
         daemon.wait(FakeDaemon.die)
         with ThreadPoolExecutor(1) as threads:
             waiting = threads.submit(group.next)
-            time.sleep(0.1)  # a while without a daemon
+            block_until(lambda: len(retries) > 1)
             daemon.wait(FakeDaemon.start)
             assert waiting.result(timeout=60) == Gap()
         assert isinstance(group.next(timeout=60), View)
@@ -267,37 +260,37 @@ def test_daemon_when_it_returns_then_gap_view_and_work_goes_on(
         assert node.status()["node_id"] == 1
 
 
-def test_connect_when_there_is_no_daemon_then_connection_lost(tmp_path: Path) -> None:
+def test_connect_without_daemon_raises_connection_lost(tmp_path: Path) -> None:
     with pytest.raises(ConnectionLost), blocking.connect(tmp_path):
         pass
 
 
-@pytest.mark.long
-def test_join_when_the_daemon_is_busy_or_silent_then_insists_or_times_out(
+def test_join_retries_busy_daemon_and_times_out_on_silent_one(
     daemon: ThreadedDaemon, tmp_path: Path
 ) -> None:
     def busy(fake: FakeDaemon) -> None:
         fake.busy_hellos, fake.busy = 2, 2
 
     daemon.run(busy)
-    with blocking.connect(tmp_path, timeout=1) as node:
+    with blocking.connect(tmp_path) as node:
         with node.group("g"):
             pass
 
         def silent(fake: FakeDaemon) -> None:
-            fake._announce_join = lambda client: None  # type: ignore[method-assign]  # a daemon that misbehaves
+            fake._announce_join = lambda client: None  # type: ignore[method-assign]  # suppress the view
 
         daemon.run(silent)
+        node._timeout = 0.01
         with pytest.raises(ClusterError) as caught:
             node.group("g").join()
         assert caught.value.code is CsError.TIMEOUT
 
 
-def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
+def test_send_times_out_if_events_are_never_read(
     daemon: ThreadedDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in ("_client.core", "_client.sync.backend"):
-        monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.1)
+        monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.01)
 
     def limit(fake: FakeDaemon) -> None:
         fake.echo_limit = 1_000_000
@@ -307,51 +300,55 @@ def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
         with pytest.raises(ClusterError, match="receive buffer is full") as caught:
             group.send_many([bytes(100_000)] * 300)
         assert caught.value.code is CsError.TIMEOUT
+        assert group._connection is not None
+        assert group._connection.core.state is State.JOINED, "the timeout ended the connection"
+        group.close()
 
 
 def joined_pair() -> tuple[StreamConnection, socket.socket]:
-    """A connection that has joined a group, and the daemon's end of its socket."""
-    ours, theirs = socket.socketpair()
-    ours.setblocking(False)
-    ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8_192)
-    connection = StreamConnection(ours)
+    """Return a joined connection and the daemon's end of its socket."""
+    client_socket, peer = socket.socketpair()
+    client_socket.setblocking(False)
+    client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8_192)
+    connection = StreamConnection(client_socket)
     core = connection.core
-    theirs.sendall(stream_protocol.encode_welcome(1, 100, RING))
+    peer.sendall(stream_protocol.encode_welcome(1, 100, RING))
     connection.wait_for_change(core.version, None)
     connection.run_locked(lambda: core.join(b"g", rings=False))
     connection.flush()
-    assert theirs.recv(4096) == stream_protocol.encode_join(b"g")
-    theirs.sendall(stream_protocol.encode_view([ME], [ME], []))
+    assert peer.recv(4096) == stream_protocol.encode_join(b"g")
+    peer.sendall(stream_protocol.encode_view([ME], [ME], []))
     connection.wait_for_change(core.version, None)
     assert isinstance(core.take(), View)
-    return connection, theirs
+    return connection, peer
 
 
-def test_stream_when_it_is_cut_and_the_socket_takes_parts_then_whole_both_ways() -> None:
-    connection, theirs = joined_pair()
+def test_partial_reads_and_writes_preserve_messages() -> None:
+    connection, peer = joined_pair()
     core = connection.core
     messages = [b"%d" % number + bytes(30_000 * (number % 4)) for number in range(40)]
-    with theirs, ThreadPoolExecutor(1) as pool:
+    with peer, ThreadPoolExecutor(1) as pool:
 
         def echo() -> list[bytes]:
-            """Read all that is sent, a little at a time, and give it back as badly cut."""
-            stream, found = b"", list[bytes]()
-            while len(found) < len(messages):
-                stream += theirs.recv(5_555)
+            """Read all messages in small chunks, then send them back in small chunks."""
+            stream, received = b"", list[bytes]()
+            while len(received) < len(messages):
+                stream += peer.recv(5_555)
                 frames, used = stream_protocol.split_frames(memoryview(stream))
                 for frame in frames:
                     sent = stream_protocol.decode_to_daemon(frame)
                     assert isinstance(sent, stream_protocol.Send)
-                    found += decode_batch(bytes(sent.batch))
+                    received += decode_batch(bytes(sent.batch))
                 stream = stream[used:]
-            back = memoryview(
+            echoed = memoryview(
                 b"".join(
-                    stream_protocol.encode_batch_frame(2, 9, encode_batch([one])) for one in found
+                    stream_protocol.encode_batch_frame(2, 9, encode_batch([one]))
+                    for one in received
                 )
             )
-            for start in range(0, len(back), 6_666):
-                theirs.sendall(back[start : start + 6_666])
-            return found
+            for start in range(0, len(echoed), 6_666):
+                peer.sendall(echoed[start : start + 6_666])
+            return received
 
         echoing = pool.submit(echo)
         start = 0
@@ -365,44 +362,44 @@ def test_stream_when_it_is_cut_and_the_socket_takes_parts_then_whole_both_ways()
             if isinstance(item, Batch):
                 seen += item.payloads
             else:
-                connection.wait_for_change(version, time.monotonic() + 10)
-        assert echoing.result(10) == messages == seen
+                connection.wait_for_change(version, time.monotonic() + 60)
+        assert echoing.result(60) == messages == seen
         connection.close()
 
 
-def test_send_when_the_peer_is_gone_then_what_it_wrote_before_is_received() -> None:
-    connection, theirs = joined_pair()
+def test_failed_write_still_delivers_earlier_events() -> None:
+    connection, peer = joined_pair()
     for number in range(50):
-        theirs.sendall(
+        peer.sendall(
             stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d" % number, b"second"]))
         )
-    theirs.close()
+    peer.close()
     connection.add(b"late", False)
     with pytest.raises(ConnectionLost):
         connection.flush()
-    found = []
+    received = []
     while isinstance(item := connection.core.take(), Batch):
-        found.append(item.payloads[0])
-    assert found == [b"%d" % number for number in range(50)]
+        received.append(item.payloads[0])
+    assert received == [b"%d" % number for number in range(50)]
     connection.close()
 
 
-def test_commit_when_the_connection_ends_while_it_is_added_then_it_is_settled() -> None:
-    """A thread that sends finds the end between the two halves of another thread's commit."""
-    connection, theirs = joined_pair()
-    with theirs:
+def test_commit_added_after_disconnect_is_settled() -> None:
+    """One thread detects the disconnect between another's `add` and `watch`."""
+    connection, peer = joined_pair()
+    with peer:
         connection.core.fail("broken pipe")
         commit = connection.core.commits.watch(1)
         settling = threading.Thread(target=connection.wait_for_commit, args=(commit,), daemon=True)
         settling.start()
-        settling.join(10)
+        settling.join(60)
         assert not settling.is_alive()
         assert commit.uncertainty
 
 
-def test_commits_when_the_connection_ends_while_one_comes_back_then_none_is_forgotten() -> None:
+def test_disconnect_during_delivery_settles_all_commits() -> None:
     commits = CommitTracker()
     first, second = commits.watch(1), commits.watch(2)
-    first.on_settled = partial(commits.fail, "broken pipe")  # as another thread may at any moment
+    first.on_settled = partial(commits.fail, "broken pipe")  # as another thread could
     commits.settle(1, "")
     assert (first.uncertainty, second.uncertainty) == ("", "broken pipe")

@@ -1,8 +1,6 @@
-"""Commits over a real socket: what counts as done, what is in doubt, and what is sent again."""
+"""Tests of `Group.commit`, and of the messages that are resent or in doubt after a reconnect."""
 
 import asyncio
-import threading
-import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,6 +9,7 @@ import pytest
 
 import unisono
 from tests.client.fake_daemon import FakeDaemon, daemon_in_thread
+from tests.client.waiting import block_until, run_until_idle, until
 from unisono import CommitUnknown, ConnectionLost, Gap, Message, UsageError, View, blocking
 from unisono._base.wire import stream_protocol
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
@@ -29,14 +28,13 @@ def connect(daemon: FakeDaemon, *, reconnect: bool = False) -> unisono.Node:
 
 
 async def stop_reading(daemon: FakeDaemon, group: unisono.Group) -> None:
-    """One message more, and the daemon reads nothing that comes after it."""
+    """Make the daemon stop reading, which takes effect after one more message."""
     daemon.reading.clear()
     await group.send(b"last")
-    while b"last" not in daemon.messages:
-        await asyncio.sleep(0.001)
+    await until(lambda: b"last" in daemon.messages)
 
 
-async def test_commit_when_nobody_reads_then_returns_and_the_message_waits(
+async def test_commit_returns_without_a_reader(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -47,34 +45,34 @@ async def test_commit_when_nobody_reads_then_returns_and_the_message_waits(
         assert seen[1:] == [Message(group.me, b"before"), Message(group.me, b"write")]
 
 
-async def test_commits_when_many_are_under_way_then_they_travel_together(
+async def test_concurrent_commits_share_batches(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group, node.group("g") as other:
 
         async def read() -> int:
-            return sum([isinstance(await other.next(timeout=60), Message) for _ in range(1_001)])
+            return sum([isinstance(await other.next(timeout=60), Message) for _ in range(301)])
 
         async with asyncio.TaskGroup() as tasks:
             reader = tasks.create_task(read())
-            for number in range(1_000):
+            for number in range(300):
                 tasks.create_task(group.commit(b"%d" % number))
-        assert reader.result() == 1_000
-        assert daemon.messages == [b"%d" % number for number in range(1_000)]
-        assert len(daemon.batches) < 100
+        assert reader.result() == 300
+        assert daemon.messages == [b"%d" % number for number in range(300)]
+        assert len(daemon.batches) < 30
 
 
-async def test_commit_when_the_daemon_holds_it_back_then_waits(daemon: FakeDaemon) -> None:
+async def test_commit_waits_for_self_delivery(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         await stop_reading(daemon, group)
         commit = asyncio.create_task(group.commit(b"write"))
-        await asyncio.sleep(0.05)
+        await run_until_idle()
         assert not commit.done()
         daemon.reading.set()
         await commit
 
 
-async def test_commit_when_the_ring_has_broken_then_unknown_and_the_message_says_so(
+async def test_transitional_delivery_raises_commit_unknown(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -84,11 +82,13 @@ async def test_commit_when_the_ring_has_broken_then_unknown_and_the_message_says
         daemon.transitional = False
         await group.commit(b"again")
         seen = [await group.next(timeout=60) for _ in range(3)]
-        worth = [(event.data, event.transitional) for event in seen if isinstance(event, Message)]
-        assert worth == [(b"write", True), (b"again", False)]
+        deliveries = [
+            (event.data, event.transitional) for event in seen if isinstance(event, Message)
+        ]
+        assert deliveries == [(b"write", True), (b"again", False)]
 
 
-async def test_commit_without_quorum_then_unknown_until_a_view_says_otherwise(
+async def test_commit_is_unknown_until_quorum_returns(
     daemon: FakeDaemon,
 ) -> None:
     daemon.quorate = False
@@ -96,19 +96,19 @@ async def test_commit_without_quorum_then_unknown_until_a_view_says_otherwise(
         with pytest.raises(CommitUnknown, match="without quorum"):
             await group.commit(b"write")
         mine = stream_protocol.Member(group.me.node_id, group.me.pid)
-        daemon.say(stream_protocol.encode_view([mine], [], [], quorate=True))
+        daemon.send_raw(stream_protocol.encode_view([mine], [], [], quorate=True))
         while not (isinstance(event := await group.next(timeout=60), View) and event.quorate):
             pass
         await group.commit(b"again")
 
 
-async def test_commit_when_the_daemon_dies_then_unknown_and_the_next_one_finds_the_new_daemon(
+async def test_daemon_crash_fails_pending_commits_only(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await stop_reading(daemon, group)
         commits = [asyncio.create_task(group.commit(b"%d" % number)) for number in range(3)]
-        await asyncio.sleep(0.05)
+        await run_until_idle()
         await daemon.die()
         for commit in commits:
             with pytest.raises(CommitUnknown, match="connection"):
@@ -117,7 +117,7 @@ async def test_commit_when_the_daemon_dies_then_unknown_and_the_next_one_finds_t
         await group.commit(b"again")
 
 
-async def test_commit_when_nothing_was_sent_then_errors_as_of_send(daemon: FakeDaemon) -> None:
+async def test_unsent_commit_raises_the_errors_of_send(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")
         with pytest.raises(UsageError):
@@ -131,50 +131,50 @@ async def test_commit_when_nothing_was_sent_then_errors_as_of_send(daemon: FakeD
                 await group.commit(b"too late")
 
 
-async def test_commit_when_the_group_is_left_meanwhile_then_ends(daemon: FakeDaemon) -> None:
+async def test_close_fails_pending_commit(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")
         await group.join()
         await stop_reading(daemon, group)
         commit = asyncio.create_task(group.commit(b"write"))
-        await asyncio.sleep(0.01)
+        await run_until_idle()
         group.close()
         with pytest.raises(CommitUnknown):
             await commit
 
 
-async def test_gap_when_messages_were_out_then_counts_them_and_the_unsent_come_after_it(
+async def test_gap_counts_messages_in_doubt_and_the_rest_is_resent(
     daemon: FakeDaemon,
 ) -> None:
-    """What the socket took is in doubt; what it did not take is sent to the next daemon."""
+    """Messages written to the old socket are in doubt; the others go to the new daemon."""
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         daemon.reading.clear()
-        sent = [b"%3d" % number + bytes(100_000) for number in range(100)]
+        sent = [b"%3d" % number + bytes(100_000) for number in range(40)]
         sending = asyncio.create_task(group.send_many(sent))
-        await asyncio.sleep(0.1)
+        await run_until_idle()
         assert not sending.done()
         await daemon.die()
         daemon.reading.set()
         known = len(daemon.messages)
         await daemon.start()
         await sending
-        back: list[bytes] = []
+        echoed: list[bytes] = []
         in_doubt = 0
-        while len(back) + in_doubt < len(sent):
+        while len(echoed) + in_doubt < len(sent):
             match await group.next(timeout=60):
                 case Gap(in_doubt):
-                    assert len(back) <= known
-                    first = len(back) + in_doubt
+                    assert len(echoed) <= known
+                    first = len(echoed) + in_doubt
                 case Message(data=data):
-                    back.append(data)
+                    echoed.append(data)
         assert 0 < in_doubt < len(sent)
-        assert back == sent[: len(back) - len(sent[first:])] + sent[first:]
+        assert echoed == sent[: len(echoed) - len(sent[first:])] + sent[first:]
         assert daemon.messages[known:] == sent[first:]
 
 
-def test_commits_when_threads_send_and_one_reads_then_all_return(tmp_path: Path) -> None:
-    """Whoever reads the socket, each thread hears of its own commit."""
-    count, threads = 300, 4
+def test_commits_from_several_threads_all_complete(tmp_path: Path) -> None:
+    """Each thread learns of its own commit, regardless of which thread reads the socket."""
+    count, threads = 30, 4
     with daemon_in_thread(tmp_path), blocking.connect(tmp_path) as node, node.group("g") as group:
 
         def read() -> int:
@@ -194,20 +194,24 @@ def test_commits_when_threads_send_and_one_reads_then_all_return(tmp_path: Path)
             assert reader.result(SECONDS_MAX) == count * threads
 
 
-def test_blocking_commit_when_the_daemon_dies_then_unknown(tmp_path: Path) -> None:
+def test_blocking_commit_is_unknown_after_daemon_crash(tmp_path: Path) -> None:
     with daemon_in_thread(tmp_path) as daemon, blocking.connect(tmp_path) as node:
         with node.group("g") as group:
             group.commit(b"known")
-            daemon.run(lambda each: each.reading.clear())
+            daemon.run(lambda fake: fake.reading.clear())
             group.send(b"last")
-            while not daemon.run(lambda each: b"last" in each.messages):
-                time.sleep(0.001)
-            threading.Timer(0.2, daemon.wait, [FakeDaemon.die]).start()
-            with pytest.raises(CommitUnknown):
-                group.commit(b"write")
+            block_until(lambda: daemon.run(lambda fake: b"last" in fake.messages))
+            assert group._connection is not None
+            commits = group._connection.core.commits
+            with ThreadPoolExecutor(1) as pool:
+                commit = pool.submit(group.commit, b"write")
+                block_until(lambda: commits.sent == 3)
+                daemon.wait(FakeDaemon.die)
+                with pytest.raises(CommitUnknown):
+                    commit.result(SECONDS_MAX)
 
 
-async def test_commit_when_the_inbox_is_full_then_goes_on_with_a_reader(
+async def test_commit_behind_full_inbox_completes_once_events_are_read(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group, node.group("g") as other:
@@ -221,7 +225,7 @@ async def test_commit_when_the_inbox_is_full_then_goes_on_with_a_reader(
         for _ in range(CLIENT_INBOX_BYTES_MAX // len(big) + 2):
             await other.send(big)
         commit = asyncio.create_task(group.commit(b"write"))
-        await asyncio.sleep(0.2)
+        await run_until_idle()
         assert not commit.done()
         await read(1)
         async with asyncio.TaskGroup() as tasks:

@@ -1,4 +1,4 @@
-"""The CPG core without libqb: requests, fragments, refusals, and what a stock daemon sends."""
+"""Unit tests of `CpgCore`: requests, fragmentation, rejections and events."""
 
 from contextlib import suppress
 
@@ -24,7 +24,7 @@ def answer(core: CpgCore, error: int = CsError.OK) -> bool:
 
 
 def request(core: CpgCore) -> bytes:
-    """The request at the front of the output."""
+    """Return the bytes of the first queued request."""
     return b"".join(core.output[0].pieces)
 
 
@@ -42,14 +42,14 @@ def joined(*, rings: bool = False) -> CpgCore:
     return core
 
 
-def test_core_when_greeted_with_an_error_then_refused() -> None:
+def test_handshake_error_is_recorded() -> None:
     core = CpgCore(100)
     core.start_handshake()
     core.handle_reply(cpg.encode_local_get_reply(0, CsError.ACCESS))
     assert core.rejection is CsError.ACCESS and core.state is State.HANDSHAKE
 
 
-def test_join_when_refused_then_ready_again() -> None:
+def test_rejected_join_returns_to_ready() -> None:
     core = CpgCore(100)
     core.start_handshake()
     core.handle_reply(cpg.encode_local_get_reply(1))
@@ -58,7 +58,7 @@ def test_join_when_refused_then_ready_again() -> None:
     assert core.state is State.READY and core.rejection is CsError.TRY_AGAIN
 
 
-def test_leave_when_own_leave_is_seen_then_left() -> None:
+def test_leave_completes_with_own_view() -> None:
     core = joined()
     core.leave()
     assert request(core) == cpg.encode_leave(b"g", 100)
@@ -68,7 +68,7 @@ def test_leave_when_own_leave_is_seen_then_left() -> None:
 
 
 @pytest.mark.parametrize(("safe", "guarantee"), [(False, 2), (True, 3)])
-def test_send_when_small_then_one_multicast(safe: bool, guarantee: int) -> None:
+def test_small_message_is_one_multicast(safe: bool, guarantee: int) -> None:
     core = joined()
     assert core.add(b"one", safe) is AddResult.FIRST
     assert core.add(b"two") is AddResult.BUFFERED
@@ -79,7 +79,7 @@ def test_send_when_small_then_one_multicast(safe: bool, guarantee: int) -> None:
     assert cpg.decode_mcast(memoryview(request(core)))[1] == b"two"
 
 
-def test_send_when_much_is_unsent_then_full_until_it_is_sent() -> None:
+def test_add_reports_full_until_output_is_sent() -> None:
     core = joined()
     half = bytes(CLIENT_UNSENT_BYTES_MAX // 2)
     assert [core.add(half), core.add(half), core.add(b"x")] == [
@@ -92,7 +92,7 @@ def test_send_when_much_is_unsent_then_full_until_it_is_sent() -> None:
     assert core.add(half) is AddResult.FIRST
 
 
-def test_send_many_when_much_then_stops_at_the_bound() -> None:
+def test_add_many_stops_at_unsent_limit() -> None:
     core = joined()
     payloads = [bytes(CLIENT_UNSENT_BYTES_MAX // 4)] * 10
     assert core.add_many(payloads, 0) == 5
@@ -100,7 +100,7 @@ def test_send_many_when_much_then_stops_at_the_bound() -> None:
 
 
 @pytest.mark.parametrize("size", [CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX])
-def test_send_when_large_then_in_as_few_requests_as_possible(size: int) -> None:
+def test_large_message_uses_minimal_fragments(size: int) -> None:
     core = joined()
     core.add(LARGE[:size])
     fragments = []
@@ -117,7 +117,7 @@ def test_send_when_large_then_in_as_few_requests_as_possible(size: int) -> None:
     ]
 
 
-def test_fragment_when_a_view_came_between_then_from_the_first_again() -> None:
+def test_view_change_restarts_fragmented_message() -> None:
     core = joined()
     assert core.add(LARGE) is AddResult.FULL
     assert answer(core)
@@ -125,20 +125,20 @@ def test_fragment_when_a_view_came_between_then_from_the_first_again() -> None:
     assert cpg.decode_partial_mcast(memoryview(request(core))).fragment == cpg.Fragment.LAST
     assert not answer(core, CsError.INTERRUPT)
     assert cpg.decode_partial_mcast(memoryview(request(core))).fragment == cpg.Fragment.FIRST
-    assert core.add(b"after") is AddResult.REFUSED  # somebody must wait for the replies first
+    assert core.add(b"after") is AddResult.REFUSED  # the fragments must be acknowledged first
     assert answer(core) and answer(core)
     assert core.add(b"after") is AddResult.FIRST
     assert cpg.decode_mcast(memoryview(request(core)))[1] == b"after"
 
 
-def test_fragment_when_refused_for_good_then_wire_error() -> None:
+def test_rejected_fragment_raises_wire_error() -> None:
     core = joined()
     core.add(LARGE)
     with pytest.raises(WireError):
         answer(core, CsError.NOT_EXIST)
 
 
-def test_send_when_too_big_or_not_joined_then_refused() -> None:
+def test_add_rejects_oversized_message_and_unjoined_group() -> None:
     core = joined()
     with pytest.raises(ClusterError) as caught:
         core.add(bytes(MESSAGE_BYTES_MAX + 1))
@@ -148,7 +148,7 @@ def test_send_when_too_big_or_not_joined_then_refused() -> None:
         core.add(b"late")
 
 
-def test_events_when_they_come_then_messages_of_one_sender_are_one_batch() -> None:
+def test_consecutive_messages_of_one_sender_form_a_batch() -> None:
     core = joined(rings=True)
     ring = RingId(NodeId(1), RingSeq(8))
     core.receive(
@@ -173,7 +173,7 @@ def test_events_when_they_come_then_messages_of_one_sender_are_one_batch() -> No
     assert core.inbox_bytes == 0
 
 
-def test_events_when_of_another_group_then_ignored_and_unknown_ones_are_wrong() -> None:
+def test_other_groups_are_ignored_and_unknown_events_rejected() -> None:
     core = joined()
     core.receive([cpg.encode_confchg(b"other", [ME], [], [])])
     assert core.take() is None
@@ -182,7 +182,7 @@ def test_events_when_of_another_group_then_ignored_and_unknown_ones_are_wrong() 
 
 
 @given(st.binary(max_size=300))
-def test_event_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> None:
+def test_random_event_raises_only_wire_error(junk: bytes) -> None:
     core = joined()
     for ident in (4, 5, 13, 17):
         event = qb.RESPONSE_HEADER.pack(ident, 24 + len(junk), 1) + junk
@@ -191,11 +191,11 @@ def test_event_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> No
                 core.receive([data])
 
 
-def test_members_when_asked_then_read_from_the_reply() -> None:
+def test_membership_query_is_supported_but_status_is_not() -> None:
     core = joined()
-    question = core.request_members(b"h")
+    request_id = core.request_members(b"h")
     core.handle_reply(cpg.encode_membership_reply([ME, OTHER]))
-    reply = core.pop_response(question)
+    reply = core.pop_response(request_id)
     assert reply is not None
     assert core.decode_members(reply.body) == (core.me, Member(NodeId(2), Pid(200)))
     with pytest.raises(ClusterError) as caught:
@@ -203,7 +203,7 @@ def test_members_when_asked_then_read_from_the_reply() -> None:
     assert caught.value.code is CsError.NOT_SUPPORTED
 
 
-# -- fragments that come in ------------------------------------------------------------------------
+# -- reassembly ------------------------------------------------------------------------------------
 
 
 def part(node: int, fragment: cpg.Fragment, payload: bytes, message_bytes: int) -> bytes:
@@ -218,7 +218,7 @@ def part(node: int, fragment: cpg.Fragment, payload: bytes, message_bytes: int) 
     return header + payload
 
 
-def test_fragments_when_senders_interleave_then_each_message_is_whole() -> None:
+def test_interleaved_fragments_are_reassembled_per_sender() -> None:
     core = joined()
     first, middle, last = cpg.Fragment
     core.receive([part(1, first, b"a", 3), part(2, first, b"x", 2), part(1, middle, b"b", 3)])
@@ -236,7 +236,7 @@ def test_fragments_when_senders_interleave_then_each_message_is_whole() -> None:
     ],
     ids=["no-first", "too-short", "too-long"],
 )
-def test_fragments_when_they_do_not_add_up_then_the_message_is_dropped(
+def test_inconsistent_fragments_are_dropped(
     parts: list[tuple[cpg.Fragment, bytes, int]],
 ) -> None:
     core = joined()
@@ -244,7 +244,7 @@ def test_fragments_when_they_do_not_add_up_then_the_message_is_dropped(
     assert core.take() is None
 
 
-def test_fragments_when_the_sender_leaves_or_begins_again_then_the_rest_is_forgotten() -> None:
+def test_partial_message_is_discarded_if_sender_leaves_or_restarts() -> None:
     core = joined()
     gone = cpg.Member(NodeId(2), Pid(9), 3)
     core.receive([part(2, cpg.Fragment.FIRST, b"a", 2)])

@@ -1,10 +1,8 @@
-"""fork() in a program that holds connections, and connections that a program has forgotten."""
+"""Tests of connections that are inherited through fork() or leaked by the application."""
 
 import asyncio
 import gc
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +10,7 @@ import pytest
 
 import unisono
 from tests.client.fake_daemon import FakeDaemon, ThreadedDaemon, daemon_in_thread
+from tests.support import forked
 from unisono import Gap, Message, blocking
 from unisono._linux import forks
 
@@ -23,7 +22,7 @@ def in_child(act):
     child = os.fork()
     if child == 0:
         act()
-        sys.exit(7)  # the usual end of a child: `with` blocks are left
+        sys.exit(7)  # a normal exit, which unwinds the `with` blocks
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 def refused(use):
@@ -49,7 +48,7 @@ def in_threads():
 
         in_child(act)
         group.send(b"parent")
-        waiting.join(10)
+        waiting.join(60)
         group.send(b"parent again")
         assert group.next(60).data == b"parent again"
 
@@ -70,18 +69,19 @@ def daemon(tmp_path: Path) -> Iterator[ThreadedDaemon]:
         yield daemon
 
 
-@pytest.mark.parametrize("how", ["threads", "loop"])
-def test_child_when_forked_then_refused_and_the_parent_goes_on(
-    daemon: ThreadedDaemon, tmp_path: Path, how: str
+@pytest.mark.parametrize("mode", ["threads", "loop"])
+def test_forked_child_cannot_use_or_disturb_parent_connection(
+    daemon: ThreadedDaemon, tmp_path: Path, mode: str
 ) -> None:
-    command = [sys.executable, "-c", PARENT_AND_CHILD, str(tmp_path), how]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+    program = tmp_path / "program.py"
+    program.write_text(PARENT_AND_CHILD)
+    done = forked.run(program, tmp_path, mode, timeout=60)
     assert done.returncode == 0, done.stderr
     assert b"child" not in daemon.run(lambda fake: fake.messages)
 
 
-class Forked:
-    """A connection that a child gives up, or fails to."""
+class FakeConnection:
+    """A fake connection whose `disown` records the call and optionally raises."""
 
     def __init__(self, fails: bool) -> None:
         self.fails = fails
@@ -93,8 +93,8 @@ class Forked:
             raise RuntimeError("the loop is closed")
 
 
-def test_connections_when_some_fail_to_be_given_up_then_the_others_are_all_the_same() -> None:
-    connections = [Forked(fails=number % 2 == 0) for number in range(10)]
+def test_failing_disown_does_not_skip_other_connections() -> None:
+    connections = [FakeConnection(fails=number % 2 == 0) for number in range(10)]
     for connection in connections:
         forks.watch(connection)
     child = os.fork()
@@ -104,8 +104,8 @@ def test_connections_when_some_fail_to_be_given_up_then_the_others_are_all_the_s
     assert not any(connection.is_disowned for connection in connections)
 
 
-async def test_group_when_forgotten_then_warned_and_no_longer_a_member(tmp_path: Path) -> None:
-    async def forget(node: unisono.Node) -> None:
+async def test_leaked_group_warns_and_leaves(tmp_path: Path) -> None:
+    async def leak_group(node: unisono.Node) -> None:
         group = node.group("g")
         await group.join()
         assert daemon.members(b"g")
@@ -113,13 +113,13 @@ async def test_group_when_forgotten_then_warned_and_no_longer_a_member(tmp_path:
     async with FakeDaemon(tmp_path, distinct_pids=True) as daemon:
         async with unisono.connect(tmp_path) as node:
             with pytest.warns(ResourceWarning, match="'g' was never left"):
-                await forget(node)
+                await leak_group(node)
             while daemon.members(b"g"):
                 await asyncio.sleep(0)
 
 
-async def test_group_when_only_a_task_reads_it_then_it_is_kept(tmp_path: Path) -> None:
-    """A task that nobody keeps either: the loop would forget it, and its group with it."""
+async def test_waiting_task_keeps_group_alive(tmp_path: Path) -> None:
+    """The task is unreferenced too, so both would otherwise be garbage-collected."""
     seen: list[bytes] = []
 
     async def read(group: unisono.Group) -> None:
@@ -142,9 +142,7 @@ async def test_group_when_only_a_task_reads_it_then_it_is_kept(tmp_path: Path) -
                 await asyncio.sleep(0)
 
 
-def test_blocking_group_when_the_daemon_returns_then_no_thread_reads_an_event_twice(
-    daemon: ThreadedDaemon, tmp_path: Path
-) -> None:
+def test_reconnect_does_not_repeat_events(daemon: ThreadedDaemon, tmp_path: Path) -> None:
     with blocking.connect(tmp_path, reconnect=True) as node, node.group("g") as group:
         group.next(60)
         group.send_many([b"%d" % number for number in range(100)])
@@ -152,10 +150,10 @@ def test_blocking_group_when_the_daemon_returns_then_no_thread_reads_an_event_tw
         assert isinstance(first, Message)
         daemon.wait(FakeDaemon.die)
         daemon.wait(FakeDaemon.start)
-        found = [first.data]
+        received = [first.data]
         for event in group:
             if isinstance(event, Gap):
                 break
             assert isinstance(event, Message)
-            found.append(event.data)
-        assert found == [b"%d" % number for number in range(100)]
+            received.append(event.data)
+        assert received == [b"%d" % number for number in range(100)]

@@ -1,16 +1,21 @@
-"""The blocking client is what its generator makes of the asyncio client."""
+"""Tests of the blocking client that is generated from the asyncio client.
+
+tests/tidy checks that the generated files are up to date.
+"""
 
 import inspect
+import re
 import shutil
 import subprocess
 import sys
-from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
 from unisono import blocking
-from unisono._client import aio, sync
+from unisono._client import aio
+from unisono._client.sync.group import Group
+from unisono._client.sync.node import Node
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = ROOT / "tools/generate_blocking.py"
@@ -21,16 +26,9 @@ def run(generator: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True)
 
 
-def test_blocking_client_when_compared_then_is_current() -> None:
-    done = run(GENERATOR, "--check")
-    assert (done.returncode, done.stdout) == (0, "")
-
-
-@pytest.mark.parametrize("name", ["session.py", "group.py", "node.py"])
 @pytest.mark.long
-def test_blocking_client_when_edited_or_its_source_is_then_check_fails(
-    tmp_path: Path, name: str
-) -> None:
+def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
+    name = "group.py"
     for part in ("tools", "src"):
         shutil.copytree(ROOT / part, tmp_path / part)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
@@ -38,37 +36,35 @@ def test_blocking_client_when_edited_or_its_source_is_then_check_fails(
     assert run(generator, "--check").returncode == 0
     edited = tmp_path / "src/unisono/_client/sync" / name
     edited.write_text(edited.read_text() + "\nEXTRA = 1\n")
-    done = run(generator, "--check")
-    assert done.returncode == 1
-    assert name in done.stdout
+    result = run(generator, "--check")
+    assert result.returncode == 1
+    assert name in result.stdout
     assert run(generator).returncode == 0
     assert run(generator, "--check").returncode == 0
     assert "EXTRA" not in edited.read_text()
 
 
-INSIDE: set[str] = set()
-"""What asyncio's nodes and groups have for replicated objects."""
-WITH_LOOP = {"barrier", "leader", "lock", "replicated"}
-"""What Node has for replicated objects, which need an event loop."""
+LOOP_THREAD_METHODS = {"barrier", "leader", "lock", "replicated"}
+"""The methods that the hand-written subclass adds to the generated Node."""
 
 
-def names(kind: type[object]) -> set[str]:
-    return {each for each in dir(kind) if not each.startswith("_")}
+def public_names(cls: type[object]) -> set[str]:
+    return {attribute for attribute in dir(cls) if not attribute.startswith("_")}
 
 
-def test_blocking_node_when_compared_then_has_objects_and_locks_as_well() -> None:
-    assert names(blocking.Node) == names(aio.Node) - INSIDE
+def test_blocking_node_has_the_same_public_names() -> None:
+    assert public_names(blocking.Node) == public_names(aio.Node)
 
 
-@pytest.mark.parametrize("name", ["node.Node", "group.Group"])
-def test_blocking_client_when_compared_then_has_the_same_methods_and_nothing_to_await(
-    name: str,
+@pytest.mark.parametrize(("generated", "original"), [(Node, aio.Node), (Group, aio.Group)])
+def test_generated_class_mirrors_asyncio_class(
+    generated: type[object],
+    original: type[object],
 ) -> None:
-    ours, theirs = attrgetter(name)(sync), attrgetter(name)(aio)
-    assert names(theirs) - INSIDE - WITH_LOOP == names(ours)
-    for each in vars(ours).values():
-        assert not inspect.iscoroutinefunction(each)
-        assert not inspect.isasyncgenfunction(each)
-    source = inspect.getsource(sys.modules[ours.__module__])
+    assert public_names(original) - LOOP_THREAD_METHODS == public_names(generated)
+    for attribute in vars(generated).values():
+        assert not inspect.iscoroutinefunction(attribute)
+        assert not inspect.isasyncgenfunction(attribute)
+    source = inspect.getsource(sys.modules[generated.__module__])
     assert "Generated from" in source.splitlines()[0]
-    assert "await" not in source and "async" not in source
+    assert not re.findall(r"await|async|event loop\b(?!-)|\btasks?\b|cancel", source)

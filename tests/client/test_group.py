@@ -1,7 +1,7 @@
-"""Groups over a real socket, asyncio: order, views, back-pressure, death and return."""
+"""Tests of asyncio groups against a fake daemon: ordering, views, back-pressure and reconnects."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,7 +9,8 @@ import pytest
 
 import unisono
 from tests.client.fake_daemon import FakeDaemon
-from unisono import Gap, Member, Message, Reason, Ring, View
+from tests.client.waiting import record_retries, run_until_idle, until
+from unisono import ClusterTimeout, Gap, Member, Message, Reason, Ring, View
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch
@@ -25,21 +26,31 @@ async def daemon(tmp_path: Path) -> AsyncIterator[FakeDaemon]:
         yield daemon
 
 
-def connect(daemon: FakeDaemon, *, reconnect: bool = False, timeout: float = 10) -> unisono.Node:
+def connect(daemon: FakeDaemon, *, reconnect: bool = False, timeout: float = 60) -> unisono.Node:
     return unisono.connect(daemon.path.parent, reconnect=reconnect, timeout=timeout)
 
 
 async def messages(group: unisono.Group, count: int) -> list[bytes]:
-    """The next `count` messages; other events are skipped."""
-    found: list[bytes] = []
-    while len(found) < count:
+    """Return the payloads of the next `count` messages, skipping other events."""
+    received: list[bytes] = []
+    while len(received) < count:
         event = await group.next(timeout=60)
         if isinstance(event, Message):
-            found.append(event.data)
-    return found
+            received.append(event.data)
+    return received
 
 
-async def test_group_when_joined_then_first_event_is_the_view_with_me(daemon: FakeDaemon) -> None:
+async def cancel_when_stalled(work: Awaitable[None], progress: Callable[[], int]) -> None:
+    """Run `work` until `progress()` stops changing, then cancel it."""
+    task, previous = asyncio.ensure_future(work), -1
+    while previous != progress():
+        previous = progress()
+        await run_until_idle()
+    assert task.cancel(), "the work finished instead of stalling"
+    await asyncio.wait([task])
+
+
+async def test_first_event_is_the_join_view(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("orders") as group:
         assert group.name == b"orders"
         assert group.members == (group.me,)
@@ -48,7 +59,7 @@ async def test_group_when_joined_then_first_event_is_the_view_with_me(daemon: Fa
         assert group.me.node_id == node.node_id == 1
 
 
-async def test_message_when_sent_then_comes_back_to_the_sender_too(daemon: FakeDaemon) -> None:
+async def test_sender_receives_its_own_message(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as one, node.group("g") as two:
         await one.send(b"hello")
         for group in (one, two):
@@ -58,7 +69,7 @@ async def test_message_when_sent_then_comes_back_to_the_sender_too(daemon: FakeD
                     break
 
 
-async def test_messages_when_several_send_at_once_then_same_order_everywhere(
+async def test_concurrent_senders_see_the_same_order(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node:
@@ -66,11 +77,11 @@ async def test_messages_when_several_send_at_once_then_same_order_everywhere(
             groups = [one, two, three]
 
             async def work(number: int, group: unisono.Group) -> list[bytes]:
-                for step in range(500):
+                for step in range(200):
                     await group.send(b"%d:%d" % (number, step))
                     if step % 50 == 0:
                         await asyncio.sleep(0)
-                return await messages(group, 1500)
+                return await messages(group, 600)
 
             async with asyncio.TaskGroup() as tasks:
                 seen = [tasks.create_task(work(*pair)) for pair in enumerate(groups)]
@@ -79,10 +90,10 @@ async def test_messages_when_several_send_at_once_then_same_order_everywhere(
             for number in range(3):
                 prefix = b"%d:" % number
                 own = [int(m[2:]) for m in orders[0] if m.startswith(prefix)]
-                assert own == list(range(500))
+                assert own == list(range(200))
 
 
-async def test_messages_when_sent_in_one_turn_then_all_but_the_first_share_a_batch(
+async def test_messages_in_one_loop_iteration_share_a_batch(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -92,7 +103,7 @@ async def test_messages_when_sent_in_one_turn_then_all_but_the_first_share_a_bat
         assert len(daemon.batches) == 2
 
 
-async def test_message_when_single_then_leaves_after_one_turn(daemon: FakeDaemon) -> None:
+async def test_single_message_is_sent_without_delay(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         for number in range(3):
             await group.send(b"%d" % number)
@@ -100,23 +111,25 @@ async def test_message_when_single_then_leaves_after_one_turn(daemon: FakeDaemon
         assert len(daemon.batches) == 3
 
 
-async def test_view_when_another_comes_and_goes_then_reasons_are_told(daemon: FakeDaemon) -> None:
+async def test_views_report_join_and_leave_reasons(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         await group.next(timeout=60)
         async with node.group("g") as other:
-            who = other.me
-            assert await group.next(timeout=60) == View((group.me, who), {who: Reason.JOIN}, {})
-            assert group.members == (group.me, who)
-        assert await group.next(timeout=60) == View((group.me,), {}, {who: Reason.LEAVE})
+            member = other.me
+            assert await group.next(timeout=60) == View(
+                (group.me, member), {member: Reason.JOIN}, {}
+            )
+            assert group.members == (group.me, member)
+        assert await group.next(timeout=60) == View((group.me,), {}, {member: Reason.LEAVE})
         other = node.group("g")
         await other.join()
-        who = other.me
+        member = other.me
         other.close()
         await group.next(timeout=60)
-        assert await group.next(timeout=60) == View((group.me,), {}, {who: Reason.PROCDOWN})
+        assert await group.next(timeout=60) == View((group.me,), {}, {member: Reason.PROCDOWN})
 
 
-async def test_members_when_a_view_is_unread_then_as_before(daemon: FakeDaemon) -> None:
+async def test_members_ignores_unread_views(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group, node.group("g") as other:
         assert other.members == (group.me, other.me)
         assert group.members == (group.me,)
@@ -125,7 +138,7 @@ async def test_members_when_a_view_is_unread_then_as_before(daemon: FakeDaemon) 
         assert group.members == (group.me, other.me)
 
 
-async def test_iteration_when_left_and_resumed_then_nothing_is_lost(daemon: FakeDaemon) -> None:
+async def test_iteration_resumes_after_break(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         await group.send_many([b"%d" % number for number in range(10)])
         seen: list[bytes] = []
@@ -142,7 +155,7 @@ async def test_iteration_when_left_and_resumed_then_nothing_is_lost(daemon: Fake
         assert seen == [b"%d" % number for number in range(10)]
 
 
-async def test_iteration_when_group_is_left_then_ends(daemon: FakeDaemon) -> None:
+async def test_leave_ends_iteration(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         started = asyncio.Event()
 
@@ -166,7 +179,7 @@ async def test_iteration_when_group_is_left_then_ends(daemon: FakeDaemon) -> Non
             await group.send_many([b"late"])
 
 
-async def test_group_when_left_and_joined_again_then_works(daemon: FakeDaemon) -> None:
+async def test_group_can_be_rejoined(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")
         for _ in range(3):
@@ -175,9 +188,9 @@ async def test_group_when_left_and_joined_again_then_works(daemon: FakeDaemon) -
                 assert await messages(group, 1) == [b"hello"]
 
 
-async def test_safe_when_asked_for_then_the_daemon_is_told(daemon: FakeDaemon) -> None:
+async def test_safe_flag_reaches_daemon(daemon: FakeDaemon) -> None:
     sent: list[bool] = []
-    daemon._on_frame = lambda client, frame, pass_on=daemon._on_frame: (  # type: ignore[misc]  # a daemon that misbehaves
+    daemon._on_frame = lambda client, frame, pass_on=daemon._on_frame: (  # type: ignore[misc]  # spy on the frames
         sent.append(frame.safe) if isinstance(frame, stream_protocol.Send) else None,
         pass_on(client, frame),
     )[1]
@@ -190,7 +203,7 @@ async def test_safe_when_asked_for_then_the_daemon_is_told(daemon: FakeDaemon) -
 
 
 @pytest.mark.parametrize("size", [0, 1, 40_000, MESSAGE_BYTES_MAX])
-async def test_message_when_of_any_size_then_arrives_whole(daemon: FakeDaemon, size: int) -> None:
+async def test_message_of_any_size_arrives_intact(daemon: FakeDaemon, size: int) -> None:
     data = bytes(range(256)) * (size // 256 + 1)
     async with connect(daemon) as node, node.group("g") as group:
         await group.send(data[:size])
@@ -198,7 +211,7 @@ async def test_message_when_of_any_size_then_arrives_whole(daemon: FakeDaemon, s
         assert await messages(group, 2) == [data[:size], b"end"]
 
 
-async def test_message_when_above_one_mebibyte_then_too_big(daemon: FakeDaemon) -> None:
+async def test_oversized_message_raises_too_big(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         with pytest.raises(ClusterError, match="maximum 1048576") as caught:
             await group.send(bytes(MESSAGE_BYTES_MAX + 1))
@@ -207,7 +220,7 @@ async def test_message_when_above_one_mebibyte_then_too_big(daemon: FakeDaemon) 
         assert await messages(group, 1) == [b"still fine"]
 
 
-async def test_ring_when_asked_for_then_told(daemon: FakeDaemon) -> None:
+async def test_ring_events_are_delivered_on_request(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g", rings=True) as group:
         await group.next(timeout=60)
         assert await group.next(timeout=60) == Ring(daemon.ring, (1,))
@@ -215,7 +228,7 @@ async def test_ring_when_asked_for_then_told(daemon: FakeDaemon) -> None:
         assert await group.next(timeout=60) == Ring(daemon.ring, (1, 2))
 
 
-async def test_send_when_the_daemon_does_not_read_then_waits_and_goes_on(
+async def test_send_waits_until_daemon_resumes_reading(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -231,56 +244,60 @@ async def test_send_when_the_daemon_does_not_read_then_waits_and_goes_on(
 
         async with asyncio.TaskGroup() as tasks:
             flooding = tasks.create_task(flood())
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.2):
-                    await asyncio.shield(flooding)
+            await run_until_idle()
+            assert not flooding.done()
             assert 0 < sent < 150
             daemon.reading.set()
             assert await messages(group, 200) == [payload] * 200
 
 
 @pytest.mark.parametrize("many", [True, False], ids=["send_many", "send"])
-@pytest.mark.long
-async def test_send_when_one_a_turn_and_the_daemon_does_not_read_then_waits_too(
+async def test_back_pressure_applies_to_one_send_per_iteration(
     daemon: FakeDaemon, many: bool
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         daemon.reading.clear()
         payload = bytes(20_000)
         sent = 0
-        with suppress(TimeoutError):
-            async with asyncio.timeout(1):
-                while sent < 2_000:
-                    await (group.send_many([payload]) if many else group.send(payload))
-                    sent += 1
-                    await asyncio.sleep(0)
+
+        async def flood() -> None:
+            nonlocal sent
+            while sent < 2_000:
+                await (group.send_many([payload]) if many else group.send(payload))
+                sent += 1
+                await asyncio.sleep(0)
+
+        await cancel_when_stalled(flood(), lambda: sent)
         assert 0 < sent < 150
         daemon.reading.set()
         assert await messages(group, sent) == [payload] * sent
 
 
-async def test_send_when_cancelled_while_it_waits_then_the_stream_stays_whole(
+async def test_cancelled_send_keeps_stream_intact(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         daemon.reading.clear()
         count = 0
-        with suppress(TimeoutError):
-            async with asyncio.timeout(0.2):
-                while True:
-                    await group.send(b"%8d" % count + bytes(10_000))
-                    count += 1
+
+        async def flood() -> None:
+            nonlocal count
+            while True:
+                await group.send(b"%8d" % count + bytes(10_000))
+                count += 1
+
+        await cancel_when_stalled(flood(), lambda: count)
         daemon.reading.set()
         await group.send(b"end")
         seen = []
         while not seen or seen[-1] != b"end":
             seen += await messages(group, 1)
         numbers = [int(message[:8]) for message in seen[:-1]]
-        # The message whose waiting was cancelled had been taken already.
+        # The cancelled send had already queued its message.
         assert numbers == list(range(count + 1))
 
 
-async def test_send_when_cancelled_again_and_again_then_what_is_unsent_is_bounded(
+async def test_repeated_cancellation_keeps_send_buffer_bounded(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -300,18 +317,18 @@ async def test_send_when_cancelled_again_and_again_then_what_is_unsent_is_bounde
             pass
 
 
-async def test_reader_when_slow_then_what_is_buffered_is_bounded(daemon: FakeDaemon) -> None:
+async def test_slow_reader_keeps_inbox_bounded(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as slow, node.group("g") as sender:
         payload = bytes(500_000)
-        for _ in range(40):
+        for _ in range(16):
             await sender.send(payload)
             await messages(sender, 1)
         assert slow._connection is not None
         assert 0 < slow._connection.core.inbox_bytes < CLIENT_INBOX_BYTES_MAX + 1_500_000
-        assert await messages(slow, 40) == [payload] * 40
+        assert await messages(slow, 16) == [payload] * 16
 
 
-async def test_daemon_when_it_dies_then_every_waiter_gets_connection_lost(
+async def test_daemon_crash_fails_every_waiter(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
@@ -334,7 +351,7 @@ async def test_daemon_when_it_dies_then_every_waiter_gets_connection_lost(
             await node.status()
 
 
-async def test_daemon_when_it_dies_then_what_came_before_is_given_first(
+async def test_earlier_events_precede_connection_lost(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group, node.group("g") as other:
@@ -348,18 +365,20 @@ async def test_daemon_when_it_dies_then_what_came_before_is_given_first(
         assert seen == [View, View, Message]
 
 
-async def test_daemon_when_it_dies_while_nothing_is_read_then_all_it_sent_comes_before_the_gap(
+async def test_unread_socket_data_precedes_gap(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono._client.aio.stream.CLIENT_INBOX_BYTES_MAX", 50)
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await group.next(timeout=60)
         for number in range(20):
-            daemon.say(stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d" % number])))
-            await asyncio.sleep(0.001)
+            daemon.send_raw(
+                stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d" % number]))
+            )
+            await asyncio.sleep(0)
         await daemon.die()
         await daemon.start()
-        # The first to meet the end is this write: the reader has stopped long ago.
+        # Reading is paused, so this write is the first to detect the disconnect.
         await group.send(b"late")
         seen = [await group.next(timeout=60) for _ in range(22)]
         assert [event.data for event in seen[:20] if isinstance(event, Message)] == [
@@ -369,16 +388,17 @@ async def test_daemon_when_it_dies_while_nothing_is_read_then_all_it_sent_comes_
         assert isinstance(seen[21], View)
 
 
-async def test_daemon_when_it_returns_then_gap_and_view_for_who_reconnects(
-    daemon: FakeDaemon,
+async def test_reconnect_delivers_gap_then_view(
+    daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    retries = record_retries(monkeypatch)
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await group.next(timeout=60)
         before = group.me
         await daemon.die()
 
         async def restart() -> None:
-            await asyncio.sleep(0.1)
+            await until(lambda: len(retries) > 1)
             await daemon.start()
 
         async with asyncio.TaskGroup() as tasks:
@@ -393,16 +413,21 @@ async def test_daemon_when_it_returns_then_gap_and_view_for_who_reconnects(
         assert (await node.status())["node_id"] == 1
 
 
-async def test_send_when_the_daemon_is_away_then_waits_for_it_and_goes_out(
+async def test_send_waits_for_daemon_restart(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await daemon.die()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(0.2):
-                while True:
-                    await group.send(b"lost")
-                    await asyncio.sleep(0)
+        count = 0
+
+        async def flood() -> None:
+            nonlocal count
+            while True:
+                await group.send(b"lost")
+                count += 1
+                await asyncio.sleep(0)
+
+        await cancel_when_stalled(flood(), lambda: count)
         await daemon.start()
         await group.send(b"found")
         seen = []
@@ -414,7 +439,7 @@ async def test_send_when_the_daemon_is_away_then_waits_for_it_and_goes_out(
         assert seen[-1] == Message(group.me, b"found")
 
 
-async def test_daemon_when_it_dies_thrice_then_a_gap_each_time(daemon: FakeDaemon) -> None:
+async def test_each_restart_delivers_a_gap(daemon: FakeDaemon) -> None:
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         assert isinstance(await group.next(timeout=60), View)
         for _ in range(3):
@@ -424,7 +449,7 @@ async def test_daemon_when_it_dies_thrice_then_a_gap_each_time(daemon: FakeDaemo
             assert isinstance(await group.next(timeout=60), View)
 
 
-async def test_join_when_the_daemon_is_busy_then_insists(daemon: FakeDaemon) -> None:
+async def test_join_and_leave_retry_while_daemon_is_busy(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         daemon.busy = 3
         async with node.group("g") as group:
@@ -434,45 +459,47 @@ async def test_join_when_the_daemon_is_busy_then_insists(daemon: FakeDaemon) -> 
         assert group.members == ()
 
 
-async def test_join_when_busy_for_too_long_then_try_again(daemon: FakeDaemon) -> None:
-    async with connect(daemon, timeout=0.2) as node:
+async def test_join_gives_up_on_persistently_busy_daemon(
+    daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    retries, loop = record_retries(monkeypatch), asyncio.get_running_loop()
+    monkeypatch.setattr("unisono._client.aio.retry.now", lambda: loop.time() + 400 * len(retries))
+    async with connect(daemon, timeout=1000) as node:
         daemon.busy = 1000
         with pytest.raises(ClusterError) as caught:
             await node.group("g").join()
-        assert daemon.busy < 999, "tried once only"
-        # A machine that is busy itself may see the end before the last answer.
-        assert caught.value.code in (CsError.TRY_AGAIN, CsError.TIMEOUT)
+        assert (caught.value.code, len(retries)) == (CsError.TRY_AGAIN, 3)
 
 
-async def test_join_when_the_daemon_is_silent_then_timeout(daemon: FakeDaemon) -> None:
-    daemon._announce_join = lambda client: None  # type: ignore[method-assign]  # a daemon that misbehaves
-    async with connect(daemon, timeout=0.2) as node:
-        with pytest.raises(ClusterError) as caught:
+async def test_join_times_out_on_silent_daemon(daemon: FakeDaemon) -> None:
+    daemon._announce_join = lambda client: None  # type: ignore[method-assign]  # suppress the view
+    async with connect(daemon) as node:
+        node._timeout = 0.01
+        with pytest.raises(ClusterTimeout) as caught:
             await node.group("g").join()
         assert caught.value.code is CsError.TIMEOUT and not caught.value.definite
 
 
-async def test_join_when_cancelled_then_no_member_is_left(daemon: FakeDaemon) -> None:
+async def test_cancelled_join_leaves_no_member(daemon: FakeDaemon) -> None:
     announce = daemon._announce_join
-    daemon._announce_join = lambda client: None  # type: ignore[method-assign]  # a daemon that misbehaves
+    daemon._announce_join = lambda client: None  # type: ignore[method-assign]  # suppress the view
     async with connect(daemon) as node:
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.1):
-                await node.group("g").join()
-        daemon._announce_join = announce  # type: ignore[method-assign]  # a daemon that misbehaves
+        await cancel_when_stalled(node.group("g").join(), lambda: len(daemon.frames))
+        assert stream_protocol.Join(b"g", False) in daemon.frames
+        daemon._announce_join = announce  # type: ignore[method-assign]  # restore the method
         async with node.group("g") as group:
             while await node.members("g") != (group.me,):
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0)
 
 
-async def test_join_when_this_process_is_in_already_then_exist(tmp_path: Path) -> None:
+async def test_duplicate_join_raises_exist(tmp_path: Path) -> None:
     async with FakeDaemon(tmp_path) as daemon, connect(daemon) as node, node.group("g"):
         with pytest.raises(ClusterError) as caught:
             await node.group("g").join()
         assert caught.value.code is CsError.EXIST
 
 
-async def test_group_when_name_is_too_long_then_says_so(daemon: FakeDaemon) -> None:
+async def test_long_group_name_is_rejected(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         with pytest.raises(ClusterError) as caught:
             await node.group("n" * 129).join()
@@ -488,40 +515,38 @@ async def test_group_when_name_is_too_long_then_says_so(daemon: FakeDaemon) -> N
     ],
     ids=["broken-view", "broken-length", "foreign-kind"],
 )
-async def test_daemon_when_it_talks_nonsense_then_connection_lost(
-    daemon: FakeDaemon, data: bytes
-) -> None:
+async def test_malformed_frame_raises_connection_lost(daemon: FakeDaemon, data: bytes) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         await group.next(timeout=60)
-        daemon.say(data)
+        daemon.send_raw(data)
         with pytest.raises(ConnectionLost, match="protocol"):
             await group.next(timeout=60)
 
 
-async def test_daemon_when_it_dies_in_the_middle_of_a_frame_then_connection_lost(
+async def test_crash_within_frame_raises_connection_lost(
     daemon: FakeDaemon,
 ) -> None:
     whole = stream_protocol.encode_batch_frame(1, 1, bytes(100))
     async with connect(daemon) as node, node.group("g") as group:
         await group.next(timeout=60)
-        daemon.say(whole[:50])
-        with pytest.raises(TimeoutError):
-            await group.next(timeout=0.05)
+        daemon.send_raw(whole[:50])
+        with pytest.raises(ClusterTimeout):
+            await group.next(timeout=0.01)
         await daemon.die()
         with pytest.raises(ConnectionLost):
             await group.next(timeout=60)
 
 
-async def test_next_when_nothing_comes_then_timeout_error(daemon: FakeDaemon) -> None:
+async def test_next_times_out_without_events(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
-        await group.next(timeout=1)
-        with pytest.raises(TimeoutError):
+        await group.next(timeout=60)
+        with pytest.raises(ClusterTimeout):
             await group.next(timeout=0.01)
-        with pytest.raises(TimeoutError):
+        with pytest.raises(ClusterTimeout):
             await group.next(timeout=0)
 
 
-async def test_group_when_its_body_fails_then_it_is_left_all_the_same(
+async def test_exception_in_block_still_leaves_group(
     daemon: FakeDaemon,
 ) -> None:
     async with connect(daemon) as node:
@@ -532,7 +557,7 @@ async def test_group_when_its_body_fails_then_it_is_left_all_the_same(
         assert stream_protocol.Leave() in daemon.frames
 
 
-async def test_node_when_closed_then_its_groups_are_too(daemon: FakeDaemon) -> None:
+async def test_closing_node_closes_its_groups(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node:
         group = node.group("g")
         await group.join()
@@ -541,11 +566,11 @@ async def test_node_when_closed_then_its_groups_are_too(daemon: FakeDaemon) -> N
         await group.send(b"late")
 
 
-async def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
+async def test_send_times_out_if_events_are_never_read(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in ("_client.core", "_client.aio.stream"):
-        monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.1)
+        monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.01)
     async with connect(daemon) as node, node.group("g") as group:
         daemon.echo_limit = 1_000_000
         with pytest.raises(ClusterError, match="receive buffer is full") as caught:

@@ -1,4 +1,4 @@
-"""Blocking calls that a signal handler ends by an exception, at every place where it can."""
+"""Tests that interrupt blocking calls with an exception at every point where a signal could."""
 
 import signal
 import socket
@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from tests.client.test_blocking import joined_pair
-from tests.client.test_reconnect import dropping
+from tests.client.test_reconnect import run_dropping_daemon
+from tests.client.waiting import block_until
 from unisono import blocking
 from unisono._base.errors import ClusterError, UsageError
 from unisono._base.values import Batch
@@ -23,46 +24,48 @@ from unisono._base.wire.batch import decode_batch, encode_batch
 
 PACKAGE = str(Path(blocking.__file__).parents[1])
 PEER_ADDRESSES_MAX = 1_000
-AFTER = ("call", "return", "c_return")
-"""The interpreter looks for signals when a function begins, and when a call has returned."""
+SIGNAL_EVENTS = ("call", "return", "c_return")
+"""The interpreter handles signals on entry to a function and after a call returns."""
 
 
 class Alarm(Exception):
-    """What the handler raises."""
+    """The exception that the simulated signal handler raises."""
 
 
 @contextmanager
-def alarm_at(place: int) -> Iterator[list[int]]:
-    """Raise Alarm at the place with this number; gives the number of places that were passed."""
+def alarm_at(point: int) -> Iterator[list[int]]:
+    """Raise Alarm at the given interruption point, and yield a count of the points reached."""
     passed = [0]
 
-    def look(frame: FrameType, event: str, _: Any) -> None:
-        if event in AFTER and frame.f_code.co_filename.startswith(PACKAGE):
+    def profile(frame: FrameType, event: str, _: Any) -> None:
+        if event in SIGNAL_EVENTS and frame.f_code.co_filename.startswith(PACKAGE):
             passed[0] += 1
-            if passed[0] == place:
+            if passed[0] == point:
                 raise Alarm
 
     before = sys.getprofile()
-    sys.setprofile(look)
+    sys.setprofile(profile)
     try:
         yield passed
     finally:
         sys.setprofile(before)
 
 
-def at_every_place(act: Callable[[int], None], between: Callable[[], None] = int) -> int:
-    """Do it again and again, interrupted a little later each time; how many times."""
-    for place in range(1, PEER_ADDRESSES_MAX):
+def interrupt_at_every_point(
+    action: Callable[[int], None], between: Callable[[], None] = int
+) -> int:
+    """Repeat `action`, interrupting it one point later each time. Return the number of runs."""
+    for point in range(1, PEER_ADDRESSES_MAX):
         between()
-        with alarm_at(place) as passed, suppress(Alarm):
-            act(place)
-        if passed[0] < place:
-            return place
-    raise AssertionError("it never came to its end")
+        with alarm_at(point) as passed, suppress(Alarm):
+            action(point)
+        if passed[0] < point:
+            return point
+    raise AssertionError("the action never ran to completion")
 
 
 class Drain:
-    """Reads all that comes through a socket, a little at a time."""
+    """Reads everything from a socket in a background thread."""
 
     def __init__(self, stream: socket.socket) -> None:
         self.stream = stream
@@ -75,80 +78,83 @@ class Drain:
             self.data += part
 
     def messages(self) -> list[bytes]:
-        """All messages, once the other end is closed."""
-        self.thread.join(10)
+        """Wait for the peer to close the socket, and return the messages that it sent."""
+        self.thread.join(60)
         frames, used = stream_protocol.split_frames(memoryview(self.data))
         assert used == len(self.data), "the stream ends in the middle of a frame"
         sent = [stream_protocol.decode_to_daemon(frame) for frame in frames]
         return [
-            one for each in sent if isinstance(each, stream_protocol.Send) for one in each_of(each)
+            payload
+            for frame_value in sent
+            if isinstance(frame_value, stream_protocol.Send)
+            for payload in payloads_of(frame_value)
         ]
 
 
-def each_of(sent: stream_protocol.Send) -> list[bytes]:
+def payloads_of(sent: stream_protocol.Send) -> list[bytes]:
     return [bytes(message) for message in decode_batch(bytes(sent.batch))]
 
 
 @pytest.mark.parametrize("size", [10, 5_000, 40_000])
-def test_send_when_interrupted_anywhere_then_the_message_is_whole_or_was_never_sent(
+def test_interrupted_send_is_atomic(
     size: int,
 ) -> None:
-    connection, theirs = joined_pair()
+    connection, peer = joined_pair()
     returned: list[int] = []
-    with theirs:
-        drain = Drain(theirs)
+    with peer:
+        drain = Drain(peer)
 
         def send(number: int) -> None:
             connection.add(b"%6d" % number + bytes(size), False)
             connection.flush()
             returned.append(number)
 
-        count = at_every_place(send)
+        count = interrupt_at_every_point(send)
         send(count + 1)
         connection.close()
-        found = [int(message[:6]) for message in drain.messages()]
-    assert found == sorted(set(found)), "twice, or out of order"
-    assert set(returned) <= set(found)
+        received = [int(message[:6]) for message in drain.messages()]
+    assert received == sorted(set(received)), "duplicated or reordered"
+    assert set(returned) <= set(received)
     assert count > 30
 
 
-def test_next_when_interrupted_anywhere_while_it_waits_or_reads_then_nothing_is_lost() -> None:
-    connection, theirs = joined_pair()
+def test_interrupted_read_loses_nothing() -> None:
+    connection, peer = joined_pair()
     core = connection.core
     frames = [
         stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d" % number]))
         + stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d again" % number] * 2))
         for number in range(PEER_ADDRESSES_MAX)
     ]
-    found: list[bytes] = []
+    received: list[bytes] = []
 
     def take() -> None:
         while (item := core.take()) is not None:
             assert isinstance(item, Batch)
-            found.extend(item.payloads)
+            received.extend(item.payloads)
 
     def read(number: int) -> None:
-        theirs.sendall(frames[number])
+        peer.sendall(frames[number])
         connection.wait_for_change(core.version, None)
 
-    with theirs:
-        count = at_every_place(read)
-        theirs.sendall(stream_protocol.encode_batch_frame(2, 9, encode_batch([b"end"])))
-        while not found or found[-1] != b"end":
+    with peer:
+        count = interrupt_at_every_point(read)
+        peer.sendall(stream_protocol.encode_batch_frame(2, 9, encode_batch([b"end"])))
+        while not received or received[-1] != b"end":
             seen = core.version
             take()
-            if not found or found[-1] != b"end":
-                connection.wait_for_change(seen, time.monotonic() + 10)
+            if not received or received[-1] != b"end":
+                connection.wait_for_change(seen, time.monotonic() + 60)
         connection.close()
-    wanted = b"".join(b"%d %d again %d again " % (n, n, n) for n in range(1, count + 1))
-    assert b" ".join(found) == wanted + b"end"
+    expected = b"".join(b"%d %d again %d again " % (n, n, n) for n in range(1, count + 1))
+    assert b" ".join(received) == expected + b"end"
     assert count > 30
 
 
-def test_libqb_when_interrupted_anywhere_then_each_message_once_or_never(tmp_path: Path) -> None:
+def test_interrupted_libqb_call_never_duplicates_a_message(tmp_path: Path) -> None:
     returned: list[int] = []
-    found: list[int] = []
-    with dropping(tmp_path, "qb", 1), blocking.connect(tmp_path, protocol="qb") as node:
+    received: list[int] = []
+    with run_dropping_daemon(tmp_path, "qb", 1), blocking.connect(tmp_path, protocol="qb") as node:
         with node.group("g") as group:
             connection = group._connection
             assert connection is not None
@@ -165,26 +171,32 @@ def test_libqb_when_interrupted_anywhere_then_each_message_once_or_never(tmp_pat
             def take() -> None:
                 while (item := core.take()) is not None:
                     if isinstance(item, Batch):
-                        found.extend(int(message[:6]) for message in item.payloads)
+                        received.extend(int(message[:6]) for message in item.payloads)
 
-            last = at_every_place(send, take)
+            last = interrupt_at_every_point(send, take)
             for number in range(last + 1, last + 100):
                 send(number)
                 with alarm_at(number - last), suppress(Alarm, ClusterError):
                     read(0.01)
                 take()
-            while last + 99 not in found:
-                read(10)
+            while last + 99 not in received:
+                read(60)
                 take()
-    assert found == sorted(set(found)), "twice, or out of order"
-    assert set(returned) <= set(found)
+    assert received == sorted(set(received)), "duplicated or reordered"
+    assert set(returned) <= set(received)
 
 
-def test_handler_when_it_uses_the_group_it_interrupted_then_usage_error_and_no_deadlock() -> None:
-    connection, theirs = joined_pair()
+def test_reentrant_signal_handler_gets_usage_error() -> None:
+    connection, peer = joined_pair()
     refused: list[str] = []
 
+    is_handled = False
+
     def handle(*_: object) -> None:
+        nonlocal is_handled
+        if is_handled:
+            return
+        is_handled = True
         for use in (
             lambda: connection.wait_for_change(connection.core.version, None),
             connection.flush,
@@ -195,13 +207,20 @@ def test_handler_when_it_uses_the_group_it_interrupted_then_usage_error_and_no_d
             refused.append("refused")
         connection.close()
 
-    before = signal.signal(signal.SIGALRM, handle)
-    signal.setitimer(signal.ITIMER_REAL, 0.05)
+    def interrupt_reader() -> None:
+        block_until(lambda: connection._read_lock.is_taken)
+        # Repeat, because a signal that arrives just before poll(2) does not interrupt it.
+        block_until(lambda: is_handled or signal.pthread_kill(reader, signal.SIGUSR1))
+
+    before, reader = signal.signal(signal.SIGUSR1, handle), threading.get_ident()
+    interrupter = threading.Thread(target=interrupt_reader)
+    interrupter.start()
     try:
-        with theirs:
-            connection.wait_for_change(connection.core.version, time.monotonic() + 10)
-            assert theirs.recv(1) == b""
+        with peer:
+            connection.wait_for_change(connection.core.version, time.monotonic() + 60)
+            assert peer.recv(1) == b""
     finally:
-        signal.signal(signal.SIGALRM, before)
+        interrupter.join()
+        signal.signal(signal.SIGUSR1, before)
     assert refused == ["refused"], "only reading was interrupted"
     assert connection._stream.fileno() == -1

@@ -1,4 +1,4 @@
-"""Groups over libqb, both kinds, beside a CPG server of one node in this process."""
+"""Tests of groups over both libqb transports, against an in-process CPG server."""
 
 import asyncio
 import gc
@@ -33,17 +33,15 @@ pytestmark = pytest.mark.root  # the server's ring files belong to root in these
 
 
 async def messages(group: unisono.Group, count: int) -> list[bytes]:
-    found: list[bytes] = []
-    while len(found) < count:
+    received: list[bytes] = []
+    while len(received) < count:
         event = await group.next(timeout=60)
         if isinstance(event, Message):
-            found.append(event.data)
-    return found
+            received.append(event.data)
+    return received
 
 
-async def test_group_when_over_libqb_then_view_ring_messages_and_leave(
-    server: LocalCpg, tmp_path: Path
-) -> None:
+async def test_group_works_over_libqb(server: LocalCpg, tmp_path: Path) -> None:
     async with unisono.connect(tmp_path) as node:
         assert (node.protocol, node.node_id) == ("qb", 7)
         async with node.group("g", rings=True) as group:
@@ -61,7 +59,7 @@ async def test_group_when_over_libqb_then_view_ring_messages_and_leave(
         assert caught.value.code is CsError.NOT_SUPPORTED
 
 
-async def test_commit_when_over_libqb_then_certain_on_one_ring_and_unknown_on_two(
+async def test_commit_is_unknown_across_ring_change(
     server: LocalCpg, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with unisono.connect(tmp_path) as node, node.group("g") as group:
@@ -83,9 +81,7 @@ async def test_commit_when_over_libqb_then_certain_on_one_ring_and_unknown_on_tw
         assert await messages(group, 2) == [b"write", b"again"]
 
 
-async def test_messages_when_flow_control_closes_then_wait_inside_and_keep_their_order(
-    server: LocalCpg, tmp_path: Path
-) -> None:
+async def test_flow_control_preserves_order(server: LocalCpg, tmp_path: Path) -> None:
     sent = [b"%d" % number for number in range(1_000)]
     async with unisono.connect(tmp_path) as node, node.group("g") as group:
         for message in sent[:500]:
@@ -95,7 +91,7 @@ async def test_messages_when_flow_control_closes_then_wait_inside_and_keep_their
 
 
 @pytest.mark.parametrize("size", [0, 100_000, 1_047_552, 1_047_553, MESSAGE_BYTES_MAX])
-async def test_message_when_large_then_arrives_whole_and_in_order(
+async def test_large_message_arrives_intact_and_in_order(
     server: LocalCpg, tmp_path: Path, size: int
 ) -> None:
     large = (bytes(range(251)) * 4200)[:size]
@@ -106,9 +102,7 @@ async def test_message_when_large_then_arrives_whole_and_in_order(
         assert await messages(group, 3) == [b"before", large, b"after"]
 
 
-async def test_flood_when_a_slow_reader_then_nothing_is_lost(
-    server: LocalCpg, tmp_path: Path
-) -> None:
+async def test_slow_reader_loses_nothing(server: LocalCpg, tmp_path: Path) -> None:
     payload = bytes(50_000)
     async with unisono.connect(tmp_path) as node, node.group("g") as group:
 
@@ -123,16 +117,16 @@ async def test_flood_when_a_slow_reader_then_nothing_is_lost(
     assert [int(message[:3]) for message in seen] == list(range(200))
 
 
-async def test_daemon_when_it_dies_then_connection_lost_and_on_return_gap(
+async def test_daemon_restart_raises_connection_lost_or_delivers_gap(
     server: LocalCpg, tmp_path: Path
 ) -> None:
     async with (
         unisono.connect(tmp_path) as node,
-        unisono.connect(tmp_path, reconnect=True) as patient,
+        unisono.connect(tmp_path, reconnect=True) as reconnecting,
         node.group("g") as group,
-        patient.group("h") as staying,
+        reconnecting.group("h") as survivor,
     ):
-        assert isinstance(await staying.next(timeout=60), View)
+        assert isinstance(await survivor.next(timeout=60), View)
         kind = type(server.clients.connections[ClientId(1)]).__name__
         for each in server.servers.values():
             each.close()
@@ -140,15 +134,13 @@ async def test_daemon_when_it_dies_then_connection_lost_and_on_return_gap(
         with pytest.raises(ConnectionLost):
             await group.next(timeout=60)
         make_servers(server, "shm" if "Shm" in kind else "socket", tmp_path)
-        assert isinstance(await staying.next(timeout=60), unisono.Gap)
-        assert isinstance(await staying.next(timeout=60), View)
-        await staying.send(b"again")
-        assert await messages(staying, 1) == [b"again"]
+        assert isinstance(await survivor.next(timeout=60), unisono.Gap)
+        assert isinstance(await survivor.next(timeout=60), View)
+        await survivor.send(b"again")
+        assert await messages(survivor, 1) == [b"again"]
 
 
-async def test_view_when_a_node_is_lost_then_its_members_left_with_nodedown(
-    server: LocalCpg, tmp_path: Path
-) -> None:
+async def test_node_failure_is_reported_as_nodedown(server: LocalCpg, tmp_path: Path) -> None:
     gone = cpg.Member(NodeId(9), Pid(5), cpg.Reason.NODEDOWN)
     async with unisono.connect(tmp_path) as node, node.group("g") as group:
         await group.next(timeout=60)
@@ -158,10 +150,8 @@ async def test_view_when_a_node_is_lost_then_its_members_left_with_nodedown(
         assert event.left == {Member(NodeId(9), Pid(5)): Reason.NODEDOWN}
 
 
-async def test_blocking_client_when_over_libqb_then_the_same(
-    server: LocalCpg, tmp_path: Path
-) -> None:
-    def talk() -> list[bytes]:
+async def test_blocking_group_works_over_libqb(server: LocalCpg, tmp_path: Path) -> None:
+    def exchange_messages() -> list[bytes]:
         seen: list[bytes] = []
         with unisono.blocking.connect(tmp_path, protocol="qb") as node, node.group("g") as group:
             group.send_many([b"%d" % number for number in range(300)])
@@ -178,12 +168,12 @@ async def test_blocking_client_when_over_libqb_then_the_same(
         return seen
 
     with ThreadPoolExecutor(1) as threads:
-        seen = await asyncio.wrap_future(threads.submit(talk))
+        seen = await asyncio.wrap_future(threads.submit(exchange_messages))
     assert seen[:300] == [b"%d" % number for number in range(300)]
     assert seen[300:] == [bytes(MESSAGE_BYTES_MAX), b"end"]
 
 
-async def test_blocking_client_when_forgotten_then_warned_and_no_descriptor_is_left(
+async def test_leaked_blocking_client_warns_and_closes_descriptors(
     server: LocalCpg, tmp_path: Path
 ) -> None:
     def forget() -> None:
@@ -206,6 +196,6 @@ async def test_blocking_client_when_forgotten_then_warned_and_no_descriptor_is_l
 
     with ThreadPoolExecutor(1) as threads:
         before = await asyncio.wrap_future(threads.submit(run))
-        async with asyncio.timeout(10):
-            while descriptors() > before:  # until the server has seen it, too
+        async with asyncio.timeout(60):
+            while descriptors() > before:  # the server has to close its end too
                 await asyncio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""The buffer: frames come out as they went in, however the stream is cut and the space grows."""
+"""Tests of `ReceiveBuffer` with arbitrary read boundaries and frame sizes."""
 
 import pytest
 from hypothesis import given
@@ -9,23 +9,23 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire import stream_protocol
 from unisono._client.receive_buffer import NORMAL_BYTES, SMALL_BYTES, ReceiveBuffer
 
-CALM_READS = 100
-"""More than enough for the space of large frames to be given back."""
+SHRINK_READS = 100
+"""More reads than it takes for an enlarged buffer to shrink."""
 
 
-def frame(length: int, event: int = 0) -> bytes:
-    """A frame of so many bytes that no other begins or ends like."""
+def frame(length: int, seed: int = 0) -> bytes:
+    """Return a frame of `length` bytes whose content depends on `seed`."""
     body = bytes(
-        (event + index) % 251 for index in range(min(64, length - stream_protocol.HEADER_BYTES))
+        (seed + index) % 251 for index in range(min(64, length - stream_protocol.HEADER_BYTES))
     )
     return stream_protocol.frame_header(
         stream_protocol.Kind.BATCH, length - stream_protocol.HEADER_BYTES
-    ) + body.ljust(length - stream_protocol.HEADER_BYTES, bytes([event % 256]))
+    ) + body.ljust(length - stream_protocol.HEADER_BYTES, bytes([seed % 256]))
 
 
 def read(buffer: ReceiveBuffer, stream: bytes) -> list[bytes]:
-    """The frames in what one read after the other gives, each as large as there is space for."""
-    found: list[bytes] = []
+    """Feed `stream` to the buffer in maximal reads and return the complete frames."""
+    received: list[bytes] = []
     rest = memoryview(stream)
     while rest:
         space = buffer.space()
@@ -33,12 +33,12 @@ def read(buffer: ReceiveBuffer, stream: bytes) -> list[bytes]:
         assert count, "no space"
         space[:count] = rest[:count]
         buffer.add([count])
-        found += map(bytes, buffer.frames)
+        received += map(bytes, buffer.frames)
         rest = rest[count:]
-    return found
+    return received
 
 
-def test_frames_when_cut_at_every_byte_then_the_same() -> None:
+def test_frames_survive_a_split_at_any_byte() -> None:
     frames = [frame(length, length) for length in (8, 9, 40, 16)]
     stream = b"".join(frames)
     for cut in range(len(stream) + 1):
@@ -49,14 +49,14 @@ def test_frames_when_cut_at_every_byte_then_the_same() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 7, 8, 9, 5_000, 70_000])
-def test_frames_when_longer_than_the_buffer_then_whole_and_the_rest_is_kept(cut: int) -> None:
+def test_frames_larger_than_buffer_are_reassembled(cut: int) -> None:
     frames = [frame(length, length) for length in (100, 80_000, STREAM_FRAME_BYTES_MAX, 50)] * 3
     stream = b"".join(frames)
-    buffer, found = ReceiveBuffer(), []
+    buffer, received = ReceiveBuffer(), []
     for start in range(0, len(stream), max(cut, 1_000)):
-        found += read(buffer, stream[start : start + min(cut, 1_000)])
-        found += read(buffer, stream[start + min(cut, 1_000) : start + max(cut, 1_000)])
-    assert found == frames
+        received += read(buffer, stream[start : start + min(cut, 1_000)])
+        received += read(buffer, stream[start + min(cut, 1_000) : start + max(cut, 1_000)])
+    assert received == frames
 
 
 @given(
@@ -72,22 +72,22 @@ def test_frames_when_longer_than_the_buffer_then_whole_and_the_rest_is_kept(cut:
     st.lists(st.integers(1, 300_000), min_size=1, max_size=12),
 )
 @pytest.mark.long
-def test_frames_when_of_any_length_and_cut_anywhere_then_the_same(
+def test_random_frames_survive_random_splits(
     shapes: list[tuple[int, int]], cuts: list[int]
 ) -> None:
     frames = [frame(*shape) for shape in shapes]
-    rest, buffer, found = b"".join(frames), ReceiveBuffer(), []
-    for turn in range(10_000):
+    rest, buffer, received = b"".join(frames), ReceiveBuffer(), []
+    for iteration in range(10_000):
         if not rest:
             break
-        cut = cuts[turn % len(cuts)]
-        found += read(buffer, rest[:cut])
+        cut = cuts[iteration % len(cuts)]
+        received += read(buffer, rest[:cut])
         rest = rest[cut:]
     assert not rest or max(cuts) < 1_000
-    assert found == frames[: len(found)] and (rest or found == frames)
+    assert received == frames[: len(received)] and (rest or received == frames)
 
 
-def test_buffer_when_little_comes_then_stays_small_and_when_much_then_the_usual() -> None:
+def test_buffer_grows_only_under_load() -> None:
     buffer = ReceiveBuffer()
     for _ in range(100):
         read(buffer, frame(1_000))
@@ -99,22 +99,22 @@ def test_buffer_when_little_comes_then_stays_small_and_when_much_then_the_usual(
     assert buffer.space().obj is whole.obj
 
 
-def test_buffer_when_large_frames_come_no_more_then_given_back_with_nothing_lost() -> None:
+def test_buffer_shrinks_after_large_frames_stop() -> None:
     buffer = ReceiveBuffer()
     large, small = frame(STREAM_FRAME_BYTES_MAX, 7), frame(100, 9)
     assert read(buffer, large + large[:50]) == [large]
     assert buffer.capacity_bytes == STREAM_FRAME_BYTES_MAX
-    for _ in range(CALM_READS):
+    for _ in range(SHRINK_READS):
         assert read(buffer, large[50:] + large[:50]) == [large]
     assert buffer.capacity_bytes == STREAM_FRAME_BYTES_MAX
     assert read(buffer, large[50:] + small[:50]) == [large]
-    for _ in range(CALM_READS):
+    for _ in range(SHRINK_READS):
         assert read(buffer, small[50:] + small[:50]) == [small]
     assert buffer.capacity_bytes == NORMAL_BYTES
     assert read(buffer, small[50:]) == [small]
 
 
-def test_frames_when_a_length_is_out_of_bounds_then_wire_error_at_once() -> None:
+def test_invalid_length_is_rejected_before_body_arrives() -> None:
     for length in (7, STREAM_FRAME_BYTES_MAX + 1):
         with pytest.raises(WireError):
             read(ReceiveBuffer(), length.to_bytes(4, "little") + bytes(4))

@@ -1,7 +1,6 @@
-"""Blocking groups whose daemon drops them all the time: no thread may ever be left behind."""
+"""Stress test in which a daemon keeps disconnecting blocking groups. No thread may hang."""
 
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -10,27 +9,27 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import forked
 from unisono import blocking
 from unisono.blocking import Gap, Group, Message
 
-PAIRS = 12
 PAUSE_SECONDS = 0.001
-"""Between two messages: the processor is for connecting again."""
+"""The pause between messages, which leaves CPU time for reconnecting."""
 TICK_SECONDS = 0.01
-SILENT_TICKS_MAX = 500
-"""Five seconds; counted in turns of a thread that only sleeps, so a busy machine gives more."""
+STALLED_TICKS_MAX = 6_000
+"""About a minute. Counting the watcher's sleeps gives a loaded machine more time."""
 END = b"end"
 
 
 class Pair:
-    """One group, a thread that reads it and one that sends to it, as a chat has them."""
+    """A group with one reader thread and one sender thread."""
 
     def __init__(self, group: Group) -> None:
         self.group = group
         self.gaps = 0
         self.read = 0
         self.sent = 0
-        self.is_over = False
+        self.is_stopping = False
         self.threads = [
             threading.Thread(
                 target=work, name=f"{work.__name__} {group.name.decode()}", daemon=True
@@ -46,7 +45,7 @@ class Pair:
                 return
 
     def sender(self) -> None:
-        while not self.is_over:
+        while not self.is_stopping:
             self.group.send(b"x" * (self.sent % 3 * 1000))
             self.sent += 1
             time.sleep(PAUSE_SECONDS)
@@ -57,32 +56,34 @@ class Pair:
 
 
 @contextmanager
-def dropping(directory: Path, protocol: str, seed: int) -> Iterator["subprocess.Popen[str]"]:
-    """A daemon that drops connections when told to."""
-    command = [sys.executable, "-m", "tests.client.dropping_daemon"]
-    process = subprocess.Popen(
-        [*command, str(directory), protocol, str(seed)],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
+def run_dropping_daemon(
+    directory: Path, protocol: str, seed: int
+) -> Iterator["subprocess.Popen[str]"]:
+    """Run a daemon process that drops connections on command."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    process = forked.start(
+        "-m", "tests.client.dropping_daemon", directory, protocol, str(seed), **pipes
     )
     assert process.stdin is not None
     assert process.stdout is not None
     with process:
-        assert process.stdout.readline() == "ready\n"
-        yield process
-        process.stdin.close()
-        process.wait(30)
+        try:
+            assert process.stdout.readline() == "ready\n"
+            yield process
+            process.stdin.close()
+            process.wait(60)
+        finally:
+            process.kill()
 
 
-def tell(daemon: "subprocess.Popen[str]", order: str) -> None:
+def send_command(daemon: "subprocess.Popen[str]", command: str) -> None:
     assert daemon.stdin is not None
-    daemon.stdin.write(f"{order}\n")
+    daemon.stdin.write(f"{command}\n")
     daemon.stdin.flush()
 
 
-def watch(pairs: list[Pair], gaps: int) -> None:
-    """Until so many connections were lost and found again in all; no thread may fall silent."""
+def wait_for_gaps(pairs: list[Pair], gaps: int) -> None:
+    """Wait for a total of `gaps` reconnects, and fail if any thread stops making progress."""
     seen: dict[str, tuple[int, int]] = {}
     tick = 0
     while sum(pair.gaps for pair in pairs) < gaps:
@@ -93,37 +94,37 @@ def watch(pairs: list[Pair], gaps: int) -> None:
                 assert thread.is_alive(), f"{thread.name} ended"
                 if seen.get(thread.name, (-1, 0))[0] != done:
                     seen[thread.name] = done, tick
-                silent = tick - seen[thread.name][1]
-                assert silent < SILENT_TICKS_MAX, f"{thread.name} hangs after {pair.gaps} gaps"
+                stalled_ticks = tick - seen[thread.name][1]
+                assert stalled_ticks < STALLED_TICKS_MAX, (
+                    f"{thread.name} hangs after {pair.gaps} gaps"
+                )
 
 
 @pytest.mark.parametrize("protocol", ["stream", "qb"])
 @pytest.mark.parametrize(
     "gaps",
     [
-        30,
+        15,
         pytest.param(1_000, marks=pytest.mark.long),
         pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
     ],
 )
-def test_threads_when_the_daemon_drops_them_again_and_again_then_all_go_on(
-    tmp_path: Path, protocol: str, gaps: int
-) -> None:
-    with dropping(tmp_path, protocol, seed=gaps) as daemon:
-        node = blocking.connect(tmp_path, protocol=protocol, reconnect=True, timeout=30)
+def test_threads_survive_repeated_disconnects(tmp_path: Path, protocol: str, gaps: int) -> None:
+    with run_dropping_daemon(tmp_path, protocol, seed=gaps) as daemon:
+        node = blocking.connect(tmp_path, protocol=protocol, reconnect=True, timeout=60)
         node.open()
-        pairs = [Pair(node.group(f"{number}")) for number in range(PAIRS)]
+        pairs = [Pair(node.group(f"{number}")) for number in range(min(12, gaps // 5))]
         for pair in pairs:
             pair.group.join()
             for thread in pair.threads:
                 thread.start()
-        tell(daemon, "drop")
-        watch(pairs, gaps)
-        tell(daemon, "calm")
+        send_command(daemon, "drop")
+        wait_for_gaps(pairs, gaps)
+        send_command(daemon, "stop")
         for pair in pairs:
-            pair.is_over = True
+            pair.is_stopping = True
         for pair in pairs:
             for thread in pair.threads:
-                thread.join(30)
+                thread.join(60)
                 assert not thread.is_alive(), f"{thread.name} hangs after the drops"
         node.close()

@@ -1,4 +1,4 @@
-"""The stream protocol's core without a socket: batching, order, bounds, and a daemon's nonsense."""
+"""Unit tests of `StreamCore`: batching, ordering, limits and malformed input."""
 
 import pytest
 from hypothesis import given
@@ -20,7 +20,7 @@ OTHER = stream_protocol.Member(NodeId(2), 200)
 
 
 def feed(core: StreamCore, stream: bytes) -> None:
-    """Let the bytes come, in reads as large as the core has space for."""
+    """Feed `stream` to the core in maximal reads."""
     rest = memoryview(stream)
     while rest:
         space = core.space()
@@ -31,7 +31,7 @@ def feed(core: StreamCore, stream: bytes) -> None:
 
 
 def drain(core: StreamCore, *, everything: bool = True) -> bytes:
-    """What is to be sent now, as if the socket took it all."""
+    """Return the core's output and mark it as sent."""
     if everything:
         core.finish()
     stream = b""
@@ -66,7 +66,7 @@ def joined(*, rings: bool = False) -> StreamCore:
 
 
 def sent_batches(core: StreamCore, *, everything: bool = True) -> list[tuple[bool, list[bytes]]]:
-    """(safe, messages) of each SEND that the core would send now."""
+    """Drain the output and return (safe, payloads) for each SEND frame."""
     frames, _ = stream_protocol.split_frames(memoryview(drain(core, everything=everything)))
     sends = [stream_protocol.decode_to_daemon(frame) for frame in frames]
     return [
@@ -76,12 +76,12 @@ def sent_batches(core: StreamCore, *, everything: bool = True) -> list[tuple[boo
     ]
 
 
-def test_core_when_greeted_then_knows_itself() -> None:
+def test_handshake_sets_identity() -> None:
     core = ready()
     assert core.me == Member(NodeId(1), 100)
 
 
-def test_join_when_own_view_comes_then_joined_and_the_view_waits() -> None:
+def test_join_completes_with_own_view() -> None:
     core = ready()
     core.join(b"g", rings=False)
     feed(core, stream_protocol.encode_reply(stream_protocol.Kind.JOIN))
@@ -95,7 +95,7 @@ def test_join_when_own_view_comes_then_joined_and_the_view_waits() -> None:
     assert core.take() is None
 
 
-def test_join_when_refused_then_ready_to_try_again() -> None:
+def test_rejected_join_can_be_retried() -> None:
     core = ready()
     core.join(b"g", rings=False)
     feed(core, stream_protocol.encode_reply(stream_protocol.Kind.JOIN, CsError.EXIST))
@@ -104,7 +104,7 @@ def test_join_when_refused_then_ready_to_try_again() -> None:
     assert core.rejection is None
 
 
-def test_join_when_name_is_too_long_then_refused_here() -> None:
+def test_long_group_name_is_rejected_locally() -> None:
     core = ready()
     with pytest.raises(ClusterError) as caught:
         core.join(b"n" * 129, rings=False)
@@ -112,7 +112,7 @@ def test_join_when_name_is_too_long_then_refused_here() -> None:
     assert core.state is State.READY
 
 
-def test_leave_when_own_leave_is_seen_then_left_and_unread_events_are_gone() -> None:
+def test_leave_discards_unread_events() -> None:
     core = joined()
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"unread"])))
     core.add(b"last")
@@ -128,14 +128,14 @@ def test_leave_when_own_leave_is_seen_then_left_and_unread_events_are_gone() -> 
     assert core.inbox_bytes == 0
 
 
-def test_leave_when_refused_then_still_joined() -> None:
+def test_rejected_leave_stays_joined() -> None:
     core = joined()
     core.leave()
     feed(core, stream_protocol.encode_reply(stream_protocol.Kind.LEAVE, CsError.TRY_AGAIN))
     assert core.state is State.JOINED and core.rejection is CsError.TRY_AGAIN
 
 
-def test_send_when_several_in_a_turn_then_one_batch() -> None:
+def test_consecutive_messages_share_a_batch() -> None:
     core = joined()
     assert [core.add(b"a"), core.add(b"b"), core.add(b"c")] == [
         AddResult.FIRST,
@@ -147,7 +147,7 @@ def test_send_when_several_in_a_turn_then_one_batch() -> None:
     assert core.add(b"d") is AddResult.FIRST
 
 
-def test_send_when_the_batch_is_full_then_only_the_full_one_leaves_at_once() -> None:
+def test_full_batch_is_closed_immediately() -> None:
     core = joined()
     half = bytes(BATCH_BYTES_MAX // 2 - 8)
     assert core.add(half) is AddResult.FIRST
@@ -157,7 +157,7 @@ def test_send_when_the_batch_is_full_then_only_the_full_one_leaves_at_once() -> 
     assert sent_batches(core) == [(False, [b"x"])]
 
 
-def test_send_when_the_guarantee_changes_then_order_is_kept_in_batches() -> None:
+def test_change_of_guarantee_starts_new_batch() -> None:
     core = joined()
     core.add(b"1")
     core.add(b"2", True)
@@ -166,7 +166,7 @@ def test_send_when_the_guarantee_changes_then_order_is_kept_in_batches() -> None
     assert sent_batches(core) == [(False, [b"1"]), (True, [b"2", b"3"]), (False, [b"4"])]
 
 
-def test_send_when_larger_than_a_batch_then_a_batch_of_its_own() -> None:
+def test_large_message_gets_its_own_batch() -> None:
     core = joined()
     large = bytes(BATCH_BYTES_MAX + 1)
     core.add(b"before")
@@ -175,7 +175,7 @@ def test_send_when_larger_than_a_batch_then_a_batch_of_its_own() -> None:
     assert [messages for _, messages in sent_batches(core)] == [[b"before"], [large], [b"after"]]
 
 
-def test_send_when_above_one_mebibyte_then_too_big_and_nothing_is_queued() -> None:
+def test_oversized_message_queues_nothing() -> None:
     core = joined()
     core.add(bytes(MESSAGE_BYTES_MAX))
     drain(core)
@@ -189,7 +189,7 @@ def test_send_when_above_one_mebibyte_then_too_big_and_nothing_is_queued() -> No
         assert drain(core) == b""
 
 
-def test_send_when_the_buffer_changes_later_then_the_message_does_not() -> None:
+def test_mutable_payload_is_copied() -> None:
     core = joined()
     data = bytearray(b"then")
     core.add(data)
@@ -199,10 +199,10 @@ def test_send_when_the_buffer_changes_later_then_the_message_does_not() -> None:
 
 
 @pytest.mark.parametrize("data", ["text", 5, None], ids=str)
-def test_send_when_it_is_no_buffer_then_type_error(data: object) -> None:
+def test_non_buffer_payload_raises_type_error(data: object) -> None:
     core = joined()
     with pytest.raises(TypeError):
-        core.add(data)  # type: ignore[arg-type]  # the mistake that is tested
+        core.add(data)  # type: ignore[arg-type]  # deliberately wrong
 
 
 @given(
@@ -210,7 +210,7 @@ def test_send_when_it_is_no_buffer_then_type_error(data: object) -> None:
     st.lists(st.binary(max_size=9), max_size=5),
     st.booleans(),
 )
-def test_send_many_when_of_any_sizes_then_batches_are_bounded_and_in_order(
+def test_add_many_keeps_order_and_batch_limit(
     messages: list[bytes], before: list[bytes], safe: bool
 ) -> None:
     core = joined()
@@ -226,7 +226,7 @@ def test_send_many_when_of_any_sizes_then_batches_are_bounded_and_in_order(
         assert len(batch) == 1 or len(encode_batch(batch)) <= BATCH_BYTES_MAX
 
 
-def test_send_when_not_joined_then_usage_error_and_when_lost_then_connection_lost() -> None:
+def test_add_requires_live_joined_connection() -> None:
     core = ready()
     with pytest.raises(UsageError):
         core.add(b"x")
@@ -237,7 +237,7 @@ def test_send_when_not_joined_then_usage_error_and_when_lost_then_connection_los
         core.add_many([b"x"], 0)
 
 
-def test_events_when_they_come_then_are_taken_in_order() -> None:
+def test_events_are_taken_in_arrival_order() -> None:
     core = joined(rings=True)
     ring = RingId(NodeId(1), RingSeq(8))
     feed(
@@ -258,13 +258,13 @@ def test_events_when_they_come_then_are_taken_in_order() -> None:
     assert core.inbox_bytes == 0
 
 
-def test_rings_when_not_asked_for_then_not_given() -> None:
+def test_ring_events_are_dropped_unless_requested() -> None:
     core = joined()
     feed(core, stream_protocol.encode_ring(RING, [1]))
     assert core.take() is None
 
 
-def test_batch_when_a_member_sent_nonsense_then_it_alone_is_dropped() -> None:
+def test_malformed_batch_is_skipped() -> None:
     core = joined()
     feed(core, stream_protocol.encode_batch_frame(2, 200, b"\xff\xff\xff\xffnonsense"))
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"good"])))
@@ -273,7 +273,7 @@ def test_batch_when_a_member_sent_nonsense_then_it_alone_is_dropped() -> None:
     assert core.inbox_bytes == 0
 
 
-def test_view_when_its_reason_is_unknown_then_undefined() -> None:
+def test_unknown_reason_maps_to_undefined() -> None:
     core = joined()
     feed(core, stream_protocol.encode_view([ME], [], [stream_protocol.Member(NodeId(3), 300, 77)]))
     view = core.take()
@@ -282,7 +282,7 @@ def test_view_when_its_reason_is_unknown_then_undefined() -> None:
 
 
 @given(st.data())
-def test_stream_when_cut_anywhere_then_events_are_the_same(data: st.DataObject) -> None:
+def test_events_are_independent_of_read_boundaries(data: st.DataObject) -> None:
     stream = b"".join(
         stream_protocol.encode_batch_frame(2, 200, encode_batch([bytes([n])] * n))
         for n in range(1, 6)
@@ -300,7 +300,7 @@ def test_stream_when_cut_anywhere_then_events_are_the_same(data: st.DataObject) 
 
 
 @given(st.binary(max_size=60))
-def test_stream_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> None:
+def test_random_input_raises_only_wire_error(junk: bytes) -> None:
     core = joined()
     framed = (len(junk) + 8).to_bytes(4, "little") + junk + bytes(4)
     for stream in (junk, framed):
@@ -310,13 +310,13 @@ def test_stream_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> N
             core = joined()
 
 
-def test_welcome_when_of_another_version_then_refused() -> None:
+def test_version_mismatch_is_rejected() -> None:
     core = StreamCore()
     feed(core, stream_protocol.encode_welcome(1, 100, RING, version=2))
     assert core.rejection is CsError.VERSION and core.state is State.HANDSHAKE
 
 
-def test_core_when_lost_then_what_came_before_can_be_taken() -> None:
+def test_events_remain_readable_after_failure() -> None:
     core = joined()
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"before"])))
     core.fail("gone")
@@ -325,7 +325,7 @@ def test_core_when_lost_then_what_came_before_can_be_taken() -> None:
         core.check()
 
 
-def test_core_when_it_continues_after_a_lost_one_then_rest_gap_and_view() -> None:
+def test_resume_delivers_old_events_then_gap_then_view() -> None:
     before, after = joined(), joined()
     feed(before, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"rest"])))
     before.fail("gone")
@@ -335,18 +335,18 @@ def test_core_when_it_continues_after_a_lost_one_then_rest_gap_and_view() -> Non
     assert after.inbox_bytes == 0
 
 
-def test_questions_when_too_many_wait_then_no_resources_and_forgotten_ones_give_way() -> None:
+def test_pending_queries_are_limited() -> None:
     core = ready()
-    questions = [core.request_members(b"g") for _ in range(CLIENT_PENDING_QUERIES_MAX)]
+    request_ids = [core.request_members(b"g") for _ in range(CLIENT_PENDING_QUERIES_MAX)]
     with pytest.raises(ClusterError):
         core.request_status()
-    assert core.pop_response(questions[0]) is None
-    question = core.request_status()
-    feed(core, stream_protocol.encode_answer(questions[0], b"nobody waits"))
-    feed(core, stream_protocol.encode_answer(question, b"{}"))
-    assert not core.has_response(questions[0])
-    assert core.has_response(question)
-    answer = core.pop_response(question)
+    assert core.pop_response(request_ids[0]) is None
+    request_id = core.request_status()
+    feed(core, stream_protocol.encode_answer(request_ids[0], b"nobody waits"))
+    feed(core, stream_protocol.encode_answer(request_id, b"{}"))
+    assert not core.has_response(request_ids[0])
+    assert core.has_response(request_id)
+    answer = core.pop_response(request_id)
     assert answer is not None and answer.body == b"{}"
 
 
@@ -354,24 +354,22 @@ def test_questions_when_too_many_wait_then_no_resources_and_forgotten_ones_give_
     st.lists(st.integers(0, 9_000).map(bytes), max_size=20),
     st.lists(st.integers(1, 20_000), min_size=1, max_size=9),
 )
-def test_output_when_the_socket_takes_parts_then_every_byte_once(
-    messages: list[bytes], parts: list[int]
-) -> None:
+def test_partial_writes_send_every_byte_once(messages: list[bytes], parts: list[int]) -> None:
     core, whole, stream = joined(), joined(), b""
     core.add_many(messages, 0)
     whole.add_many(messages, 0)
     core.finish()
-    turn = 0
+    iteration = 0  # the writes grow over time, to bound the number of iterations
     while pieces := core.output():
-        taken = b"".join(pieces)[: parts[turn % len(parts)]]
+        taken = b"".join(pieces)[: parts[iteration % len(parts)] + 100 * (iteration // 50)]
         core.sent(len(taken))
         stream += taken
-        turn += 1
+        iteration += 1
     assert stream == drain(whole)
     assert core.unsent_bytes == 0
 
 
-def test_output_when_a_message_is_large_then_it_is_not_copied() -> None:
+def test_large_payload_is_not_copied() -> None:
     core, large = joined(), bytes(MESSAGE_BYTES_MAX)
     core.add(large)
     views = [piece for piece in core.output() if isinstance(piece, memoryview)]
@@ -379,7 +377,7 @@ def test_output_when_a_message_is_large_then_it_is_not_copied() -> None:
     assert core.unsent_bytes == MESSAGE_BYTES_MAX + stream_protocol.HEADER_BYTES + 8
 
 
-def test_output_when_very_many_pieces_wait_then_a_gathering_write_takes_some() -> None:
+def test_output_respects_iov_max() -> None:
     core = joined()
     for number in range(2_000):
         core.add(b"%d" % number, number % 2 == 0)
@@ -388,7 +386,7 @@ def test_output_when_very_many_pieces_wait_then_a_gathering_write_takes_some() -
     assert [batch for _, batch in sent_batches(core)] == [[b"%d" % n] for n in range(2_000)]
 
 
-def test_send_many_when_too_much_is_unsent_then_nothing_is_taken_until_it_is_sent() -> None:
+def test_add_many_accepts_nothing_while_buffer_is_full() -> None:
     core = joined()
     start = core.add_many([bytes(100_000)] * 100, 0)
     assert 0 < start < 100
@@ -397,7 +395,7 @@ def test_send_many_when_too_much_is_unsent_then_nothing_is_taken_until_it_is_sen
     assert core.add_many([b"x"], 0) == 1
 
 
-def test_message_when_alone_in_its_batch_then_bytes_of_its_own() -> None:
+def test_single_payload_is_copied_out_of_receive_buffer() -> None:
     core = joined()
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"alone"])))
     feed(core, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"later"])))
@@ -407,7 +405,7 @@ def test_message_when_alone_in_its_batch_then_bytes_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("more", [0, 1])
-def test_send_many_when_the_list_just_fills_the_batch_then_one_and_else_two(more: int) -> None:
+def test_add_many_splits_exactly_at_batch_limit(more: int) -> None:
     core, half = joined(), BATCH_BYTES_MAX // 2
     core.add(b"1234")
     assert core.add_many([bytes(half - 8), bytes(half - 12 + more)], 0) == 2
@@ -417,13 +415,13 @@ def test_send_many_when_the_list_just_fills_the_batch_then_one_and_else_two(more
     assert all(len(encode_batch(batch)) <= BATCH_BYTES_MAX for _, batch in sent_batches(core))
 
 
-def test_send_many_when_the_list_is_empty_then_no_batch_is_opened() -> None:
+def test_empty_add_many_opens_no_batch() -> None:
     core = joined()
     assert core.add_many([], 0) == 0
     assert core.add(b"x") is AddResult.FIRST
 
 
-def test_take_when_another_thread_takes_between_then_both_are_counted() -> None:
+def test_concurrent_take_keeps_inbox_size_consistent() -> None:
     core = joined()
     before = core.inbox_bytes
 

@@ -96,7 +96,7 @@ class CmapClient(Service):
                 self.execute(cmap.encode_iter_finalize(handle))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Value]]:
-        """Iterate over the keys that start with `prefix` and their values, skipping deleted keys."""
+        """Iterate over the entries whose keys start with `prefix`, skipping deleted ones."""
         for key in self.keys(prefix):
             try:
                 value = self.get(key)

@@ -180,7 +180,7 @@ class Core(ABC):
         self._queue_join()
 
     def leave(self) -> None:
-        """Discard unread events and queue a request to leave. A view then sets the state to LEFT."""
+        """Discard unread events and queue a request to leave. LEFT follows with the view."""
         if self.state is not State.JOINED:
             raise UsageError(
                 f"cannot leave a group in state {self.state.value!r}: expected 'joined'"
@@ -452,7 +452,7 @@ class Core(ABC):
         self.inbox.append(item)
 
     def _intern_member(self, node_id: int, pid: int) -> Member:
-        """Return an interned Member, which avoids an allocation and allows comparison by identity."""
+        """Return an interned Member, which saves an allocation and compares by identity."""
         member = self._senders.get((node_id, pid))
         if member is None:
             if len(self._senders) >= CLIENT_SENDERS_MAX:

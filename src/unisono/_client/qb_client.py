@@ -227,7 +227,7 @@ class QbClient(ABC):
     @property
     @abstractmethod
     def flow_control(self) -> int:
-        """The daemon's flow control state: 0 is open, 1 blocks all requests, 2 blocks multicasts."""
+        """The flow control state: 0 is open, 1 blocks all requests, 2 blocks multicasts."""
 
     def send_request(self, pieces: Sequence[Buffer]) -> None:
         """Send one request without waiting for a reply.
@@ -266,7 +266,7 @@ class QbClient(ABC):
             self.disown()
 
     def disown(self) -> None:
-        """Release this process's resources without affecting a parent that shares the connection."""
+        """Release this process's resources without affecting the parent's connection."""
         if not self._released:
             self._closed = self._released = True
             self._release()
@@ -505,7 +505,7 @@ class SocketClient(QbClient):
             raise
 
     def fileno(self) -> int:
-        """Return the event socket's descriptor, which does not report that the daemon has exited."""
+        """Return the event socket's descriptor, which does not report the daemon's exit."""
         return self._event.fileno()
 
     def liveness_fileno(self) -> int:

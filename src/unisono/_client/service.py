@@ -125,7 +125,7 @@ class Service:
         return None if event is None else memoryview(event)
 
     def wait_for_event(self, seconds: float = CALL_SECONDS_MAX) -> memoryview:
-        """Wait for the next event, or raise ClusterTimeout after `seconds`, which may be infinite."""
+        """Wait for the next event, or raise ClusterTimeout after `seconds` (may be infinite)."""
         deadline = time.monotonic() + seconds
         while (event := self.read_event()) is None:
             remaining = deadline - time.monotonic()

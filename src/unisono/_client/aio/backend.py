@@ -140,7 +140,7 @@ class QbConnection:
             await self._waiters.wait(deadline)
 
     async def wait_for_commit(self, commit: Commit) -> None:
-        """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
+        """Wait until `commit` is settled. Raises ClusterTimeout if the inbox stays full."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()

@@ -33,7 +33,7 @@ class StreamConnection(SocketDriver[StreamCore]):
     def __init__(self, stream: Socket) -> None:
         self._is_paused = False
         self._is_full = False
-        """Whether senders must wait. Set at the limit of unsent data, cleared at a quarter of it."""
+        """Whether senders must wait. Set at the unsent limit and cleared at a quarter of it."""
         self._is_flush_scheduled = False
         super().__init__(stream, StreamCore())
         self.add: Callable[[Buffer, bool], AddResult] = self.core.add
@@ -83,7 +83,7 @@ class StreamConnection(SocketDriver[StreamCore]):
             await self._waiters.wait(deadline)
 
     async def wait_for_commit(self, commit: Commit) -> None:
-        """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
+        """Wait until `commit` is settled. Raises ClusterTimeout if the inbox stays full."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()

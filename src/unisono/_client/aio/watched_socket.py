@@ -91,5 +91,5 @@ class WatchedSocket:
         self._socket.close()
 
     def disown(self) -> None:
-        """Close the descriptor only, because the loop's registrations are shared with the parent."""
+        """Close the descriptor, but keep the loop's registrations, which the parent shares."""
         self._socket.close()

@@ -165,7 +165,7 @@ class Connection(ABC):
     # -- locking -----------------------------------------------------------------------------------
 
     def _locked(self, io_lock: IoLock, operation: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
-        """Call `operation` under `io_lock`, then release the descriptors if the connection ended."""
+        """Call `operation` under `io_lock`, then clean up if the connection has ended."""
         try:
             with io_lock.lock:
                 if io_lock.is_taken:
@@ -244,9 +244,7 @@ class Connection(ABC):
                 self._read()
 
     def _read_unless_full(self, operation: Callable[[], None]) -> bool:
-        """Call `operation` under the read lock and return True, unless it is busy or the inbox
-        full.
-        """
+        """Try to call `operation` under the read lock, unless the inbox is full."""
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX:
             return False
         try:

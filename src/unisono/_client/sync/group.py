@@ -501,7 +501,7 @@ class RingProbe:
         self._lock = Lock()
 
     def current_ring(self) -> RingId | None:
-        """Return the ring on which a message sent now is ordered, joining the group on first use."""
+        """Return the ring on which a message sent now is ordered. Joins the group on first use."""
         with self._lock:
             if not self._is_joined:
                 self._group.join()

@@ -85,7 +85,7 @@ class Node(node.Node):
         """The background loop and the asyncio node that hosts the objects, created on first use."""
 
     def close(self) -> None:
-        """Close the connection, all joined groups and all replicated objects. This is idempotent."""
+        """Close the connection, its groups and its replicated objects. This is idempotent."""
         super().close()
         with self._start_lock:
             background, self._background = self._background, None

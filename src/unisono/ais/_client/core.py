@@ -179,9 +179,7 @@ class Core:
                 self._abandoned.add(self.send_request(Cancel(number)))
 
     def defer_release(self, request: Any) -> None:
-        """Queue a release request until the daemon can serve it, so that the resource is not
-        leaked.
-        """
+        """Hold a release request until the daemon can serve it, so that nothing leaks."""
         self._deferred.append(request)
 
     def _send_deferred(self) -> None:

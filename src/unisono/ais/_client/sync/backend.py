@@ -118,7 +118,7 @@ class Connection(SocketDriver[Core]):
             self._end("closed")
 
     def _wait(self, deadline: float | None, events: int = 0) -> None:
-        """Wait for `events` with the lock released, and read unless another thread is the reader."""
+        """Wait for `events` with the lock released, and read unless another thread does."""
         is_reader = not self._has_reader
         is_readable = (is_reader and self.core.has_frames) or self._poll_unlocked(deadline, events)
         if is_reader and self.core.lost is None:

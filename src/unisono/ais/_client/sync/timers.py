@@ -26,7 +26,7 @@ class Timer:
         ClusterError: With code INVALID_PARAM, if a time is negative.
 
     Example:
-        >>> for expiration in ais.Timer(0.001):
+        >>> for expiration in ais.blocking.Timer(0.001):
         ...     print(expiration.missed)
         0
     """
