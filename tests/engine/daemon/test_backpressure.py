@@ -24,7 +24,7 @@ async def test_multicasts_refused_by_a_full_ring_are_delivered_in_order(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node, delivered = ring.nodes[1], []
-    node._core._shown = frozenset([Delivered])
+    node._core._observed = frozenset([Delivered])
 
     def on_delivered(effect: Delivered) -> None:
         if effect.group == b"test":
@@ -60,7 +60,7 @@ async def test_large_backlog_of_tiny_multicasts_is_delivered(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node, count, delivered = ring.nodes[1], 66_000, []
-    node._core._shown = frozenset([Delivered])
+    node._core._observed = frozenset([Delivered])
     node._driver.register_handler(
         lambda effect: delivered.append(1) if effect.group == b"test" else None, Delivered
     )

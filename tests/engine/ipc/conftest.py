@@ -9,6 +9,6 @@ from unisono._linux import acceptor
 
 @pytest.fixture(autouse=True)
 def short_polling_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(qb_client, "_SLICE_SECONDS", 0.002)
+    monkeypatch.setattr(qb_client, "_LIVENESS_CHECK_SECONDS", 0.002)
     monkeypatch.setattr(connection, "HANGUP_POLL_SECONDS", 0.002)
     monkeypatch.setattr(acceptor, "BACKOFF_SECONDS", 0.002)
