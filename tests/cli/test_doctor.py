@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.engine.net.knet.wires import CLEAR, Wires
+from tests.engine.net.knet.network import CLEAR, Network
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import Nanos
@@ -125,7 +125,7 @@ def test_clock_offset_over_one_second_is_reported(offset_ms: int | None, text: s
 
 def test_knet_peers_produce_no_false_findings() -> None:
     status = deepcopy(HEALTHY)
-    reported = Wires(3, crypto=CLEAR).machines[1].status(Nanos(0))
+    reported = Network(3, crypto=CLEAR).machines[1].status(Nanos(0))
     assert isinstance(reported["peers"], list)
     status["daemon"]["transport"]["peers"] = [
         {**peer_status, "links": [LINK]} for peer_status in reported["peers"]

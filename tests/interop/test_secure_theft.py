@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tests.engine.net.ust.attacker import Thief
+from tests.engine.net.ust.attacker import Attacker
 from tests.interop.attacker import Recorder
 from tests.interop.lab import Lab
 from tests.interop.rings import assert_load_ordered
@@ -28,13 +28,15 @@ def test_recordings_when_the_authkey_is_stolen_later_then_only_the_daemons_secre
     held = [name, *secrets, *(AUTHKEY[at : at + 16] for at in range(0, len(AUTHKEY), 16))]
     assert not [packet for packet in packets if any(secret in packet for secret in held)]
 
-    loot = Thief(AUTHKEY, CLUSTER).rob(packets)
-    assert all(loot.seen[kind] >= 3 for kind in CLOSED), loot.seen
-    assert loot.genuine_macs == loot.seen[PacketType.HELLO] + loot.seen[PacketType.ANSWER]
-    assert loot.opened[PacketType.HELLO] == loot.seen[PacketType.HELLO] > 0
-    assert [loot.opened[kind] for kind in CLOSED] == [0, 0, 0]
+    findings = Attacker(AUTHKEY, CLUSTER).attack(packets)
+    assert all(findings.seen[kind] >= 3 for kind in CLOSED), findings.seen
+    assert (
+        findings.genuine_macs == findings.seen[PacketType.HELLO] + findings.seen[PacketType.ANSWER]
+    )
+    assert findings.opened[PacketType.HELLO] == findings.seen[PacketType.HELLO] > 0
+    assert [findings.opened[kind] for kind in CLOSED] == [0, 0, 0]
 
-    loot = Thief(AUTHKEY, CLUSTER, more=secrets).rob(packets)
-    assert loot.opened[PacketType.ANSWER] == loot.seen[PacketType.ANSWER]
-    assert loot.opened[PacketType.PAIR] == loot.seen[PacketType.PAIR]
-    assert any(name in frame for frame in loot.frames)
+    findings = Attacker(AUTHKEY, CLUSTER, secrets=secrets).attack(packets)
+    assert findings.opened[PacketType.ANSWER] == findings.seen[PacketType.ANSWER]
+    assert findings.opened[PacketType.PAIR] == findings.seen[PacketType.PAIR]
+    assert any(name in frame for frame in findings.frames)

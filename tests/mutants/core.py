@@ -8,7 +8,7 @@ from unisono._engine.core import NodeCore
 CORE: Final = (
     Mutant(
         "clients-stay-paused",
-        "Clients that were paused for a full queue are not read again.",
+        "Clients paused for a full queue are never resumed.",
         NodeCore,
         "_update_backpressure",
         "level < QUEUE_RESUME",
@@ -16,7 +16,7 @@ CORE: Final = (
     ),
     Mutant(
         "clients-are-read-too-early",
-        "Requests of clients are read while the services do not agree yet.",
+        "Client requests are read before sync completes.",
         NodeCore,
         "_update_backpressure",
         "not self._services.accepting or self._refused",
@@ -24,7 +24,7 @@ CORE: Final = (
     ),
     Mutant(
         "newest-effect-first",
-        "What is to be done is handed out in the wrong order.",
+        "Effects are returned in reverse order.",
         NodeCore,
         "drain",
         "pending, self._effects = self._effects, []",

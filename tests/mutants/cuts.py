@@ -4,14 +4,14 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.net.ust.channel import Channel
-from unisono._engine.net.ust.cliques import _Search
+from unisono._engine.net.ust.cliques import _CliqueSearch
 from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.totem.ring import Ring
 
 CUTS: Final = (
     Mutant(
         "quorate-without-a-ring",
-        "A node that has had no ring for long goes on telling its clients that it is quorate.",
+        "A node that has long been without a ring still reports quorum.",
         Ring,
         "report_ring_lost",
         "self._effects.append(RingLost())",
@@ -19,7 +19,7 @@ CUTS: Final = (
     ),
     Mutant(
         "one-way-is-a-way",
-        "That another node does not hear this one is not learned from what it says.",
+        "Reachability reports from peers are ignored.",
         Channel,
         "_on_record",
         "self._reachability.on_report(record, self.node, now)",
@@ -27,7 +27,7 @@ CUTS: Final = (
     ),
     Mutant(
         "told-to-nobody",
-        "Nobody is told whom this node does not hear.",
+        "Reachability reports are never sent.",
         Reachability,
         "reports_for",
         "return _fit_heartbeat(records, now)",
@@ -35,8 +35,8 @@ CUTS: Final = (
     ),
     Mutant(
         "broken-pair-stays",
-        "Of two nodes that do not hear each other none is left out.",
-        _Search,
+        "Neither node of a broken pair is excluded.",
+        _CliqueSearch,
         "_is_outranked",
         "return any(",
         "return False and any(",

@@ -6,12 +6,12 @@ from tests.mutants.mutant import Mutant
 from unisono._engine.net.knet.host import Host
 from unisono._engine.net.knet.key_slots import KeySlots
 from unisono._engine.net.knet.machine import KnetTransport
-from unisono._engine.net.knet.packet_seal import Signature
+from unisono._engine.net.knet.packet_seal import HmacSeal
 
 KNET: Final = (
     Mutant(
         "next-key-not-read",
-        "Packets under the new key are read only when this node sends under it.",
+        "Packets under the prepared key are rejected until the switch.",
         KeySlots,
         "prepare",
         "self._rebuild_readers()",
@@ -20,16 +20,16 @@ KNET: Final = (
     ),
     Mutant(
         "copies-are-messages",
-        "A message counts as new whenever it comes whole, over whichever link.",
+        "Duplicate messages from other links are delivered.",
         Host,
-        "on_whole",
+        "try_single_packet",
         "not self._window.accept(seq, now)",
         "self._window.accept(seq, now) is None",
         profile="knet_keys",
     ),
     Mutant(
         "last-piece-not-awaited",
-        "A message is whole when all its pieces but one have come in a row.",
+        "A message is considered complete with one fragment missing.",
         Host,
         "_reassemble",
         "if len(run) == first.fragments:",
@@ -38,7 +38,7 @@ KNET: Final = (
     ),
     Mutant(
         "gone-for-good",
-        "Nobody asks any more whether a daemon that has ended is there again.",
+        "A peer that has exited is never pinged again.",
         KnetTransport,
         "_update_host",
         "self._start_host(host, now)",
@@ -46,7 +46,7 @@ KNET: Final = (
     ),
     Mutant(
         "probes-are-small",
-        "A question whether large packets arrive is itself a small one.",
+        "MTU probes are not padded.",
         Host,
         "make_mtu_probe",
         "max(0, plain_bytes - MTU_BYTES)",
@@ -54,8 +54,8 @@ KNET: Final = (
     ),
     Mutant(
         "seal-not-looked-at",
-        "A packet opens whatever its HMAC is.",
-        Signature,
+        "The HMAC is not verified.",
+        HmacSeal,
         "_verify",
         "mac.verify(packet[size:])",
         "pass",

@@ -8,7 +8,7 @@ from unisono._engine.totem.ring import Ring
 MEMBERSHIP: Final = (
     Mutant(
         "ring-seq-not-learnt",
-        "The highest ring sequence heard of in joins is not remembered.",
+        "The highest ring sequence number seen in joins is not recorded.",
         Ring,
         "_raise_ring_seq",
         "self._token_ring_seq = max(",
@@ -16,7 +16,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "consensus-upside-down",
-        "A ring is formed while somebody has not agreed, and not when all have.",
+        "The consensus check is inverted.",
         Ring,
         "_has_consensus",
         "return all(",
@@ -24,7 +24,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "everybody-forms-the-ring",
-        "Whoever finds consensus sends a commit token, not only the lowest.",
+        "Every node that reaches consensus sends a commit token.",
         Ring,
         "_try_commit",
         "elif self._candidates()[:1] != [self._me]:",
@@ -32,7 +32,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "own-join-not-counted",
-        "A node does not agree with itself, and fails itself for its silence.",
+        "A node omits itself from the consensus set and so fails itself.",
         Ring,
         "_enter_gather",
         "self._consensus = {self._me}",
@@ -40,7 +40,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "join-not-repeated",
-        "A join is sent once and not repeated while gathering.",
+        "Joins are not retransmitted during gather.",
         Ring,
         "_repeat_join",
         "self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns",
@@ -48,7 +48,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "no-consensus-timer",
-        "Nobody is failed for his silence: the timer is not started.",
+        "The consensus timer is never started.",
         Ring,
         "_enter_gather",
         "self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns",
@@ -56,7 +56,7 @@ MEMBERSHIP: Final = (
     ),
     Mutant(
         "silent-not-failed",
-        "Who has not agreed in time stays a candidate.",
+        "Nodes that miss the consensus timeout remain candidates.",
         Ring,
         "_fail_unresponsive",
         "if node not in self._consensus",

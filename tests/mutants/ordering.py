@@ -17,7 +17,7 @@ from unisono._engine.totem.token_visit import TokenVisit
 ORDERING: Final = (
     Mutant(
         "gap-jumped",
-        "Delivery goes on behind a missing message.",
+        "Delivery skips a missing message.",
         Delivery,
         "deliver",
         "    next_seq = (seq + 1) & SEQ_MASK\n    while",
@@ -25,7 +25,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "safe-is-agreed",
-        "Messages that ask to be safe are delivered as soon as agreed ones.",
+        "Safe messages are delivered as early as agreed ones.",
         Delivery,
         "deliver",
         "if message.guarantee and seq_less",
@@ -33,7 +33,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "safe-after-one-rotation",
-        "The safe point is the token's aru of this visit, not the lower one of two visits.",
+        "The safe point is the current aru instead of the minimum over two visits.",
         Ordering,
         "visit",
         "store.safe_point = seq_min(token.aru, last)",
@@ -41,7 +41,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "one-receipt-for-all",
-        "A message is safe when one other member has said that it has it.",
+        "A single acknowledgement makes a message safe.",
         Acknowledgements,
         "_advance_safe_point",
         "if len(acked) < len(ordering.members) - 1:",
@@ -49,7 +49,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "released-when-delivered",
-        "Messages are forgotten once delivered here, though others may still ask for them.",
+        "Messages are discarded on delivery, while others may still request them.",
         Ordering,
         "visit",
         "store.release(seq_min(store.safe_point, store.delivered))",
@@ -57,7 +57,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "visit-starts-no-timer",
-        "A visit of the token does not put off the token's time-out.",
+        "A token visit does not restart the token timeout.",
         TokenVisit,
         "on_token",
         "sender.restart_timers(now)",
@@ -65,7 +65,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "token-seq-not-kept",
-        "The token's number is not remembered, so that a repeated token is a new one.",
+        "The token_seq is not recorded, so a duplicate token is accepted.",
         Ordering,
         "visit",
         "self.token_seq = token.token_seq",
@@ -73,7 +73,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "token-accepted-twice",
-        "A token with the number of the last one is accepted again.",
+        "A token with the same token_seq as the previous one is accepted.",
         Ordering,
         "_token_seq_floor",
         "return seq_add(self.token_seq, len(self.members) - 1)",
@@ -81,7 +81,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "token-of-other-ring",
-        "A token counts when its ring has the same representative, whatever its sequence.",
+        "A token from another ring with the same representative is accepted.",
         Ring,
         "on_token",
         "token.ring != self.id",
@@ -89,7 +89,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "multicast-of-other-ring",
-        "A message of another ring of the same representative is taken as one of this ring.",
+        "A message from another ring with the same representative is accepted.",
         Totem,
         "_dispatch",
         "message.ring is ring.id or message.ring == ring.id",
@@ -97,7 +97,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "aru-one-too-high",
-        "A node says of itself that it has one message more than it has.",
+        "A node reports an aru that is one too high.",
         Ordering,
         "update_aru",
         "token.aru = seq_min(store.aru, token.seq)",
@@ -105,7 +105,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "aru-raised-by-anyone",
-        "Whoever is visited sets the token's aru, not only who has less or who set it.",
+        "Any member may raise the aru, not only the one that lowered it.",
         Ordering,
         "update_aru",
         "or lowered_by == 0",
@@ -113,7 +113,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "nothing-asked-for",
-        "Missing messages are never counted, so that none is ever asked for.",
+        "Missing messages are never counted, and so never requested.",
         Retransmission,
         "request",
         "if store.aru == token.seq:",
@@ -121,7 +121,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "asks-for-the-next",
-        "The request names the message behind the missing one.",
+        "A retransmit request names the message after the missing one.",
         Retransmission,
         "request",
         "Rtr(store.ring, seq)",
@@ -129,7 +129,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "last-never-asked-for",
-        "The last message that the token names is not looked for.",
+        "The last missing message is never requested.",
         Retransmission,
         "request",
         "store.missing(token.seq, GAPS_SCANNED_MAX)",
@@ -137,7 +137,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "rest-has-no-end",
-        "The token rests without a timer that makes it go on.",
+        "The token is held without a timer to release it.",
         TokenHold,
         "hold_or_forward",
         "self._deadlines[Timer.HOLD] = now + duration",
@@ -146,7 +146,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "strangers-not-heard",
-        "Nodes that may join are ignored when they speak on another ring.",
+        "Foreign messages from permitted nodes are ignored.",
         Ring,
         "on_foreign_message",
         "not self._may_join(node)",
@@ -154,7 +154,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "merge-never-offered",
-        "The representative of an idle ring stays silent, so that idle rings do not meet.",
+        "The representative sends no merge detects, so idle rings never merge.",
         Ring,
         "send_merge_detect",
         "and self.id.rep == self._me",
@@ -162,7 +162,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "aru-over-a-hole",
-        "A store that gets a message says that it has everything up to it.",
+        "The store's aru advances past a gap.",
         SortQueue,
         "add",
         "self.aru = aru\n",
@@ -170,7 +170,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "alone-not-counted",
-        "A message that was sent the short way is not counted in the token's fcc.",
+        "A fast path message is not counted in the token's fcc.",
         TotemFastPath,
         "try_fast_send",
         "token.fcc += 1",
@@ -178,7 +178,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "alone-over-a-gap",
-        "The short way is open to any message that is new, though one before it is missing.",
+        "The fast path delivers a message although an earlier one is missing.",
         TotemFastPath,
         "try_fast_receive",
         "not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered",
@@ -186,7 +186,7 @@ ORDERING: Final = (
     ),
     Mutant(
         "alone-is-never-safe",
-        "A safe message is delivered the short way, before all members have it.",
+        "The fast path delivers a safe message before all members have it.",
         TotemFastPath,
         "try_fast_receive",
         "or guarantee\n",

@@ -11,7 +11,7 @@ from unisono._engine.totem.totempg_send import SendQueue, _QueuedMessage
 PACKING: Final = (
     Mutant(
         "fragment-one-byte-late",
-        "A later fragment begins one byte late and ends one byte late.",
+        "Later fragments are offset by one byte.",
         _QueuedMessage,
         "slice",
         "[start - prefix_length : end - prefix_length]",
@@ -19,7 +19,7 @@ PACKING: Final = (
     ),
     Mutant(
         "exact-fit-is-lost",
-        "A message that fills what is left of a packet exactly is taken off the queue, not sent.",
+        "A message that exactly fills a packet is dequeued but not sent.",
         SendQueue,
         "next_packet",
         "        safe = safe or message.safe\n",
@@ -29,7 +29,7 @@ PACKING: Final = (
     ),
     Mutant(
         "fragment-number-is-one",
-        "Every continuation says that it continues fragment one.",
+        "Every continuation refers to fragment 1.",
         SendQueue,
         "next_packet",
         "continuation = self._fragment",
@@ -37,7 +37,7 @@ PACKING: Final = (
     ),
     Mutant(
         "fragment-number-zero",
-        "Fragment numbers wrap to zero, which says that nothing follows.",
+        "Fragment numbers wrap to 0, which marks the end of a message.",
         SendQueue,
         "next_packet",
         "self._fragment % FRAGMENT_NUMBER_MAX + 1",
@@ -45,7 +45,7 @@ PACKING: Final = (
     ),
     Mutant(
         "half-a-message-for-joiners",
-        "A message begun on the old ring goes on in the new one, also on an all-Unisono ring.",
+        "A partly sent message is not restarted on a new all-Unisono ring.",
         Ordering,
         "sync_finished",
         "self.queue.restart_partial()",
@@ -53,7 +53,7 @@ PACKING: Final = (
     ),
     Mutant(
         "own-packet-opened-twice",
-        "An own packet is handed out from memory, and then once more through reassembly.",
+        "The sender delivers its own packet twice.",
         Delivery,
         "_unpack",
         "        return\n    assembler",
@@ -61,7 +61,7 @@ PACKING: Final = (
     ),
     Mutant(
         "own-packet-backwards",
-        "The messages of an own packet are handed out in the wrong order.",
+        "The sender delivers its own packet's messages in reverse order.",
         Delivery,
         "_unpack",
         "in message.complete:",
@@ -69,7 +69,7 @@ PACKING: Final = (
     ),
     Mutant(
         "one-buffer-for-sync",
-        "Synchronisation has no reassembly buffers of its own.",
+        "Sync shares the regular reassembly buffers.",
         Delivery,
         "_install",
         "self.assembler = self._sync",
@@ -77,7 +77,7 @@ PACKING: Final = (
     ),
     Mutant(
         "normal-buffers-cleared",
-        "The normal buffers are emptied at each configuration, though their senders go on.",
+        "The regular reassembly buffers are cleared on every configuration change.",
         Delivery,
         "_install",
         "self._sync.clear()",
@@ -85,7 +85,7 @@ PACKING: Final = (
     ),
     Mutant(
         "one-buffer-for-all-senders",
-        "A continuation is added to whatever message is unfinished, whoever sent it.",
+        "A fragment is appended to another sender's partial message.",
         Assembler,
         "accept",
         "self.partial.pop(origin, None)",
@@ -93,7 +93,7 @@ PACKING: Final = (
     ),
     Mutant(
         "old-beginning-is-kept",
-        "A message that begins anew is put behind the beginning that came before.",
+        "A restarted message is appended to its earlier partial copy.",
         Assembler,
         "accept",
         "        self.orphans += 1\n        partial = None\n    if fragmented:",

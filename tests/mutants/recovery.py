@@ -11,7 +11,7 @@ from unisono._engine.totem.ring import Ring
 RECOVERY: Final = (
     Mutant(
         "one-has-all-is-enough",
-        "The exchange is left out as soon as one member of the old ring has everything.",
+        "The exchange is skipped if any one member has all old messages.",
         Recovery,
         "_messages_to_exchange",
         "if all(",
@@ -19,7 +19,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "exchanges-own-only",
-        "A node sends only the old messages that it sent itself; those of the dead are lost.",
+        "A node resends only its own old messages, so those of failed nodes are lost.",
         Recovery,
         "_messages_to_exchange",
         "if message is not None:",
@@ -27,7 +27,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "exchange-lacks-the-last",
-        "The last message of the old ring is not exchanged.",
+        "The old ring's last message is not exchanged.",
         Recovery,
         "_messages_to_exchange",
         "seq_distance(low, old.high) + 1",
@@ -35,7 +35,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "exchange-from-the-highest",
-        "The exchange begins behind what the best member has, not the worst.",
+        "The exchange starts at the highest aru instead of the lowest.",
         Recovery,
         "_messages_to_exchange",
         "low = old.high\n    for entry in same_ring:\n        if seq_less(entry.aru, low):",
@@ -44,7 +44,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "less-than-best-is-complete",
-        "Who has all that it knows of is complete, though a later entry shows that there is more.",
+        "A member keeps its received flag although another has a higher aru.",
         Ring,
         "_fill_entry",
         "entry.received_flg = 0",
@@ -52,7 +52,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "aru-of-commit-is-high",
-        "A node reports the highest message it has, not the last one without a gap before it.",
+        "A commit entry reports the highest message instead of the aru.",
         Ring,
         "_fill_entry",
         "old.ring, old.aru, old.delivered",
@@ -60,7 +60,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "retrans-flag-stays",
-        "Who raised the flag for retransmissions does not lower it when it has sent all.",
+        "The retransmission flag is never cleared.",
         Recovery,
         "on_token",
         "token.retrans_flg = 0",
@@ -68,7 +68,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "recovered-at-first-sight",
-        "A node is through with recovery at the first token without the flag.",
+        "Recovery ends on the first token without the retransmission flag.",
         Recovery,
         "on_token",
         "return self._rotation_counter == 2",
@@ -76,7 +76,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "token-seq-of-last-ring",
-        "The new ring's tokens are compared with the number of the old ring's last one.",
+        "The expected token_seq is not reset for a new ring.",
         Ordering,
         "begin",
         "self.token_seq = SEQ_BEFORE_FIRST",
@@ -84,7 +84,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "companions-of-any-ring",
-        "Old members count as companions even when they come from another ring.",
+        "The transitional configuration includes members from other rings.",
         Recovery,
         "__init__",
         "node in entries and entries[node].ring == old.ring",
@@ -92,7 +92,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "foreign-messages-unwrapped",
-        "Messages that others recover from their old ring are put into one's own.",
+        "Messages recovered from other rings are added to our old ring.",
         Recovery,
         "unwrap",
         "and inner.ring == old.ring",
@@ -100,7 +100,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "no-transitional-view",
-        "The transitional configuration is not announced.",
+        "The transitional configuration is not delivered.",
         Ring,
         "_enter_operational",
         "delivery.configuration(ConfigurationKind.TRANSITIONAL, ring, trans, left=left)",
@@ -108,7 +108,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "transitional-view-late",
-        "What lies behind a gap of the old ring is delivered before the transitional view.",
+        "Messages after a gap are delivered before the transitional configuration.",
         Ring,
         "_enter_operational",
         "delivery.configuration(ConfigurationKind.TRANSITIONAL, ring, trans, left=left)\n"
@@ -118,7 +118,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "rest-of-old-ring-dropped",
-        "Nothing of the old ring is delivered in the transitional configuration.",
+        "No messages are delivered in the transitional configuration.",
         Delivery,
         "deliver_transitional",
         "while seq != store.high:",
@@ -126,7 +126,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "nothing-beyond-a-gap",
-        "Behind a gap even the messages of companions are dropped.",
+        "Messages after a gap are dropped, even from transitional members.",
         Delivery,
         "deliver_transitional",
         "elif not gap or message.system_from in trans_members:",
@@ -134,7 +134,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "all-beyond-a-gap",
-        "Behind a gap messages of the lost are delivered, too.",
+        "Messages after a gap are delivered, even from failed nodes.",
         Delivery,
         "deliver_transitional",
         "gap = True",
@@ -142,7 +142,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "ring-seq-not-stored",
-        "The ring's sequence is not written down before the ring is formed.",
+        "The ring sequence number is not persisted before use.",
         Ring,
         "_enter_commit",
         "self._effects.append(StoreRingSeq(commit.ring.seq))",
@@ -150,7 +150,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "who-lacks-messages-comes-alone",
-        "Members that lack messages of the old ring count as coming from another one.",
+        "Members with missing messages are omitted from the transitional set.",
         Recovery,
         "__init__",
         "entries[node].ring == old.ring",
@@ -158,7 +158,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "token-originated-again",
-        "A commit token that comes back twice starts a second token.",
+        "A duplicate commit token creates a second regular token.",
         Recovery,
         "first_token",
         "self._is_originated = True",
@@ -167,7 +167,7 @@ RECOVERY: Final = (
     ),
     Mutant(
         "sync-in-the-common-queue",
-        "After a configuration, messages that wait are sent among those of synchronisation.",
+        "Queued application messages are sent during sync.",
         Ordering,
         "begin_sync",
         "self.is_operational = self.syncing = True",

@@ -17,7 +17,7 @@ from unisono._engine.net.ust.session import Session
 SECURE: Final = (
     Mutant(
         "frames-salted-with-zero",
-        "Nonces of frames are their counters alone, which a rolled back machine counts again.",
+        "Frame nonces have no salt, so they repeat after a VM rollback.",
         FrameSealer,
         "seal",
         'salt = int.from_bytes(random_bytes[:_SALT_BYTES], "big")',
@@ -25,7 +25,7 @@ SECURE: Final = (
     ),
     Mutant(
         "sessions-salted-with-zero",
-        "Nonces of a session are its counters alone.",
+        "Session nonces have no salt.",
         Session,
         "seal",
         'number = int.from_bytes(salt, "big")',
@@ -33,7 +33,7 @@ SECURE: Final = (
     ),
     Mutant(
         "frame-counter-stands-still",
-        "Every frame has the same counter.",
+        "The frame counter is never incremented.",
         OwnKey,
         "seal_parts",
         "self._counter = counter + 1",
@@ -41,7 +41,7 @@ SECURE: Final = (
     ),
     Mutant(
         "one-ephemeral-key",
-        "Every HELLO of a daemon's life is made with the same ephemeral key.",
+        "Every HELLO reuses the same ephemeral key.",
         Handshakes,
         "begin",
         "context.entropy(_EPHEMERAL_BYTES)",
@@ -49,7 +49,7 @@ SECURE: Final = (
     ),
     Mutant(
         "private-half-is-sent",
-        "A handshake message begins with the ephemeral key's private half.",
+        "Handshake messages contain the private ephemeral key.",
         Handshake,
         "write",
         "return public +",
@@ -57,7 +57,7 @@ SECURE: Final = (
     ),
     Mutant(
         "pieces-in-clear",
-        "A frame that is larger than a packet is cut into pieces before it is sealed.",
+        "Fragmented frames are sent unencrypted.",
         FrameSealer,
         "seal",
         "return encode_fragments(number, sealed, max_payload, header)",
@@ -65,7 +65,7 @@ SECURE: Final = (
     ),
     Mutant(
         "window-not-asked",
-        "Whatever opens is a new frame.",
+        "The replay window's verdict is ignored.",
         PeerKeys,
         "accept",
         "if not self._generations[header.key].window.accept(header.counter):",
@@ -73,7 +73,7 @@ SECURE: Final = (
     ),
     Mutant(
         "window-not-asked-alone",
-        "A frame that comes alone is new whenever it opens.",
+        "The fast path skips the replay check.",
         PeerKeys,
         "open_plain",
         " or known.window.has_seen(counter)",
@@ -81,15 +81,15 @@ SECURE: Final = (
     ),
     Mutant(
         "recipients-are-kept",
-        "Frames go on to those who could open them when the first one was sent.",
+        "The cached recipients are never invalidated.",
         SecureTransport,
-        "_changed",
+        "_invalidate_caches",
         "self._recipients.clear()",
         "pass",
     ),
     Mutant(
         "window-remembers-the-highest",
-        "Of the frames in the window only the newest counts as seen.",
+        "The replay window remembers only the newest frame.",
         Window,
         "accept",
         "if self._bits & bit:",
@@ -97,7 +97,7 @@ SECURE: Final = (
     ),
     Mutant(
         "key-opens-the-past",
-        "Who learns a key accepts what was sealed with it before.",
+        "A newly received key accepts frames from before it was sent.",
         PeerKeys,
         "learn",
         "_Generation(aead, secret, next_counter)",
@@ -105,7 +105,7 @@ SECURE: Final = (
     ),
     Mutant(
         "forged-is-taken",
-        "A frame that does not open is handed on as it came.",
+        "A frame that fails authentication is passed on anyway.",
         PeerKeys,
         "unseal",
         "        return None",
@@ -113,7 +113,7 @@ SECURE: Final = (
     ),
     Mutant(
         "target-not-bound",
-        "A frame for one node opens at every node that has the key.",
+        "A unicast frame is accepted by every node that has the key.",
         OwnKey,
         "seal_parts",
         "    if to is not None:\n        flags |= _ADDRESSED\n",
@@ -121,7 +121,7 @@ SECURE: Final = (
     ),
     Mutant(
         "hint-is-believed",
-        "A peer whose port is said to be closed is gone.",
+        "A closed-port hint marks the peer as gone without probing.",
         Links,
         "suspect",
         "self._begin_round(now)",
@@ -129,7 +129,7 @@ SECURE: Final = (
     ),
     Mutant(
         "unconfirmed-session-is-used",
-        "Who answers a HELLO takes the new session up at once, though the HELLO may be a replay.",
+        "The responder uses a session before the initiator confirms it.",
         Peer,
         "on_hello",
         "self.packets.append((LinkScope.BACK, answer))",
@@ -138,7 +138,7 @@ SECURE: Final = (
     ),
     Mutant(
         "key-told-once",
-        "A sender key that got lost on its way is not told again.",
+        "A lost sender key is not resent.",
         KeyDistribution,
         "take_unacknowledged",
         "Nanos(now + KEY_RETRY_NS) if unacknowledged else None",
@@ -146,7 +146,7 @@ SECURE: Final = (
     ),
     Mutant(
         "greeted-once",
-        "A HELLO that got lost is not repeated.",
+        "A lost HELLO is not retried.",
         Peer,
         "_send_hello",
         "self._hello_at = Nanos(now + self._retry_ns + jitter)",

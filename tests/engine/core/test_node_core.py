@@ -100,13 +100,13 @@ class Services:
         return effects
 
 
-def ask(core: NodeCore, number: int) -> bool:
+def submit_request(core: NodeCore, number: int) -> bool:
     """Submit a request that results in a multicast of `number`."""
-    who = Credentials(Pid(1), 0, 0)
-    return core.submit(ClientConnected(ClientId(number), Service.STREAM, who), Nanos(0))
+    credentials = Credentials(Pid(1), 0, 0)
+    return core.submit(ClientConnected(ClientId(number), Service.STREAM, credentials), Nanos(0))
 
 
-def turn(core: NodeCore) -> list[Any]:
+def run_once(core: NodeCore) -> list[Any]:
     """Run the core's timers and return its effects."""
     core.expire(Nanos(0))
     return core.drain(Nanos(0))
@@ -117,52 +117,52 @@ def test_local_delivery_precedes_sending() -> None:
     core = NodeCore(ring, Services())
     delivered = Delivered(NodeId(1), b"g", memoryview(b"text"), RING, Seq(1))
     ring.effects = [delivered, SendAll([b"datagram"])]
-    kinds = [type(effect) for effect in turn(core)]
+    kinds = [type(effect) for effect in run_once(core)]
     assert kinds.index(Notify) < kinds.index(SendAll)
 
 
 def test_refused_messages_pause_clients_and_keep_their_order() -> None:
     ring = Ring()
     core = NodeCore(ring, Services())
-    assert ResumeClients() in turn(core)
+    assert ResumeClients() in run_once(core)
     ring.is_full = True
-    assert ask(core, 1)
-    assert PauseClients() in turn(core)
+    assert submit_request(core, 1)
+    assert PauseClients() in run_once(core)
     assert core.refused == 1
-    assert not ask(core, 2)  # the driver must drain before submitting more
-    turn(core)
+    assert not submit_request(core, 2)  # the driver must drain before submitting more
+    run_once(core)
     ring.is_full = False
-    assert ResumeClients() in turn(core)
-    assert [each.payload for each in ring.taken] == [b"\1", b"\2"]
+    assert ResumeClients() in run_once(core)
+    assert [item.payload for item in ring.taken] == [b"\1", b"\2"]
 
 
 def test_queries_are_answered_during_sync() -> None:
     ring, services = Ring(), Services()
     services.accepting = services.agreed = False
     core = NodeCore(ring, services)
-    assert AnswerClients() not in turn(core), "there is nothing to tell before the first ring"
+    assert AnswerClients() not in run_once(core), "there is nothing to tell before the first ring"
     services.accepting = services.agreed = True
     services.effects.append(SyncFinished(all_unisono=True, ring=RING))
     core.receive(b"", None, Nanos(0))
-    assert ResumeClients() in turn(core)
+    assert ResumeClients() in run_once(core)
     services.accepting = services.agreed = False
-    assert turn(core)[-1] == AnswerClients()
+    assert run_once(core)[-1] == AnswerClients()
     ring.is_full = True
-    ask(core, 1)
-    assert turn(core) == [PauseClients()], "a message waits: nobody may add to it"
+    submit_request(core, 1)
+    assert run_once(core) == [PauseClients()], "a message waits: nobody may add to it"
     ring.is_full = False
-    assert turn(core) == [AnswerClients()]
+    assert run_once(core) == [AnswerClients()]
     services.accepting = services.agreed = True
-    assert ResumeClients() in turn(core)
+    assert ResumeClients() in run_once(core)
 
 
 def test_services_finish_before_ring_leaves() -> None:
-    class Polite(Services):
+    class LeavingServices(Services):
         def submit(self, request: Any, now: Nanos) -> None:
             self.effects += [Multicast(b"g", b"goodbye"), request]
 
     ring = Ring()
-    core = NodeCore(ring, Polite())
+    core = NodeCore(ring, LeavingServices())
     core.submit(Leave(), Nanos(0))
     assert ring.taken == []
     core.drain(Nanos(0))
@@ -182,7 +182,7 @@ def test_lagging_client_throttles_ring_promptly() -> None:
     assert due is not None
     assert due <= 5 * MS
     core.expire(due)
-    assert [type(each) for each in ring.taken] == [Throttle]
+    assert [type(item) for item in ring.taken] == [Throttle]
     assert Log(LogEvent.RING_SLOWED) in core.drain(due)
     assert services.behind == [{CLIENT}]
     unread[0] = Unread(CLIENT, 0)
@@ -203,10 +203,10 @@ def test_slow_client_is_handled_without_waiting_for_next_poll() -> None:
 
 
 def test_client_polling_is_rate_limited() -> None:
-    looks = []
+    polls = []
 
     def queues() -> list[Unread]:
-        looks.append(1)
+        polls.append(1)
         return [Unread(CLIENT, 500)]
 
     core = NodeCore(Ring(), Services(), queues=queues, bounds=BOUNDS)
@@ -215,4 +215,4 @@ def test_client_polling_is_rate_limited() -> None:
         due = core.deadline()
         if due is not None and due <= moment:
             core.expire(Nanos(moment))
-    assert 2 <= len(looks) <= 5
+    assert 2 <= len(polls) <= 5

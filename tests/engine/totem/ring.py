@@ -33,6 +33,10 @@ SETTINGS = RingSettings(
 )
 
 
+def lose_nothing(_source: int, _target: int, _message: RingMessage) -> bool:
+    return False
+
+
 class Ring(Harness[Totem]):
     """A ring of nodes 1 to n. Set `lose(source, target, message)` to drop datagrams."""
 
@@ -46,7 +50,7 @@ class Ring(Harness[Totem]):
         self.views: dict[int, list[ConfigurationChanged]] = {}
         self.events: dict[int, list[object]] = {}
         self.effects: dict[int, list[object]] = {}
-        self.lose: Callable[[int, int, RingMessage], bool] = lambda *_: False
+        self.lose: Callable[[int, int, RingMessage], bool] = lose_nothing
         self.auto_sync = True
         for number in range(1, count + 1):
             self.start(number, settings=settings)
@@ -96,10 +100,10 @@ class Ring(Harness[Totem]):
                 self.events[number].append(effect)
 
     def arrive(self, source: int, target: int, what: bytes) -> None:
-        if not self.lose(source, target, decode(what)):
-            self.hand(target, what)
+        if self.lose is lose_nothing or not self.lose(source, target, decode(what)):
+            self.inject(target, what)
 
-    def hand(self, number: int, datagram: bytes) -> None:
+    def inject(self, number: int, datagram: bytes) -> None:
         """Deliver a datagram to node `number` immediately."""
         self.machines[number].receive(datagram, None, self.now)
         self.carry_out(number)
@@ -123,7 +127,7 @@ class Ring(Harness[Totem]):
         """Return a predicate that is true once every node has delivered `count` messages."""
         return lambda: all(len(self.deliveries[n]) >= count for n in self.machines)
 
-    def times_repeated(self, number: int) -> int:
+    def token_retransmits(self, number: int) -> int:
         """Return how often node `number` has retransmitted a token."""
         return len(self.logged(number, LogEvent.TOKEN_RETRANSMITTED))
 

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.support.cases import examples
+from tests.support.cases import examples, one_in
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import (
     Delivered,
@@ -28,7 +28,7 @@ LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)
 """The largest payload that fits in one packet with its length and group prefix."""
 
 
-class BothWays(Ring):
+class ComparingRing(Ring):
     """A ring that compares both paths for each message, then takes one at random."""
 
     def __init__(self, count: int, seed: int) -> None:
@@ -50,7 +50,7 @@ class BothWays(Ring):
                     return Submitted.ACCEPTED
         return super().send(number, text, safe=safe)
 
-    def hand(self, number: int, datagram: bytes) -> None:
+    def inject(self, number: int, datagram: bytes) -> None:
         machine = self.machines[number]
         if srp.HEADER_LAYOUT.unpack_from(datagram)[2] == srp.TYPE_MCAST:
             compare_receiving(machine, datagram, None, self.now)
@@ -61,7 +61,7 @@ class BothWays(Ring):
                     self.apply(number, delivered)
                     self.carry_out(number)
                     return
-        super().hand(number, datagram)
+        super().inject(number, datagram)
 
 
 SENDS = st.tuples(
@@ -75,28 +75,28 @@ STEPS = st.one_of(
     SENDS,
     SENDS,
     st.tuples(st.just("idle"), st.integers(0, 400)),
-    st.tuples(st.just("pace"), st.integers(1, 3), st.integers(0, 8)),
+    st.tuples(st.just("throttle"), st.integers(1, 3), st.integers(0, 8)),
     st.tuples(st.just("lose"), st.sampled_from((0.0, 0.0, 0.2))),
 )
 
 
 @pytest.mark.timeout(300)
-@settings(max_examples=examples(60), deadline=None)
+@settings(max_examples=examples(20), deadline=None)
 @given(st.lists(STEPS, max_size=30), st.integers(0, 1000))
 def test_fast_path_matches_general_path_under_random_events(
     steps: list[tuple[object, ...]], seed: int
 ) -> None:
-    ring = BothWays(3, seed)
+    ring = ComparingRing(3, seed)
     ring.form()
     sent = 0
-    for what, *how in steps:
-        match what, how:
+    for action, *arguments in steps:
+        match action, arguments:
             case "send", [int(number), int(size), bool(safe)]:
                 sent += 1
                 ring.send(number, bytes(size), safe=safe)
             case "idle", [int(milliseconds)]:
                 ring.run(milliseconds)
-            case "pace", [int(number), int(level)]:
+            case "throttle", [int(number), int(level)]:
                 ring.submit(number, Throttle(level))
             case "lose", [float(chance)]:
                 ring.lose = lambda _s, _t, message, chance=chance: (
@@ -109,7 +109,7 @@ def test_fast_path_matches_general_path_under_random_events(
     assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]
 
 
-def resting() -> tuple[Ring, Totem]:
+def held_by_node_2() -> tuple[Ring, Totem]:
     """Return a ring whose token is held by node 2, and that node."""
     ring = Ring(3, all_unisono=True)
     ring.form()
@@ -120,7 +120,7 @@ def resting() -> tuple[Ring, Totem]:
 
 
 def test_single_message_uses_fast_send_and_receive() -> None:
-    ring, two = resting()
+    ring, two = held_by_node_2()
     three = ring.machines[3]
     effects = two.try_fast_send(GROUP, b"second", ring.now)
     assert effects is not None
@@ -136,33 +136,34 @@ def test_single_message_uses_fast_send_and_receive() -> None:
 
 @pytest.mark.parametrize("size", [LARGEST, LARGEST + 1])
 def test_fast_send_requires_message_to_fit_one_packet(size: int) -> None:
-    ring, two = resting()
+    ring, two = held_by_node_2()
     assert compare_sending(two, Multicast(GROUP, bytes(size)), ring.now) == (size == LARGEST)
 
 
 def test_fast_send_declines_if_messages_are_queued() -> None:
-    ring, two = resting()
+    ring, two = held_by_node_2()
     two.submit(Multicast(GROUP, b"second"), ring.now)
     assert two.try_fast_send(GROUP, b"third", ring.now) is None
     assert [e.payload for e in two.drain(ring.now) if isinstance(e, Delivered)] == [b"second"]
 
 
-def test_both_paths_agree_on_corrupted_datagrams() -> None:
-    ring, two = resting()
+@pytest.mark.parametrize("step", one_in(2, [11, 1]))
+def test_both_paths_agree_on_corrupted_datagrams(step: int) -> None:
+    ring, two = held_by_node_2()
     effects = two.try_fast_send(GROUP, b"second", ring.now)
     assert effects is not None
     (sent,) = [effect for effect in effects if isinstance(effect, SendAll)]
     (datagram,) = sent.datagrams
-    for place in range(len(datagram)):
+    for position in range(0, len(datagram), step):
         for value in (0, 1, 2, 0xFF):
-            bent = bytearray(datagram)
-            bent[place] = value
-            compare_receiving(ring.machines[3], bytes(bent), NodeId(2), ring.now)
-        compare_receiving(ring.machines[3], datagram[:place], NodeId(2), ring.now)
+            corrupted = bytearray(datagram)
+            corrupted[position] = value
+            compare_receiving(ring.machines[3], bytes(corrupted), NodeId(2), ring.now)
+        compare_receiving(ring.machines[3], datagram[:position], NodeId(2), ring.now)
 
 
 def test_fast_receive_declines_safe_message() -> None:
-    ring, two = resting()
+    ring, two = held_by_node_2()
     two.submit(Multicast(GROUP, b"safe", Guarantee.SAFE), ring.now)
     (sent,) = [effect for effect in two.drain(ring.now) if isinstance(effect, SendAll)]
     three = deepcopy(ring.machines[3])

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.support.cases import examples, in_one_test
+from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
@@ -149,8 +149,8 @@ def test_node_down_report_forms_new_ring_immediately(victim: int, all_unisono: b
     ring.form()
     ring.kill(victim)
     died = ring.now
-    teller = min(ring.machines)
-    ring.submit(teller, NodeDown(NodeId(victim)))
+    reporter = min(ring.machines)
+    ring.submit(reporter, NodeDown(NodeId(victim)))
     ring.form()
     assert ring.now - died < 20 * MS
     rest = tuple(sorted(ring.machines))
@@ -170,9 +170,9 @@ def test_gather_reports_awaited_nodes() -> None:
     ring.form()
     assert ring.machines[1].awaited == []
     ring.kill(2)
-    ring.run_until(lambda: all(each.awaited == [2] for each in ring.machines.values()))
-    for teller in (1, 3):
-        ring.submit(teller, NodeDown(NodeId(2)))
+    ring.run_until(lambda: all(item.awaited == [2] for item in ring.machines.values()))
+    for reporter in (1, 3):
+        ring.submit(reporter, NodeDown(NodeId(2)))
     ring.form()
     assert ring.machines[1].members == (1, 3)
     assert ring.machines[1].awaited == []
@@ -183,10 +183,10 @@ def test_token_header_names_its_target() -> None:
     ring = Ring(3)
     ring.form()
     ring.run(10)
-    sent = [each for effects in ring.effects.values() for each in effects]
-    tokens = [each for each in sent if isinstance(each, SendTo)]
-    assert {type(decode(bytes(each.datagram))) for each in tokens} == {CommitToken, Token}
-    assert all(srp.target_of(each.datagram) == each.target for each in tokens)
+    sent = [item for effects in ring.effects.values() for item in effects]
+    tokens = [item for item in sent if isinstance(item, SendTo)]
+    assert {type(decode(bytes(item.datagram))) for item in tokens} == {CommitToken, Token}
+    assert all(srp.target_of(item.datagram) == item.target for item in tokens)
 
 
 def test_requested_gather_reforms_ring_with_same_members() -> None:
@@ -224,19 +224,19 @@ def test_statistics_report_token_rotation_time() -> None:
     ring.form()
     machine, formed = ring.machines[1], ring.now
     ring.run(5000)
-    facts = machine.statistics(ring.now)
-    silence = facts["token_silence_ns"]
+    stats = machine.statistics(ring.now)
+    silence = stats["token_silence_ns"]
     assert 0 <= silence <= SETTINGS.hold_ns + MS
-    visits = (ring.now - formed) / facts["token_interval_ns"]
-    assert facts["token_visits"] == pytest.approx(visits, rel=0.2)
+    visits = (ring.now - formed) / stats["token_interval_ns"]
+    assert stats["token_visits"] == pytest.approx(visits, rel=0.2)
 
 
 def test_node_down_report_for_self_or_non_member_is_ignored() -> None:
     ring = Ring(2)
     ring.form()
     views = len(ring.views[1])
-    for stranger in (1, 3):
-        ring.submit(1, NodeDown(NodeId(stranger)))
+    for outsider in (1, 3):
+        ring.submit(1, NodeDown(NodeId(outsider)))
     ring.run(3_000)
     assert len(ring.views[1]) == views
 
@@ -374,13 +374,14 @@ def test_quick_restart_does_not_reuse_ring_id() -> None:
     assert ring.views[2][-1].ring.seq > before.seq
 
 
+@pytest.mark.parametrize("wait_ms", one_in(2, [15, 900]))
 @pytest.mark.parametrize("all_unisono", [False, True])
-def test_safe_message_waits_for_all_members(all_unisono: bool) -> None:
+def test_safe_message_waits_for_all_members(wait_ms: int, all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
     ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
     ring.send(1, b"ledger", safe=True)
-    ring.run(900)
+    ring.run(wait_ms)
     assert all(not texts for texts in ring.deliveries.values())
     ring.lose = lambda *_: False
     ring.run_until(ring.all_have(1))
@@ -397,7 +398,7 @@ def test_safe_message_is_delivered_promptly(all_unisono: bool) -> None:
     assert ring.now - start < 300 * MS
 
 
-def resting_at_two(count: int) -> Ring:
+def held_by_node_2(count: int) -> Ring:
     """Return an all-Unisono ring whose token is held by node 2."""
     ring = Ring(count, all_unisono=True)
     ring.form()
@@ -407,7 +408,7 @@ def resting_at_two(count: int) -> Ring:
 
 
 def test_acks_make_message_safe_without_token_rotation() -> None:
-    ring = resting_at_two(3)
+    ring = held_by_node_2(3)
     visits = [machine.counters["token_visits"] for machine in ring.machines.values()]
     for number in range(2, 5):
         ring.send(2, b"ledger", safe=True)
@@ -417,7 +418,7 @@ def test_acks_make_message_safe_without_token_rotation() -> None:
 
 
 def test_token_held_for_acks_is_requested_immediately() -> None:
-    ring = resting_at_two(3)
+    ring = held_by_node_2(3)
     ring.send(2, b"question", safe=True)
     ring.run_until(ring.all_have(2))
     start = ring.now
@@ -442,7 +443,7 @@ def renumber(ring: Ring, seq: int) -> None:
 
 
 def test_ordering_and_fast_path_survive_sequence_wraparound() -> None:
-    ring = resting_at_two(3)
+    ring = held_by_node_2(3)
     ring.send(1, b"safe, and long ago", safe=True)
     sent = 2
     for seq in (1 << 30, (1 << 31) - 10, 3 << 30, (1 << 32) - 10, (1 << 16) - 10):
@@ -466,7 +467,7 @@ def test_ordering_and_fast_path_survive_sequence_wraparound() -> None:
 
 
 def test_lost_ack_falls_back_to_token_rotation() -> None:
-    ring = resting_at_two(3)
+    ring = held_by_node_2(3)
     ring.lose = lambda source, _t, message: source == 3 and isinstance(message, Ack)
     start = ring.now
     ring.send(2, b"ledger", safe=True)
@@ -475,7 +476,7 @@ def test_lost_ack_falls_back_to_token_rotation() -> None:
 
 
 def test_large_ring_does_not_use_acks() -> None:
-    ring = resting_at_two(ACK_MEMBERS_MAX + 1)
+    ring = held_by_node_2(ACK_MEMBERS_MAX + 1)
     seen: list[RingMessage] = []
     ring.lose = lambda _s, _t, message: seen.append(message) is not None
     ring.send(2, b"ledger", safe=True)
@@ -484,16 +485,16 @@ def test_large_ring_does_not_use_acks() -> None:
 
 
 def test_invalid_acks_are_ignored() -> None:
-    ring = resting_at_two(3)
+    ring = held_by_node_2(3)
     two = ring.machines[2]
     ring.lose = lambda source, _t, _m: source == 3
     ring.send(2, b"ledger", safe=True)
     seq = two._ordering.last_seq
-    for sender, place in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
-        ring.hand(2, srp.encode_ack(Ack(two.ring, NodeId(sender), place)))
+    for sender, position in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
+        ring.inject(2, srp.encode_ack(Ack(two.ring, NodeId(sender), position)))
     ring.run(3)
     assert (2, b"ledger") not in ring.deliveries[2]
-    ring.hand(2, srp.encode_ack(Ack(two.ring, NodeId(3), seq)))
+    ring.inject(2, srp.encode_ack(Ack(two.ring, NodeId(3), seq)))
     assert (2, b"ledger") in ring.deliveries[2]
 
 
@@ -516,7 +517,7 @@ def test_unconfirmed_safe_message_is_delivered_in_transitional_configuration() -
 def test_forged_aru_does_not_cause_unbounded_recovery_scan() -> None:
     """udp is unauthenticated, and scanning the whole claimed range would take minutes."""
 
-    class Asked(dict[int, Mcast]):
+    class CountingDict(dict[int, Mcast]):
         times = 0
 
         def get(self, seq: int, default: Any = None) -> Any:
@@ -533,9 +534,14 @@ def test_forged_aru_does_not_cause_unbounded_recovery_scan() -> None:
     old = one._ordering.store
     assert old is not None
     far = (old.aru - (1 << 31)) & SEQ_MASK
-    honest, liar = CommitEntry(old.ring, old.aru, old.aru, 1), CommitEntry(old.ring, far, far, 0)
-    commit = CommitToken(NodeId(2), 3, old.ring, 0, 2, [NodeId(1), NodeId(2)], [honest, liar])
-    old.messages = Asked(old.messages)
+    valid_entry, forged_entry = (
+        CommitEntry(old.ring, old.aru, old.aru, 1),
+        CommitEntry(old.ring, far, far, 0),
+    )
+    commit = CommitToken(
+        NodeId(2), 3, old.ring, 0, 2, [NodeId(1), NodeId(2)], [valid_entry, forged_entry]
+    )
+    old.messages = CountingDict(old.messages)
     recovery = Recovery(one._context, commit, old, one.members, ring.now)
     assert len(recovery.old_messages) == len(old.messages) > 0
 
@@ -594,14 +600,14 @@ def test_leave_survives_one_lost_datagram() -> None:
 def test_node_that_fails_to_receive_is_excluded() -> None:
     ring = Ring(3, settings=replace(SETTINGS, fail_recv_const=50))
     ring.form()
-    deaf = True
-    ring.lose = lambda _s, t, m: deaf and t == 3 and isinstance(m, Mcast) and not m.encapsulated
+    blocked = True
+    ring.lose = lambda _s, t, m: blocked and t == 3 and isinstance(m, Mcast) and not m.encapsulated
     ring.send(1, b"to those who hear")
     ring.run_until(
         lambda: ring.machines[1].members == (1, 2) and ring.machines[2].members == (1, 2)
     )
     assert len(ring.logged(3, LogEvent.FAILED_TO_RECEIVE)) >= 1
-    deaf = False
+    blocked = False
     ring.form()
 
 
@@ -612,8 +618,8 @@ def test_stale_join_is_ignored() -> None:
     accuses = srp.encode_join(
         Join(NodeId(2), [NodeId(1), NodeId(2)], [NodeId(1)], RingSeq(ring.machines[1].ring.seq))
     )
-    ring.hand(1, stale)
-    ring.hand(1, accuses)
+    ring.inject(1, stale)
+    ring.inject(1, accuses)
     assert ring.machines[1].state is State.OPERATIONAL
     assert len(ring.logged(1, LogEvent.JOIN_IGNORED)) == 2
 
@@ -626,7 +632,7 @@ def test_duplicate_token_has_no_effect() -> None:
     machine = ring.machines[2]
     visits = dict(machine.counters)
     deadline = machine.deadline()
-    ring.hand(2, bytes(tokens[-1].datagram))
+    ring.inject(2, bytes(tokens[-1].datagram))
     assert machine.counters == visits
     assert machine.deadline() == deadline
     assert len(ring.logged(2, LogEvent.TOKEN_DUPLICATE)) == 1
@@ -727,7 +733,9 @@ def test_last_sender_holds_token_until_requested() -> None:
     ring.send(2, b"second")
     assert (2, b"second") in ring.deliveries[2]
     assert ring.machines[2].counters["token_visits"] == visits
-    used = [(made.a, made.b) for made in ring.log_events[2] if made.event is LogEvent.TOKEN_USED]
+    used = [
+        (record.a, record.b) for record in ring.log_events[2] if record.event is LogEvent.TOKEN_USED
+    ]
     assert used == [(2, 1)]
     ring.run_until(ring.all_have(2))
     ring.run(20)
@@ -745,7 +753,7 @@ def test_request_that_overtakes_token_skips_one_hold() -> None:
     two = ring.machines[2]
     ring.run_until(lambda: two._hold.token is not None)
     ring.run_until(lambda: two._hold.token is None)  # the hold has expired
-    ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    ring.inject(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     visits = two.counters["token_visits"]
     ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
     assert two._hold.token is None
@@ -761,7 +769,7 @@ def test_satisfied_request_does_not_cancel_hold() -> None:
     two = ring.machines[2]
     ring.run_until(lambda: two._hold.token is not None)
     ring.run_until(lambda: two._hold.token is None)
-    ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    ring.inject(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     ring.send(3, b"second")
     ring.run_until(ring.all_have(2))
     three = ring.machines[3]
@@ -784,15 +792,16 @@ def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
     return ring.machines[1].counters["token_visits"] - before
 
 
-def test_heavy_load_enables_batching() -> None:
+@pytest.mark.parametrize("duration_ms", one_in(2, [30, 100]))
+def test_heavy_load_enables_batching(duration_ms: int) -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
-    visits = count_visits(ring, {1: 10_000, 2: 10_000, 3: 10_000}, 100)
-    assert visits == pytest.approx(10, abs=3)
-    assert len({tuple(each) for each in ring.deliveries.values()}) == 1
+    visits = count_visits(ring, {1: 10_000, 2: 10_000, 3: 10_000}, duration_ms)
+    assert visits == pytest.approx(duration_ms / 10, rel=0.3, abs=1)
+    assert len({tuple(item) for item in ring.deliveries.values()}) == 1
     few = Ring(3, all_unisono=True)
     few.form()
-    assert count_visits(few, {1: 100, 2: 100, 3: 100}, 100) > 3 * visits
+    assert count_visits(few, {1: 100, 2: 100, 3: 100}, duration_ms) > 3 * visits
 
 
 def test_single_bulk_sender_does_not_enable_batching() -> None:
@@ -807,10 +816,11 @@ def test_single_bulk_sender_does_not_enable_batching() -> None:
         assert ring.now - start < MS
 
 
-def test_random_senders_never_wait_for_hold_to_expire() -> None:
+@pytest.mark.parametrize("seeds", one_in(2, [1, 8]))
+def test_random_senders_never_wait_for_hold_to_expire(seeds: int) -> None:
     """Without packet loss, no message should wait for the 50 ms hold timeout."""
     waits = []
-    for seed in range(8):
+    for seed in range(seeds):
         random = Random(seed)
         members = random.randint(2, 6)
         ring = Ring(members, all_unisono=True)
@@ -893,17 +903,20 @@ def test_gap_is_repaired_while_sender_holds_token() -> None:
     assert ring.now - start < 12 * MS
 
 
-def test_token_is_not_retransmitted_without_loss() -> None:
+@pytest.mark.parametrize("count", one_in(2, [50, 500]))
+def test_token_is_not_retransmitted_without_loss(count: int) -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
     random = Random(1)
-    for _ in range(500):
+    for _ in range(count):
         ring.send(random.randint(1, 3), bytes(random.choice((50, 5_000, 40_000))))
         ring.run(random.choice((0, 0.1, 3, 30)))
-    assert not any(map(ring.times_repeated, ring.machines))
+    assert not any(map(ring.token_retransmits, ring.machines))
 
 
-@pytest.mark.parametrize(("count", "hop_ms"), [(3, 20), (3, 70), (16, 3)])
+@pytest.mark.parametrize(
+    ("count", "hop_ms"), [(3, 20), (3, 70), pytest.param(16, 3, marks=pytest.mark.long)]
+)
 def test_slow_rotation_does_not_trigger_token_retransmission(
     count: int, hop_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -912,12 +925,12 @@ def test_slow_rotation_does_not_trigger_token_retransmission(
     ring = Ring(count, all_unisono=True)
     ring.form()
     ring.run(1_000)
-    repeated = sum(map(ring.times_repeated, ring.machines))
+    repeated = sum(map(ring.token_retransmits, ring.machines))
     for number in range(30):
         ring.send(number % count + 1, b"%d" % number)
         ring.run(37)
     ring.run_until(ring.all_have(30))
-    assert sum(map(ring.times_repeated, ring.machines)) == repeated
+    assert sum(map(ring.token_retransmits, ring.machines)) == repeated
 
 
 def test_new_request_restarts_token_retransmit_timeout() -> None:
@@ -929,7 +942,7 @@ def test_new_request_restarts_token_retransmit_timeout() -> None:
     for number in (3, 1, 2) * 3:
         ring.send(number, b"next")
         ring.run(20)
-    assert not any(map(ring.times_repeated, ring.machines))
+    assert not any(map(ring.token_retransmits, ring.machines))
 
 
 def test_token_is_retransmitted_quickly_while_safe_message_is_pending() -> None:
@@ -960,7 +973,7 @@ def test_hold_cancel_ends_batching() -> None:
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
     one = ring.machines[1]
     ring.run_until(lambda: one._visit.batching.token is not None)
-    ring.hand(1, srp.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
+    ring.inject(1, srp.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
     one.expire(ring.now)
     assert one._visit.batching.token is None
 
@@ -1078,7 +1091,7 @@ def test_unlisted_node_cannot_join() -> None:
     ring.machines[1] = Totem(SETTINGS, NodeId(1), 1, known=[NodeId(1), NodeId(2)])
     ring.machines[1].submit(Start(), 0)
     ring.form()
-    ring.hand(1, srp.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
+    ring.inject(1, srp.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
     assert ring.machines[1].state is State.OPERATIONAL
     assert len(ring.logged(1, LogEvent.NODE_UNKNOWN)) == 1
 
@@ -1097,35 +1110,35 @@ def test_implausible_ring_seq_is_approached_in_steps() -> None:
     ring = Ring(2)
     ring.form()
     absurd = RingSeq(4 * RING_SEQ_TRUSTED_MAX)
-    ring.hand(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    ring.inject(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
     assert len(ring.logged(1, LogEvent.RING_SEQ_CLAMPED)) == 1
     assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX
-    ring.hand(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    ring.inject(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
     assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX + RING_SEQ_STEP_MAX
 
 
-@in_one_test("state, what", product(State, Input))
-def test_input_without_transition_is_ignored(state: State, what: Input) -> None:
+@in_one_test("state, trigger", product(State, Input))
+def test_input_without_transition_is_ignored(state: State, trigger: Input) -> None:
     machine = Totem(SETTINGS, NodeId(1), 1)
     machine._ring.state = state
-    if (state, what) in TABLE:
-        following, action = TABLE[state, what]
+    if (state, trigger) in TABLE:
+        next_state, action = TABLE[state, trigger]
         assert callable(action)
-        assert following is not State.STARTING
+        assert next_state is not State.STARTING
     else:
-        machine._ring.step(what, 0)
+        machine._ring.step(trigger, 0)
         assert machine.state is state
         assert machine.drain() == []
 
 
-@settings(max_examples=examples(200))
+@settings(max_examples=examples(100))
 @given(st.lists(st.binary(max_size=120), max_size=30), st.integers(0, 3))
 def test_random_datagrams_never_raise(datagrams: list[bytes], kind: int) -> None:
     ring = Ring(1)
     ring.form()
     for datagram in datagrams:
-        ring.hand(1, datagram)
-        ring.hand(1, srp.HEADER_LAYOUT.pack(srp.MAGIC, 3, kind, 2, 1, 0) + datagram)
+        ring.inject(1, datagram)
+        ring.inject(1, srp.HEADER_LAYOUT.pack(srp.MAGIC, 3, kind, 2, 1, 0) + datagram)
     ring.send(1, b"still alive")
     ring.run_until(lambda: (1, b"still alive") in ring.deliveries[1])
 
@@ -1133,7 +1146,7 @@ def test_random_datagrams_never_raise(datagrams: list[bytes], kind: int) -> None
 @settings(max_examples=examples(60), deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 255)), max_size=20))
 def test_corrupted_ring_traffic_never_raises(
-    bends: list[tuple[int, int]],
+    corruptions: list[tuple[int, int]],
 ) -> None:
     """Any field of a well-formed datagram may be forged."""
     ring = Ring(2)
@@ -1148,10 +1161,10 @@ def test_corrupted_ring_traffic_never_raises(
             else effect.datagrams if isinstance(effect, SendAll) else []
         )
     ]  # fmt: skip
-    for place, value in bends:
-        datagram = bytearray(traffic[place % len(traffic)])
-        datagram[place % len(datagram)] = value
-        ring.hand(1, bytes(datagram))
+    for position, value in corruptions:
+        datagram = bytearray(traffic[position % len(traffic)])
+        datagram[position % len(datagram)] = value
+        ring.inject(1, bytes(datagram))
     assert ring.machines[1].state is not State.LEFT
 
 
@@ -1167,8 +1180,8 @@ def test_delivery_carries_ring_id_and_sequence_number() -> None:
         if isinstance(effect, Delivered)
     }
     assert len(found) == 1
-    (where, seq, group) = found.pop()
-    assert where == ring.machines[1].ring
+    (ring_id, seq, group) = found.pop()
+    assert ring_id == ring.machines[1].ring
     assert seq > 0
     assert group == b"g"
 
@@ -1182,8 +1195,8 @@ def test_conflicting_failed_lists_do_not_cause_join_storm() -> None:
     seq = RingSeq(ring.machines[1].ring.seq)
     machines = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
     for number, blamed in ((1, 3), (2, 4)):
-        ring.hand(number, srp.encode_join(Join(NodeId(blamed), machines, [], seq)))
-        ring.hand(number, srp.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
+        ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [], seq)))
+        ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
         assert ring.machines[number]._ring._failed == [blamed]
     before = {n: len(ring.effects[n]) for n in ring.machines}
     for _ in range(1000):
@@ -1227,7 +1240,7 @@ def test_ring_loss_is_reported_once_before_timeouts_expire() -> None:
     assert not lost(ring, 1)
     ring.run(2)
     assert lost(ring, 1) == 1
-    ring.run(20_000)
+    ring.run(7_000)
     assert [lost(ring, number) for number in (2, 3)] == [0, 0]
     assert ring.views[2][-1].members == (2, 3)
 

@@ -24,7 +24,8 @@ SIZES = st.one_of(
 
 def payload(number: int, size: int) -> bytes:
     """Return `size` bytes that depend on both the message number and the position."""
-    return bytes((number * 31 + place * 7) & 0xFF for place in range(size))
+    period = bytes((number * 31 + offset * 7) & 0xFF for offset in range(256))
+    return (period * (size // 256 + 1))[:size]
 
 
 def packets_of(queue: SendQueue) -> list[bytes]:
@@ -179,9 +180,9 @@ def test_random_prefix_raises_only_wire_error(message: bytes) -> None:
 
 def test_truncated_prefix_is_rejected() -> None:
     prefix = pg.encode_prefix(b"unisono")
-    for slice in range(len(prefix)):
+    for length in range(len(prefix)):
         with pytest.raises(WireError):
-            pg.decode_prefix(prefix[:slice])
+            pg.decode_prefix(prefix[:length])
     assert pg.decode_prefix(prefix + b"x") == ([b"unisono"], len(prefix))
 
 
@@ -196,8 +197,8 @@ def test_repeat_partial_finishes_message_then_resends_it() -> None:
     packets = []
     while (packet := queue.next_packet()) is not None:
         packets.append(packet)
-    told = [bytes(text) for packet in packets for _, text in packet.complete]
-    assert told == [message, b"next"]
+    emitted = [bytes(text) for packet in packets for _, text in packet.complete]
+    assert emitted == [message, b"next"]
     bodies = [b"".join(packet.buffers) for packet in packets]
     assert texts(Assembler(), bodies) == [message, b"next"]
     waited = Assembler()

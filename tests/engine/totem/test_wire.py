@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.cases import one_in
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._engine.totem.wire import pg, srp
@@ -127,7 +128,9 @@ def test_captured_datagrams_round_trip(name: str) -> None:
         assert encode(srp.decode(datagram)) == datagram
 
 
-@pytest.mark.parametrize("name", LITTLE_ENDIAN)
+@pytest.mark.parametrize(
+    "name", one_in(len(LITTLE_ENDIAN), sorted(LITTLE_ENDIAN, key=lambda n: n != "udpu3.jsonl"))
+)
 def test_truncated_datagrams_are_rejected(name: str) -> None:
     """A truncated datagram can be a valid mcast, but never holds a valid packet."""
     seen: set[tuple[str, int]] = set()
@@ -137,9 +140,9 @@ def test_truncated_datagrams_are_rejected(name: str) -> None:
         if key in seen:
             continue
         seen.add(key)
-        for slice in range(len(datagram)):
+        for length in range(len(datagram)):
             with pytest.raises(WireError):
-                decode_whole(datagram[:slice])
+                decode_whole(datagram[:length])
 
 
 ACK = srp.encode_ack(srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from unisono._base.ring_interface import ConfigurationChanged
 
 
-def membership_text(event: ConfigurationChanged, left: Iterable[int]) -> str:
+def format_membership(event: ConfigurationChanged, left: Iterable[int]) -> str:
     """Format a line such as `A new membership (1.c) was formed. Members joined: 2 left: 3`.
 
     `event` is a regular configuration, and `left` comes from the transitional one before it.
@@ -17,7 +17,7 @@ def membership_text(event: ConfigurationChanged, left: Iterable[int]) -> str:
     )
 
 
-def members_text(event: ConfigurationChanged) -> str:
+def format_members(event: ConfigurationChanged) -> str:
     """Format a line such as `Members[3]: 1 2 3`."""
     return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"
 

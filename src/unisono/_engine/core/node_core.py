@@ -42,7 +42,7 @@ from unisono._base.ring_interface import (
     SyncFinished,
     Throttle,
 )
-from unisono._engine.core.membership_log import members_text, membership_text
+from unisono._engine.core.membership_log import format_members, format_membership
 from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX, REFUSED_MULTICASTS_MAX, TURN_ROUNDS_MAX
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
 
@@ -163,7 +163,7 @@ class NodeCore:
 
     __slots__ = (
         "_effects", "_fast_path", "_has_pending_request", "_has_ring_work", "_has_service_work",
-        "_is_answering", "_is_unfinished", "_left", "_observed", "_poll_at", "_polled_at",
+        "_is_query_mode", "_has_more_work", "_left", "_observed", "_poll_at", "_polled_at",
         "_queues", "_refused", "_refused_in_sync", "_ring", "_services", "_view", "has_synced",
         "paused", "readers",
     )  # fmt: skip
@@ -203,7 +203,7 @@ class NodeCore:
         """Whether the services may have pending effects."""
         self._has_pending_request = False
         """Whether a request was submitted to the services since they were last drained."""
-        self._is_unfinished = False
+        self._has_more_work = False
         self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
         self._polled_at = -SLOW_CLIENT_POLL_NS
@@ -213,7 +213,7 @@ class NodeCore:
         """Whether reading from clients is paused, as it is until the first sync completes."""
         self.has_synced = False
         """Whether any sync has completed."""
-        self._is_answering = False
+        self._is_query_mode = False
         """Whether queries are still being answered while clients are paused."""
         self.readers = Readers(bounds)
         """Tracks how far local clients lag behind in reading their output."""
@@ -272,7 +272,7 @@ class NodeCore:
             or self._has_ring_work
             or self._effects
             or self._refused
-            or self._is_unfinished
+            or self._has_more_work
         ):
             return False
         effects = self._services.relay(client, message, self._ring.try_fast_send, now)
@@ -296,7 +296,7 @@ class NodeCore:
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
-        if self._is_unfinished:
+        if self._has_more_work:
             return Nanos(0)
         due = self._ring.deadline()
         for other in (self._services.deadline(), self._poll_at):
@@ -317,7 +317,7 @@ class NodeCore:
 
     def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
-        self._is_unfinished = True
+        self._has_more_work = True
         for _ in range(TURN_ROUNDS_MAX):
             if self._has_service_work:
                 self._drain_services(now, is_last=True)
@@ -325,7 +325,7 @@ class NodeCore:
             if effects:
                 self._dispatch_ring_effects(effects, now)
             elif not self._has_service_work and not self._retry_refused(now):
-                self._is_unfinished = self._has_ring_work = False
+                self._has_more_work = self._has_ring_work = False
                 break
         self._update_backpressure()
 
@@ -381,7 +381,7 @@ class NodeCore:
             self._left = change.left
         else:
             self._view = change
-            ring, text = change.ring, membership_text(change, self._left)
+            ring, text = change.ring, format_membership(change, self._left)
             self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
         self._services.receive(change, now)
         self._has_service_work = True
@@ -411,7 +411,7 @@ class NodeCore:
                 self._submit_to_ring(effect, now)
                 self._emit_if_observed(effect)
                 if self._view is not None:
-                    ring, text = effect.ring, members_text(self._view)
+                    ring, text = effect.ring, format_members(self._view)
                     pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
             elif (
                 event_type is Leave or event_type is FormAnew
@@ -474,12 +474,12 @@ class NodeCore:
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""
-        is_waiting = self._refused or self._refused_in_sync or level >= QUEUE_RESUME
-        is_answering = self.paused and self.has_synced and not is_waiting
-        if is_answering != self._is_answering:
-            self._is_answering = is_answering
+        is_backed_up = self._refused or self._refused_in_sync or level >= QUEUE_RESUME
+        is_query_mode = self.paused and self.has_synced and not is_backed_up
+        if is_query_mode != self._is_query_mode:
+            self._is_query_mode = is_query_mode
             if self.paused:
-                self._effects.append(AnswerClients() if is_answering else PauseClients())
+                self._effects.append(AnswerClients() if is_query_mode else PauseClients())
 
     def _poll_readers(self, now: Nanos) -> None:
         """Poll the client output queues and apply back-pressure for lagging clients."""

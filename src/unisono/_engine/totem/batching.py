@@ -76,5 +76,5 @@ def _count_bytes(store: SortQueue, after: int, upto: int) -> int:
     """Return the total size of the stored messages in (after, upto]."""
     if not seq_less(after, upto):  # no new messages, or a forged token
         return 0
-    found = (store.messages.get(seq_add(after, n + 1)) for n in range(seq_distance(after, upto)))
-    return sum(len(message.datagram) for message in found if message is not None)
+    messages = (store.messages.get(seq_add(after, n + 1)) for n in range(seq_distance(after, upto)))
+    return sum(len(message.datagram) for message in messages if message is not None)

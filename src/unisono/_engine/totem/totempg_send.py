@@ -164,7 +164,7 @@ class SendQueue:
                     self.bytes_waiting -= len(message.payload) + MESSAGE_OVERHEAD_BYTES
                     complete.append((message.group, message.payload))
                 self.restart_partial()
-            elif lengths and self._is_full(remaining, space):
+            elif lengths and self._should_start_packet(remaining, space):
                 break
             else:
                 end = offset + min(space - LENGTH_BYTES, PART_BYTES_MAX)
@@ -179,7 +179,7 @@ class SendQueue:
         header = encode_packet_header(fragmented, continuation, lengths)
         return Packet([header, *buffers], safe=safe, complete=complete)
 
-    def _is_full(self, remaining: int, space: int) -> bool:
+    def _should_start_packet(self, remaining: int, space: int) -> bool:
         """Return True if a message that exceeds the remaining `space` should start a new packet."""
         if self.is_dense:
             return space <= FRAGMENT_BYTES_MIN

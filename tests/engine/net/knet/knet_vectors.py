@@ -33,7 +33,7 @@ def crypto_of(record: dict[str, Any]) -> PacketCrypto:
     return PacketCrypto(cipher, hash_name, KEYS[key[-1]])
 
 
-def seal_as_others(crypto: PacketCrypto, packet: bytes, salt: bytes) -> bytes:
+def reference_seal(crypto: PacketCrypto, packet: bytes, salt: bytes) -> bytes:
     """Encrypt and authenticate a packet directly from the format's description."""
     if crypto.cipher != "none":
         size = 16 - len(packet) % 16

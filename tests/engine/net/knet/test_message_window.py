@@ -1,8 +1,9 @@
 """Tests for duplicate detection with wrapping 16-bit sequence numbers."""
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.cases import examples
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.net.knet.message_window import (
     AHEAD_MAX,
@@ -97,6 +98,7 @@ def test_window_recovers_from_replayed_ping() -> None:
     assert accept(window, 102)
 
 
+@settings(max_examples=examples(60))
 @given(
     st.integers(1, 65_535),
     st.lists(st.tuples(st.integers(0, 3_000), st.integers(0, 2_000), st.booleans()), max_size=60),

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.engine.net.knet.knet_vectors import seal_as_others
+from tests.engine.net.knet.knet_vectors import reference_seal
 from tests.support.cases import in_one_test
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
@@ -27,7 +27,7 @@ def name_of(crypto: PacketCrypto) -> str:
     return f"{crypto.cipher}/{crypto.hash}"
 
 
-def made(crypto: PacketCrypto) -> Seal:
+def seeded_seal(crypto: PacketCrypto) -> Seal:
     """Return a seal with its own seeded random source."""
     return make_seal(crypto, Random(1).randbytes)
 
@@ -36,25 +36,25 @@ def made(crypto: PacketCrypto) -> Seal:
 def test_sealed_packet_matches_reference_implementation(
     crypto: PacketCrypto,
 ) -> None:
-    seal = made(crypto)
+    seal = seeded_seal(crypto)
     for size in (1, 15, 16, 17, 1_400):
         packet = bytes(size)
         for _ in range(3):
             sealed = seal.seal(packet)
-            assert seal_as_others(crypto, packet, sealed[:16]) == sealed
+            assert reference_seal(crypto, packet, sealed[:16]) == sealed
             assert seal.open(sealed) == packet
 
 
 @in_one_test("crypto, payload", product(KINDS, [508, 1_200, 1_459, 1_472, 8_972]))
 def test_plain_bytes_max_is_exact(crypto: PacketCrypto, payload: int) -> None:
-    seal = made(crypto)
-    most = seal.plain_bytes_max(payload)
-    assert len(seal.seal(bytes(most))) <= payload < len(seal.seal(bytes(most + 1)))
+    seal = seeded_seal(crypto)
+    limit = seal.plain_bytes_max(payload)
+    assert len(seal.seal(bytes(limit))) <= payload < len(seal.seal(bytes(limit + 1)))
 
 
 @in_one_test("crypto, last", product(KINDS, [1, 900, 1_000]))
 def test_batch_opens_together_and_per_packet(crypto: PacketCrypto, last: int) -> None:
-    seal = made(crypto)
+    seal = seeded_seal(crypto)
     packets = [bytes((number,)) * 1_000 for number in range(5)] + [b"~" * last]
     run = seal.seal_batch(packets)
     assert seal.open_batch(run) == packets
@@ -66,12 +66,12 @@ def test_batch_opens_together_and_per_packet(crypto: PacketCrypto, last: int) ->
 def test_corrupted_packet_is_rejected_without_affecting_next(
     crypto: PacketCrypto,
 ) -> None:
-    seal = made(crypto)
+    seal = seeded_seal(crypto)
     sealed = seal.seal(b"text" * 10)
-    for place in range(len(sealed)):
+    for position in range(len(sealed)):
         damaged = bytearray(sealed)
-        damaged[place] ^= 1 << place % 8
-        for wrong in (bytes(damaged), sealed[:place]):
+        damaged[position] ^= 1 << position % 8
+        for wrong in (bytes(damaged), sealed[:position]):
             with pytest.raises(WireError):
                 seal.open(wrong)
     assert seal.open(sealed) == b"text" * 10
@@ -81,7 +81,7 @@ def test_corrupted_packet_is_rejected_without_affecting_next(
 def test_damaged_batch_is_rejected_without_affecting_next(
     crypto: PacketCrypto,
 ) -> None:
-    seal = made(crypto)
+    seal = seeded_seal(crypto)
     packets = [bytes((number,)) * 100 for number in range(3)]
     run = seal.seal_batch(packets)
     damaged = bytearray(run.data)
@@ -94,10 +94,10 @@ def test_damaged_batch_is_rejected_without_affecting_next(
 
 def test_invalid_padding_is_rejected() -> None:
     crypto = PacketCrypto("aes128", "sha1", KEY)
-    seal = made(crypto)
-    good = seal_as_others(crypto, bytes(31), bytes(16))
+    seal = seeded_seal(crypto)
+    good = reference_seal(crypto, bytes(31), bytes(16))
     body = good[:16] + good[16:32] + good[16:32]  # the last block decrypts to garbage
-    forged = seal_as_others(PacketCrypto("none", "sha1", KEY), body, b"")
+    forged = reference_seal(PacketCrypto("none", "sha1", KEY), body, b"")
     with pytest.raises(WireError, match="padding"):
         seal.open(forged)
     assert seal.open_batch(DatagramBatch(forged + good, len(forged))) is None
@@ -108,11 +108,11 @@ def test_invalid_padding_is_rejected() -> None:
 def test_random_packet_is_rejected(packet: bytes) -> None:
     for crypto in PROTECTED:
         with pytest.raises(WireError):
-            made(crypto).open(packet)
+            seeded_seal(crypto).open(packet)
 
 
 @pytest.mark.parametrize(
-    ("cipher", "name", "key", "says"),
+    ("cipher", "name", "key", "expected"),
     [
         ("aes256", "none", KEY, "requires a hash"),
         ("aes512", "sha1", KEY, "cipher 'aes512'"),
@@ -122,9 +122,9 @@ def test_random_packet_is_rejected(packet: bytes) -> None:
     ],
 )
 def test_invalid_crypto_settings_are_rejected(
-    cipher: str, name: str, key: bytes, says: str
+    cipher: str, name: str, key: bytes, expected: str
 ) -> None:
-    with pytest.raises(UsageError, match=says):
+    with pytest.raises(UsageError, match=expected):
         PacketCrypto(cipher, name, key)
 
 

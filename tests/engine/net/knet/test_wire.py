@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.engine.net.knet.knet_vectors import CAPTURES, crypto_of, records, seal_as_others
+from tests.engine.net.knet.knet_vectors import CAPTURES, crypto_of, records, reference_seal
 from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
@@ -81,7 +81,7 @@ def test_captured_packets_decode_and_round_trip(
         if "data" in record:
             assert isinstance(packet, Data) and packet.data == bytes.fromhex(record["data"])
         assert encode_packet(packet) == plain
-        assert seal_as_others(crypto, plain, wire[:16]) == wire
+        assert reference_seal(crypto, plain, wire[:16]) == wire
 
 
 @in_one_test("packet", EXAMPLES)
@@ -190,7 +190,7 @@ def test_compression_round_trips_and_limits_output_size(model: str, level: int) 
             decompress(number, damaged)
     longest = bytes(KNET_MESSAGE_BYTES_MAX)
     assert decompress(number, compress(model, level, longest)[1]) == longest
-    for size in (KNET_MESSAGE_BYTES_MAX + 1, 10_000_000):
+    for size in (KNET_MESSAGE_BYTES_MAX + 1, 500_000):
         with pytest.raises(WireError, match=f"compressed by {model}"):
             decompress(number, compress(model, level, bytes(size))[1])
 

@@ -46,7 +46,7 @@ class World:
         paths: dict[int, Path] | None = None,
         *,
         is_idle: bool = False,
-        yields: bool = False,
+        pings_second: bool = False,
     ) -> None:
         """Create the links. If `is_idle` is set, only heartbeats are sent to the peer."""
         self.now = Nanos(1_000 * SECOND)
@@ -56,7 +56,7 @@ class World:
             mtu_bytes=mtu_bytes,
             mtu_interval_ns=30 * SECOND,
             now=self.now,
-            yields=yields,
+            pings_second=pings_second,
         )
         self.paths = paths or {one.number: Path() for one in plans}
         self.alive = True
@@ -65,7 +65,7 @@ class World:
         """Whether reports are sent along with the pings."""
         self.changes: list[tuple[float, int, bool]] = []
         self.sizes: list[tuple[float, int, int]] = []
-        self.sizes_seen: set[tuple[int, ...]] = set()
+        self.payloads_seen: set[tuple[int, ...]] = set()
         self.expired = 0
         self._created_at = self.now
         self._way: list[tuple[Nanos, int, int, int]] = []
@@ -88,12 +88,12 @@ class World:
         """Send the queued probes and record link state changes."""
         for probe in self.links.take_probes():
             if self.has_changed_report:
-                self.links.stay_awake(probe.link)
+                self.links.keep_active(probe.link)
             self._handlers(probe)
         for link, is_up in self.links.take_changes():
             self.changes.append((self.seconds, link, is_up))
             assert self.links.is_up(link) is is_up
-        self.sizes_seen.add(self.payloads())
+        self.payloads_seen.add(self.payloads())
 
     def _handlers(self, probe: Probe) -> None:
         path = self.paths[probe.link]
@@ -121,10 +121,10 @@ class World:
         while True:
             deadline = self.links.deadline
             arrival = self._way[0][0] if self._way else None
-            dues = [due for due in (deadline, arrival) if due is not None]
-            if not dues or min(dues) > end:
+            deadlines = [due for due in (deadline, arrival) if due is not None]
+            if not deadlines or min(deadlines) > end:
                 break
-            self.now = min(dues)
+            self.now = min(deadlines)
             if arrival == self.now:
                 _, _, link, time_ns = heapq.heappop(self._way)
                 if self.paths[link].back:
@@ -134,7 +134,7 @@ class World:
             self.settle()
         self.now = end
 
-    def stand_still(self, seconds: float, *, reads_first: bool = False) -> None:
+    def pause_process(self, seconds: float, *, reads_first: bool = False) -> None:
         """Pause the process, then handle buffered pongs after the timers or, optionally, before."""
         self.now = Nanos(self.now + int(seconds * SECOND))
         self._way = [(max(at, self.now), *rest) for at, *rest in self._way]  # type: ignore[misc] # mypy loses the types of starred items

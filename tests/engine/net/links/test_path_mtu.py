@@ -1,18 +1,18 @@
 """Tests for path MTU discovery and black hole detection."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.net.links.paths import Path, World, plan
-from tests.support.cases import in_one_test
+from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.path_mtu import STEP_BYTES, PathMtu
 
 
-def world(path: Path, mtu_bytes: int = 0) -> World:
+def make_world(path: Path, mtu_bytes: int = 0) -> World:
     return World([plan(0)], mtu_bytes=mtu_bytes, paths={0: path}).adopt()
 
 
@@ -20,68 +20,68 @@ def world(path: Path, mtu_bytes: int = 0) -> World:
 def test_interface_limit_is_found_in_one_round_trip(
     limit: int,
 ) -> None:
-    one = world(Path(carries=limit, limit=limit))
-    assert one.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
-    one.run(0.001)
-    assert one.payloads() == (limit,)
+    world = make_world(Path(carries=limit, limit=limit))
+    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
+    world.run(0.001)
+    assert world.payloads() == (limit,)
 
 
 @in_one_test("carries", [1_472, 1_452, 1_232, 1_200, 4_000, 8_971])
 def test_narrower_path_is_found_by_bisection(
     carries: int,
 ) -> None:
-    one = world(Path(carries=carries, limit=8_972))
-    one.run(8)
-    assert carries - STEP_BYTES < one.payloads()[0] <= carries
-    assert one.links.is_up(0) and one.changes == [(0.0, 0, True)]
+    world = make_world(Path(carries=carries, limit=8_972))
+    world.run(8)
+    assert carries - STEP_BYTES < world.payloads()[0] <= carries
+    assert world.links.is_up(0) and world.changes == [(0.0, 0, True)]
 
 
 def test_growth_is_probed_once_per_interval() -> None:
-    one = world(Path(carries=1_472, limit=8_972))
-    one.run(20)
-    one.sizes.clear()
-    one.run(30)
-    larger = [size for _, _, size in one.sizes if size > 1_472]
-    assert len(larger) == 6 and set(larger) == {8_972, one.payloads()[0] + STEP_BYTES}
+    world = make_world(Path(carries=1_472, limit=8_972))
+    world.run(20)
+    world.sizes.clear()
+    world.run(30)
+    larger = [size for _, _, size in world.sizes if size > 1_472]
+    assert len(larger) == 6 and set(larger) == {8_972, world.payloads()[0] + STEP_BYTES}
 
 
 def test_path_growth_is_found_at_next_interval() -> None:
     path = Path(carries=1_472, limit=8_972)
-    one = world(path)
-    one.run(20)
+    world = make_world(path)
+    world.run(20)
     path.carries = 5_000
-    one.run(40)
-    assert 5_000 - STEP_BYTES < one.payloads()[0] <= 5_000
+    world.run(40)
+    assert 5_000 - STEP_BYTES < world.payloads()[0] <= 5_000
 
 
 def test_black_hole_falls_back_to_minimum_and_searches_again() -> None:
     path = Path(carries=8_972, limit=8_972)
-    one = world(path)
-    one.run(5)
-    assert one.payloads() == (8_972,)
+    world = make_world(path)
+    world.run(5)
+    assert world.payloads() == (8_972,)
     path.carries = 1_472
-    one.run(0.7)
-    assert one.payloads()[0] <= 1_472
-    one.run(8)
-    assert 1_472 - STEP_BYTES < one.payloads()[0] <= 1_472
-    assert one.changes == [(0.0, 0, True)]
+    world.run(0.7)
+    assert world.payloads()[0] <= 1_472
+    world.run(8)
+    assert 1_472 - STEP_BYTES < world.payloads()[0] <= 1_472
+    assert world.changes == [(0.0, 0, True)]
 
 
 def test_unconfirmed_size_is_rechecked_on_idle_link() -> None:
     path = Path(carries=8_972, limit=8_972)
-    one = World([plan(0)], paths={0: path}, is_idle=True).adopt()
-    one.run(0.001)
-    assert one.payloads() == (8_972,)
+    world = World([plan(0)], paths={0: path}, is_idle=True).adopt()
+    world.run(0.001)
+    assert world.payloads() == (8_972,)
     path.carries = 1_472
-    one.run(1)
-    assert one.payloads()[0] <= 1_472
+    world.run(1)
+    assert world.payloads()[0] <= 1_472
 
 
 def test_previous_size_is_retried_first_after_lost_checks() -> None:
     path = Path(carries=1_472, limit=8_972)
-    one = world(path)
-    one.run(20)
-    (found,) = one.payloads()
+    world = make_world(path)
+    world.run(20)
+    (found,) = world.payloads()
     lost: list[int] = []
 
     def lose(count: int, size: int) -> bool:
@@ -90,46 +90,46 @@ def test_previous_size_is_retried_first_after_lost_checks() -> None:
         return count in lost
 
     path.lose = lose
-    one.sizes_seen.clear()
-    one.run(1)
-    assert len(lost) == 2 and one.sizes_seen == {(found,), (SECURE_PAYLOAD_BYTES_MIN,)}
-    assert one.payloads() == (found,)
+    world.payloads_seen.clear()
+    world.run(1)
+    assert len(lost) == 2 and world.payloads_seen == {(found,), (SECURE_PAYLOAD_BYTES_MIN,)}
+    assert world.payloads() == (found,)
 
 
 def test_occasional_lost_check_keeps_size() -> None:
     path = Path()
-    one = world(path)
-    one.run(1)
-    checks: list[int] = []
+    world = make_world(path)
+    world.run(1)
+    validator: list[int] = []
 
     def lose(count: int, size: int) -> bool:
         if size > 53:
-            checks.append(count)
-        return size > 53 and len(checks) % 2 == 0
+            validator.append(count)
+        return size > 53 and len(validator) % 2 == 0
 
     path.lose = lose
-    one.sizes_seen.clear()
-    one.run(10)
-    assert one.sizes_seen == {(1_472,)} and 40 < len(checks) < 60
+    world.payloads_seen.clear()
+    world.run(10)
+    assert world.payloads_seen == {(1_472,)} and 40 < len(validator) < 60
 
 
 def test_path_below_minimum_keeps_link_up() -> None:
-    one = world(Path(carries=1_100, limit=1_472))
-    one.run(90)
-    assert one.payloads() == (SECURE_PAYLOAD_BYTES_MIN,) and one.links.is_up(0)
-    assert len([size for _, _, size in one.sizes if size > 100]) < 60
+    world = make_world(Path(carries=1_100, limit=1_472))
+    world.run(90)
+    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,) and world.links.is_up(0)
+    assert len([size for _, _, size in world.sizes if size > 100]) < 60
 
 
 def test_fixed_mtu_is_never_probed() -> None:
-    one = world(Path(carries=1_472, limit=1_472), mtu_bytes=1_400)
-    one.run(60)
-    assert one.payloads() == (1_352,)
-    assert {size for _, _, size in one.sizes} == {53}
+    world = make_world(Path(carries=1_472, limit=1_472), mtu_bytes=1_400)
+    world.run(60)
+    assert world.payloads() == (1_352,)
+    assert {size for _, _, size in world.sizes} == {53}
 
 
 def test_fixed_mtu_is_capped_by_interface() -> None:
-    one = world(Path(limit=1_452), mtu_bytes=9_000)
-    assert one.payloads() == (1_452,)
+    world = make_world(Path(limit=1_452), mtu_bytes=9_000)
+    assert world.payloads() == (1_452,)
 
 
 def test_small_interface_limit_is_clamped() -> None:
@@ -142,35 +142,35 @@ def test_small_interface_limit_is_clamped() -> None:
 
 def test_interface_shrink_applies_at_once_and_growth_is_probed() -> None:
     path = Path(carries=8_972, limit=8_972)
-    one = world(path)
-    one.run(1)
-    one.links.limit(0, 1_472, one.now)
-    assert one.payloads() == (1_472,)
-    one.links.limit(0, 8_972, one.now)
-    one.settle()
-    one.run(0.001)
-    assert one.payloads() == (8_972,)
+    world = make_world(path)
+    world.run(1)
+    world.links.limit(0, 1_472, world.now)
+    assert world.payloads() == (1_472,)
+    world.links.limit(0, 8_972, world.now)
+    world.settle()
+    world.run(0.001)
+    assert world.payloads() == (8_972,)
 
 
 def test_unchanged_limit_triggers_no_probe() -> None:
-    one = world(Path())
-    one.run(1)
-    sent = len(one.sizes)
-    one.links.limit(0, 1_472, one.now)
-    one.settle()
-    assert len(one.sizes) == sent
+    world = make_world(Path())
+    world.run(1)
+    sent = len(world.sizes)
+    world.links.limit(0, 1_472, world.now)
+    world.settle()
+    assert len(world.sizes) == sent
 
 
 def test_link_down_resets_payload_to_minimum() -> None:
     path = Path()
-    one = world(path)
-    one.run(1)
+    world = make_world(path)
+    world.run(1)
     path.there = False
-    one.run(1)
-    assert one.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
+    world.run(1)
+    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
     path.there = True
-    one.run(1)
-    assert one.payloads() == (1_472,)
+    world.run(1)
+    assert world.payloads() == (1_472,)
 
 
 def test_no_probe_without_interface_limit() -> None:
@@ -202,13 +202,14 @@ def test_size_is_not_ruled_out_by_reordered_heartbeat() -> None:
 
 
 def test_size_is_not_ruled_out_by_long_round_trip() -> None:
-    one = world(Path(carries=8_972, limit=8_972, delay_ns=150 * MS))
-    one.run(1)
-    assert one.payloads() == (8_972,)
-    one.run(60)
-    assert one.payloads() == (8_972,) and one.changes == [(0.0, 0, True)]
+    world = make_world(Path(carries=8_972, limit=8_972, delay_ns=150 * MS))
+    world.run(1)
+    assert world.payloads() == (8_972,)
+    world.run(60)
+    assert world.payloads() == (8_972,) and world.changes == [(0.0, 0, True)]
 
 
+@settings(max_examples=examples(24))
 @given(
     carries=st.integers(SECURE_PAYLOAD_BYTES_MIN, 9_000),
     limit=st.integers(SECURE_PAYLOAD_BYTES_MIN, 9_000),
@@ -216,9 +217,9 @@ def test_size_is_not_ruled_out_by_long_round_trip() -> None:
 )
 def test_payload_never_exceeds_path_under_loss(carries: int, limit: int, loss: int) -> None:
     path = Path(carries=carries, limit=limit, lose=lambda count, _size: count * 7 % 97 < loss)
-    one = world(path)
+    world = make_world(path)
     for _ in range(7):
-        one.run(5)
-        assert SECURE_PAYLOAD_BYTES_MIN <= one.payloads()[0] <= min(carries, limit)
+        world.run(5)
+        assert SECURE_PAYLOAD_BYTES_MIN <= world.payloads()[0] <= min(carries, limit)
     if not loss:
-        assert one.payloads()[0] > min(carries, limit) - STEP_BYTES
+        assert world.payloads()[0] > min(carries, limit) - STEP_BYTES

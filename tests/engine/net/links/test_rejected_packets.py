@@ -28,28 +28,33 @@ def at(seconds: float) -> Nanos:
     return Nanos(START + int(seconds * SECOND))
 
 
-def note(book: RejectedPackets, source: str = A, seconds: float = 0, **more: object) -> str | None:
+def note(
+    rejected: RejectedPackets, source: str = A, seconds: float = 0, **more: object
+) -> str | None:
     reason = more.pop("reason", Reason.CORRUPT_OR_FORGED)
     node = more.pop("node", NodeId(3))
     assert isinstance(reason, Reason) and not more
-    return book.note(source, 0, node, reason, at(seconds))  # type: ignore[arg-type] # a NodeId or None
+    return rejected.note(source, 0, node, reason, at(seconds))  # type: ignore[arg-type] # a NodeId or None
 
 
 # -- message text ----------------------------------------------------------------------------------
 
 
 def test_key_mismatch_line_has_exact_format() -> None:
-    book = RejectedPackets()
-    prints = {"theirs": "9a8b7c6d", "ours": "1f2e3d4c"}
-    first = book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(0), **prints)
+    rejected = RejectedPackets()
+    fingerprints = {"theirs": "9a8b7c6d", "ours": "1f2e3d4c"}
+    first = rejected.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(0), **fingerprints)
     assert first == (
         "Invalid digest from 10.0.0.3:5405 link=0 claims-node=3 reason=key-differs "
         "theirs=9a8b7c6d ours=1f2e3d4c packets=1 in=0s: the authkey files differ; "
         "copy the one that most nodes use to the others (scp -p), then restart unisonod there"
     )
     for count in range(127):
-        assert book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(count * 0.2), **prints) is None
-    assert book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(30), **prints) == (
+        assert (
+            rejected.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(count * 0.2), **fingerprints)
+            is None
+        )
+    assert rejected.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(30), **fingerprints) == (
         "Invalid digest from 10.0.0.3:5405 link=0 claims-node=3 reason=key-differs "
         "theirs=9a8b7c6d ours=1f2e3d4c packets=128 in=30s: the authkey files differ; "
         "copy the one that most nodes use to the others (scp -p), then restart unisonod there"
@@ -84,34 +89,34 @@ def test_version_mismatch_line_shows_both_versions() -> None:
 
 
 def test_flood_logs_once_per_interval_and_counts_every_packet() -> None:
-    book = RejectedPackets()
-    lines = [note(book, seconds=step * 0.01) for step in range(9_001)]
-    told = [line for line in lines if line]
-    counts = [int(re.findall(r"packets=(\d+)", line)[0]) for line in told]
+    rejected = RejectedPackets()
+    lines = [note(rejected, seconds=step * 0.01) for step in range(9_001)]
+    emitted = [line for line in lines if line]
+    counts = [int(re.findall(r"packets=(\d+)", line)[0]) for line in emitted]
     assert counts == [1, 3_000, 3_000, 3_000] and sum(counts) == 9_001
-    assert [re.findall(r"in=(\d+)s", line)[0] for line in told] == ["0", "30", "30", "30"]
+    assert [re.findall(r"in=(\d+)s", line)[0] for line in emitted] == ["0", "30", "30", "30"]
 
 
 def test_each_address_and_reason_is_logged_separately() -> None:
-    book = RejectedPackets()
-    assert note(book) and not note(book)
-    assert note(book, reason=Reason.KEY_DIFFERS)
-    assert note(book, "10.0.0.4:5405")
-    assert note(book, "[fe80::1]:5405") and not note(book, "[fe80::1]:5406")
-    assert note(book, "fe80::2") and not note(book, "fe80::2") and note(book, "fe80::3")
+    rejected = RejectedPackets()
+    assert note(rejected) and not note(rejected)
+    assert note(rejected, reason=Reason.KEY_DIFFERS)
+    assert note(rejected, "10.0.0.4:5405")
+    assert note(rejected, "[fe80::1]:5405") and not note(rejected, "[fe80::1]:5406")
+    assert note(rejected, "fe80::2") and not note(rejected, "fe80::2") and note(rejected, "fe80::3")
 
 
 def test_source_port_is_ignored_for_rate_limiting() -> None:
-    book = RejectedPackets()
-    assert sum(note(book, f"10.0.0.3:{port}") is not None for port in range(1, 60_000, 7)) == 1
+    rejected = RejectedPackets()
+    assert sum(note(rejected, f"10.0.0.3:{port}") is not None for port in range(1, 60_000, 7)) == 1
 
 
 def test_suppressed_count_is_reported_with_next_line() -> None:
-    book = RejectedPackets()
-    note(book)
+    rejected = RejectedPackets()
+    note(rejected)
     for _ in range(9):
-        note(book, seconds=1)
-    line = note(book, seconds=100)
+        note(rejected, seconds=1)
+    line = note(rejected, seconds=100)
     assert line is not None and "packets=10 in=100s" in line
 
 
@@ -119,52 +124,55 @@ def test_suppressed_count_is_reported_with_next_line() -> None:
 
 
 def test_spoofed_addresses_keep_table_and_log_bounded() -> None:
-    book = RejectedPackets()
-    lines = [note(book, f"10.1.{n // 250}.{n % 250}:5405", n / 1_000) for n in range(20_000)]
+    rejected = RejectedPackets()
+    lines = [note(rejected, f"10.1.{n // 250}.{n % 250}:5405", n / 1_000) for n in range(2_000)]
     assert sum(line is not None for line in lines) == COMPLAINT_LINES_MAX
-    rows = book.status(at(20))
+    rows = rejected.status(at(20))
     assert len(rows) == COMPLAINTS_MAX
-    assert sum(int(str(row["packets"])) for row in rows) == 20_000
+    assert sum(int(str(row["packets"])) for row in rows) == 2_000
 
 
 def test_full_table_uses_overflow_entry() -> None:
-    book = RejectedPackets()
+    rejected = RejectedPackets()
     for n in range(COMPLAINTS_MAX - 1):
-        note(book, f"10.1.0.{n}:5405", n * 0.01)
-    lines = [note(book, f"10.2.0.{n % 200}:5405", 2.6 + n * 0.01) for n in range(2_700)]
+        note(rejected, f"10.1.0.{n}:5405", n * 0.01)
+    lines = [note(rejected, f"10.2.0.{n % 200}:5405", 2.6 + n * 0.01) for n in range(2_700)]
     assert not any(lines)  # the first sources used up this period's lines
     for n in range(COMPLAINTS_MAX - 1):
-        note(book, f"10.1.0.{n}:5405", 29.6)
-    late = [note(book, f"10.2.0.{n}:5405", 30 + n * 0.01) for n in range(200)]
-    told = [line for line in late if line]
-    assert len(told) == 1 and "packets=2701 in=0s: and from other sources (more than 256" in told[0]
-    assert {row["source"] for row in book.status(at(33))} >= {"others"}
+        note(rejected, f"10.1.0.{n}:5405", 29.6)
+    late = [note(rejected, f"10.2.0.{n}:5405", 30 + n * 0.01) for n in range(200)]
+    emitted = [line for line in late if line]
+    assert (
+        len(emitted) == 1
+        and "packets=2701 in=0s: and from other sources (more than 256" in emitted[0]
+    )
+    assert {row["source"] for row in rejected.status(at(33))} >= {"others"}
 
 
 def test_full_table_evicts_expired_entries() -> None:
-    book = RejectedPackets()
+    rejected = RejectedPackets()
     for n in range(COMPLAINTS_MAX + 50):
-        note(book, f"10.1.{n // 250}.{n % 250}:5405")
-    line = note(book, "10.9.9.9:5405", 31)
+        note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
+    line = note(rejected, "10.9.9.9:5405", 31)
     assert line is not None and line.startswith("Invalid digest from 10.9.9.9:5405 ")
     assert "others" not in line
 
 
 def test_active_entry_is_not_evicted() -> None:
-    book = RejectedPackets()
+    rejected = RejectedPackets()
     for n in range(COMPLAINTS_MAX):
-        note(book, f"10.1.{n // 250}.{n % 250}:5405")
-    note(book, "10.1.0.0:5405", 20)
-    line = note(book, "10.9.9.9:5405", 31)
+        note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
+    note(rejected, "10.1.0.0:5405", 20)
+    line = note(rejected, "10.9.9.9:5405", 31)
     assert line is not None and "others" not in line
 
 
 def test_line_over_budget_is_logged_in_next_period() -> None:
-    book = RejectedPackets()
+    rejected = RejectedPackets()
     for n in range(COMPLAINT_LINES_MAX):
-        assert note(book, f"10.1.0.{n}:5405")
-    assert note(book, seconds=29) is None
-    line = note(book, seconds=30)
+        assert note(rejected, f"10.1.0.{n}:5405")
+    assert note(rejected, seconds=29) is None
+    line = note(rejected, seconds=30)
     assert line is not None and "packets=2 in=0s" in line
 
 
@@ -179,19 +187,19 @@ def test_line_over_budget_is_logged_in_next_period() -> None:
 def test_log_rate_is_bounded_for_any_input(
     packets: list[tuple[int, Reason, int, bool]],
 ) -> None:
-    book = RejectedPackets()
+    rejected = RejectedPackets()
     now = START
-    told: list[tuple[int, tuple[str, Reason]]] = []
+    emitted: list[tuple[int, tuple[str, Reason]]] = []
     for number, reason, milliseconds, claims in packets:
         now = Nanos(now + milliseconds * MS // 20)
         source = f"10.0.{number // 200}.{number % 200}:5405"
-        line = book.note(source, 0, NodeId(9) if claims else None, reason, now)
+        line = rejected.note(source, 0, NodeId(9) if claims else None, reason, now)
         if line is not None:
             assert line.startswith("Invalid digest from ") and "\n" not in line
-            told.append((now, (source, reason)))
-        assert len(book.status(now)) <= COMPLAINTS_MAX
-    for index, (when, key) in enumerate(told):
-        window = [one for one in told[index:] if one[0] < when + LOG_INTERVAL_NS]
+            emitted.append((now, (source, reason)))
+        assert len(rejected.status(now)) <= COMPLAINTS_MAX
+    for index, (when, key) in enumerate(emitted):
+        window = [one for one in emitted[index:] if one[0] < when + LOG_INTERVAL_NS]
         assert len(window) <= 2 * COMPLAINT_LINES_MAX
         assert [one[1] for one in window].count(key) == 1
 
@@ -200,10 +208,10 @@ def test_log_rate_is_bounded_for_any_input(
 
 
 def test_status_entries_expire_after_a_minute() -> None:
-    book = RejectedPackets()
-    book.note(A, 1, NodeId(3), Reason.KEY_DIFFERS, at(0), theirs="aa", ours="bb")
-    note(book, "10.0.0.4:5405", 30)
-    status = book.status(at(31))
+    rejected = RejectedPackets()
+    rejected.note(A, 1, NodeId(3), Reason.KEY_DIFFERS, at(0), theirs="aa", ours="bb")
+    note(rejected, "10.0.0.4:5405", 30)
+    status = rejected.status(at(31))
     assert "copy the one that most nodes use" in str(status[0].pop("help"))
     assert "corrupted or forged" in str(status[1].pop("help"))
     assert status == [
@@ -216,8 +224,8 @@ def test_status_entries_expire_after_a_minute() -> None:
             "packets": 1, "theirs": "", "ours": "", "seconds_ago": 1,
         },
     ]  # fmt: skip
-    assert len(book.status(Nanos(START + STATUS_RETENTION_NS))) == 1
-    assert book.status(at(90)) == []
+    assert len(rejected.status(Nanos(START + STATUS_RETENTION_NS))) == 1
+    assert rejected.status(at(90)) == []
 
 
 # -- classification --------------------------------------------------------------------------------

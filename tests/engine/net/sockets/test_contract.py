@@ -8,11 +8,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
+from tests.support.cases import examples
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
@@ -145,7 +146,7 @@ async def _check_unknown_node_is_counted_and_dropped(factory: Factory) -> None:
     with contextlib.closing(factory()) as ring:
         ring.transports[0].send_to(NodeId(99), b"token")
         assert ring.transports[0].counters.send_errors == 1
-        assert [marked.event for marked in ring.inboxes[0].log_events] == [LogEvent.TARGET_UNKNOWN]
+        assert [entry.event for entry in ring.inboxes[0].log_events] == [LogEvent.TARGET_UNKNOWN]
 
 
 async def _check_discard_throws_away_what_waits(factory: Factory) -> None:
@@ -221,25 +222,25 @@ async def test_token_is_passed_on_after_earlier_multicasts():
 async def test_unlisted_source_is_dropped_and_logged_once(transport):
     with (
         contextlib.closing(open_ring(LOOPBACK, transport)) as ring,
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger,
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider,
     ):
-        stranger.bind((f"{LOOP}.0.99", 0))
+        outsider.bind((f"{LOOP}.0.99", 0))
         for data in (b"injected", b"again"):
-            stranger.sendto(data, (LOOPBACK[1], PORT))
+            outsider.sendto(data, (LOOPBACK[1], PORT))
         ring.transports[0].send_to(NodeId(2), b"genuine")
         assert await ring.inboxes[1].wait_for(1) == [(1, b"genuine")]
         assert ring.transports[1].counters.unlisted == 2
-        assert [marked.text for marked in ring.inboxes[1].log_events] == [f"{LOOP}.0.99"]
+        assert [entry.text for entry in ring.inboxes[1].log_events] == [f"{LOOP}.0.99"]
 
 
 async def test_allowed_unlisted_source_is_passed_on_without_node_id():
     allowing = replace(UNICAST, block_unlisted_ips=False)
     with (
         contextlib.closing(open_ring(LOOPBACK, allowing)) as ring,
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger,
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider,
     ):
-        stranger.bind((f"{LOOP}.0.99", 0))
-        stranger.sendto(b"hello", (LOOPBACK[1], PORT))
+        outsider.bind((f"{LOOP}.0.99", 0))
+        outsider.sendto(b"hello", (LOOPBACK[1], PORT))
         assert await ring.inboxes[1].wait_for(1) == [(None, b"hello")]
 
 
@@ -280,7 +281,7 @@ async def test_batch_falls_back_to_single_sends_without_gso(enter, namespace):
             await ring.inboxes[1].wait_for(10)
             assert ring.inboxes[1].payloads(1) == ring.inboxes[2].payloads(1) == sent
             assert ring.transports[0].counters.batches_sent == 0
-            assert [marked.event for marked in ring.inboxes[0].log_events] == [
+            assert [entry.event for entry in ring.inboxes[0].log_events] == [
                 LogEvent.SEGMENTATION_REFUSED
             ]
     finally:
@@ -305,8 +306,8 @@ async def test_multicast_resumes_after_interface_is_recreated(
         ring = open_ring(addresses, transport)
         with contextlib.closing(ring):
             make()
-            for each in ring.transports:
-                each._poll()
+            for item in ring.transports:
+                item._poll()
             ring.transports[0].send_all([b"hello"])
             assert await ring.inboxes[1].wait_for(1) == [(1, b"hello")]
 
@@ -336,7 +337,7 @@ async def test_missing_route_is_counted_and_logged(enter):
     with contextlib.closing(node):
         node.send_to(NodeId(2), b"token")
         assert node.counters.send_errors == 1
-        assert [marked.event for marked in inbox.log_events] == [LogEvent.SEND_FAILED]
+        assert [entry.event for entry in inbox.log_events] == [LogEvent.SEND_FAILED]
         assert "10.99.0.1" in inbox.log_events[0].text
 
 
@@ -345,14 +346,14 @@ async def test_readdressed_node_is_reachable_and_recognised(transport):
     moved = (LOOPBACK[0], f"{LOOP}.0.77", LOOPBACK[2])
     node = open_node(1, LOOPBACK, transport, inbox := Inbox())
     with contextlib.closing(node):
-        other = open_node(2, moved, transport, heard := Inbox())
+        other = open_node(2, moved, transport, on_received := Inbox())
         with contextlib.closing(other):
-            for nobody in ((1, 0), (9, 0), (2, 1)):
-                node.readdress(NodeId(nobody[0]), nobody[1], f"{LOOP}.0.88")
+            for unknown in ((1, 0), (9, 0), (2, 1)):
+                node.readdress(NodeId(unknown[0]), unknown[1], f"{LOOP}.0.88")
             node.readdress(NodeId(2), 0, f"{LOOP}.0.77")
             node.send_to(NodeId(2), b"token")
             node.send_all([b"message"])
-            assert {data for _, data in await heard.wait_for(2)} == {b"token", b"message"}
+            assert {data for _, data in await on_received.wait_for(2)} == {b"token", b"message"}
             other.send_to(NodeId(1), b"answer")
             assert await inbox.wait_for(1) == [(2, b"answer")]
         node.announce_shutdown()
@@ -379,6 +380,7 @@ async def test_unknown_transport_error_lists_allowed_values():
 
 
 @given(st.lists(st.integers(0, 70_000) | st.sampled_from([1, 1400, 1400, 1400]), max_size=300))
+@settings(max_examples=examples(40))
 def test_make_batches_preserves_order_and_limits(sizes):
     datagrams = [bytes(size) for size in sizes]
     runs = make_batches(datagrams)

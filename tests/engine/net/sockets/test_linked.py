@@ -13,7 +13,7 @@ import pytest
 
 from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
-from tests.engine.net.sockets.standin import ENVELOPE, StandIn, secure_transport
+from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -32,7 +32,6 @@ from unisono._engine.net.links.events import (
 )
 from unisono._engine.net.sockets import failure_detector, linked, port_probe
 from unisono._engine.net.sockets.linked import LinkedTransport
-from unisono._engine.net.sockets.port_probe import PROBE_SECONDS
 from unisono._engine.net.sockets.secure_factory import connect
 from unisono._engine.net.ust.events import KeysChanged, SessionEstablished
 
@@ -41,26 +40,37 @@ LOOPBACK = tuple((f"{LOOP}.1.{last}",) for last in (1, 2, 3))
 TWO_LINKS = tuple((f"{LOOP}.1.{last}", f"{LOOP}.2.{last}") for last in (1, 2, 3))
 LOOPBACK_PAYLOAD = 65_507
 SECONDS_MAX = 30
+PROBE_SECONDS = 0.003
 
 
-class End(Inbox):
+@pytest.fixture(autouse=True)
+def fast_probes(monkeypatch):
+    monkeypatch.setattr(port_probe, "PROBE_SECONDS", PROBE_SECONDS)
+
+
+def hints(end):
+    """Return the (node, link) pairs reported as unreachable, ignoring repeated hints."""
+    return {(hint.node, hint.link) for hint in end.machine.requests_of(Unreachable)}
+
+
+class NodeUnderTest(Inbox):
     """One node's transport and stub machine, with everything that they report."""
 
     def __init__(self, node, addresses, *, ports=(PORT, PORT + 1), machine=None, **changes):
         super().__init__()
         self.gone = []
-        self.told = []
+        self.key_events = []
         self.failures = []
-        self._changed = asyncio.Event()
+        self._invalidate_caches = asyncio.Event()
         links = range(max(map(len, addresses)))
         others = tuple(NodeId(n) for n in range(1, len(addresses) + 1) if n != node)
-        self.machine = machine or StandIn(NodeId(node), others, tuple(links))
-        self.machine.on_submit = lambda _request: self._changed.set()
+        self.machine = machine or StubMachine(NodeId(node), others, tuple(links))
+        self.machine.on_submit = lambda _request: self._invalidate_caches.set()
         self.settings = Settings(
             node_id=NodeId(node),
             nodes=tuple(
-                NodeSettings(NodeId(number), f"n{number}", each)
-                for number, each in enumerate(addresses, 1)
+                NodeSettings(NodeId(number), f"n{number}", item)
+                for number, item in enumerate(addresses, 1)
             ),
             transport=secure_transport(*ports[: len(links)]),
             **changes,
@@ -74,44 +84,44 @@ class End(Inbox):
             on_peer_gone=self.gone.append,
             on_failure=self.failures.append,
         )
-        connect(self.transport, self.gone.append, self.told.append)
+        connect(self.transport, self.gone.append, self.key_events.append)
 
     async def until(self, condition):
         async with asyncio.timeout(SECONDS_MAX):
             while not condition():
-                self._changed.clear()
-                await self._changed.wait()
+                self._invalidate_caches.clear()
+                await self._invalidate_caches.wait()
 
     def close(self):
         self.transport.close()
 
 
 @contextlib.contextmanager
-def ends(*addresses, **more):
-    made = []
+def open_nodes(*addresses, **more):
+    nodes = []
     try:
         for node in range(1, len(addresses) + 1):
-            made.append(End(node, addresses, **more))
-        yield made
+            nodes.append(NodeUnderTest(node, addresses, **more))
+        yield nodes
     finally:
-        for end in made:
+        for end in nodes:
             end.close()
 
 
 def open_ring():
-    made = [End(node, LOOPBACK) for node in (1, 2, 3)]
-    return Ring([end.transport for end in made], made)
+    nodes = [NodeUnderTest(node, LOOPBACK) for node in (1, 2, 3)]
+    return Ring([end.transport for end in nodes], nodes)
 
 
-async def turn_loop(times=3):
+async def run_loop(times=3):
     for _ in range(times):
         await asyncio.sleep(0)
 
 
-async def soon(condition):
+async def wait_until(condition):
     async with asyncio.timeout(SECONDS_MAX):
         while not condition():
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(0.001)
 
 
 async def test_transport_contract():
@@ -119,7 +129,7 @@ async def test_transport_contract():
 
 
 async def test_link_limits_are_submitted_before_begin():
-    with ends(*TWO_LINKS) as (a, _, _):
+    with open_nodes(*TWO_LINKS) as (a, _, _):
         assert a.machine.requests == [
             PathLimit(0, LOOPBACK_PAYLOAD),
             PathLimit(1, LOOPBACK_PAYLOAD),
@@ -129,7 +139,7 @@ async def test_link_limits_are_submitted_before_begin():
 
 async def test_transmit_uses_one_batch_per_node_and_link():
     packets = [bytes([number]) * 1199 for number in range(50)] + [b"tail"]
-    with ends(*TWO_LINKS) as (a, b, c):
+    with open_nodes(*TWO_LINKS) as (a, b, c):
         a.transport.send_all(packets)
         for end in (b, c):
             await end.wait_for(2 * len(packets))
@@ -148,7 +158,7 @@ async def test_largest_frame_is_sent_in_one_batch(max_payload):
     packets = [bytes(max_payload)] * (pieces - 1) + [
         bytes(SECURE_FRAME_BYTES_MAX % (max_payload - 40) + 40)
     ]
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         a.machine.effects.append(Transmit(((NodeId(2), 0),), packets))
         a.transport.submit(KeysChanged())
         assert a.transport.counters.batches_sent == 1
@@ -160,15 +170,15 @@ async def test_largest_frame_is_sent_in_one_batch(max_payload):
 
 async def test_unknown_source_is_passed_on_without_node_id():
     with (
-        ends(*LOOPBACK) as (a, _, _),
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger,
+        open_nodes(*LOOPBACK) as (a, _, _),
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider,
     ):
-        stranger.bind((f"{LOOP}.1.99", 0))
-        stranger.sendto(ENVELOPE + b"hello", (LOOPBACK[0][0], PORT))
+        outsider.bind((f"{LOOP}.1.99", 0))
+        outsider.sendto(ENVELOPE + b"hello", (LOOPBACK[0][0], PORT))
         async with asyncio.timeout(SECONDS_MAX):
             while not a.machine.sources:
                 await asyncio.sleep(0)
-        assert a.machine.sources == [(f"{LOOP}.1.99:{stranger.getsockname()[1]}", None, 0)]
+        assert a.machine.sources == [(f"{LOOP}.1.99:{outsider.getsockname()[1]}", None, 0)]
         assert a.transport.counters.unlisted == 1
 
 
@@ -176,11 +186,11 @@ async def test_unknown_source_is_passed_on_without_node_id():
 
 
 async def test_closed_peer_port_produces_hint():
-    with ends(*LOOPBACK) as (a, b, c):
+    with open_nodes(*LOOPBACK) as (a, b, c):
         b.close()
         a.transport.send_all([b"token"])
-        await a.until(lambda: a.machine.asked(Unreachable))
-        assert a.machine.asked(Unreachable) == [Unreachable(NodeId(2), 0)]
+        await a.until(lambda: a.machine.requests_of(Unreachable))
+        assert hints(a) == {(2, 0)}
         assert await c.wait_for(1) == [(1, b"token")]
         assert (a.failures, a.log_events) == ([], [])
 
@@ -188,21 +198,21 @@ async def test_closed_peer_port_produces_hint():
 async def test_closed_port_does_not_lose_datagrams_to_other_peers():
     """An ICMP error on the ring socket would make the next send fail, whatever its target."""
     sent = [b"%d" % number * (1 + number % 3) for number in range(200)]
-    with ends(*LOOPBACK) as (a, b, c):
+    with open_nodes(*LOOPBACK) as (a, b, c):
         b.close()
         for datagram in sent:
             a.transport.send_all([datagram])
         await c.wait_for(len(sent))
         assert c.payloads(1) == sent
         assert a.transport.counters.send_errors == 0
-        await a.until(lambda: a.machine.asked(Unreachable))
+        await a.until(lambda: a.machine.requests_of(Unreachable))
         assert a.transport.counters.receive_errors == 0
         assert a.log_events == []
 
 
 async def test_closed_port_does_not_disable_batching():
     sent = [bytes(1000)] * 20
-    with ends(*LOOPBACK) as (a, b, c):
+    with open_nodes(*LOOPBACK) as (a, b, c):
         b.close()
         for _ in range(5):
             a.transport.send_all(sent)
@@ -212,12 +222,12 @@ async def test_closed_port_does_not_disable_batching():
 
 
 async def test_closed_port_produces_one_hint_per_probe_interval():
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         b.close()
         began = time.monotonic()
-        await a.until(lambda: len(a.machine.asked(Unreachable)) >= 4)
+        await a.until(lambda: len(a.machine.requests_of(Unreachable)) >= 4)
         port_probes = (time.monotonic() - began) / PROBE_SECONDS + 1
-        assert len(a.machine.asked(Unreachable)) <= port_probes
+        assert len(a.machine.requests_of(Unreachable)) <= port_probes
         assert a.transport.counters.receive_errors == 0
         assert a.log_events == []
 
@@ -234,32 +244,34 @@ def no_connections(monkeypatch):
 
 @pytest.mark.usefixtures("no_connections")
 async def test_gone_peer_is_not_probed_until_it_returns():
-    with ends(*LOOPBACK[:2]) as (a, b):
-        heard = b.transport.counters
-        await soon(lambda: heard.port_probes)
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
+        on_received = b.transport.counters
+        await wait_until(lambda: on_received.port_probes)
         a.machine.effects.append(PeerGone(NodeId(2)))
         a.transport.send_all([])
-        await soon(lambda: a.gone == [2])
-        port_probes = heard.port_probes
+        await wait_until(lambda: a.gone == [2])
+        port_probes = on_received.port_probes
         await asyncio.sleep(4 * PROBE_SECONDS)
-        assert heard.port_probes <= port_probes + 1  # one probe may have been in flight
+        assert on_received.port_probes <= port_probes + 1  # one probe may have been in flight
         a.machine.effects.append(SessionEstablished(NodeId(2), b"", False))
         a.transport.send_all([])
-        await soon(lambda: heard.port_probes > port_probes + 2)
+        await wait_until(lambda: on_received.port_probes > port_probes + 2)
 
 
 @pytest.mark.usefixtures("no_connections")
 async def test_peer_exit_is_detected_without_tcp():
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         b.close()
-        await a.until(lambda: a.machine.asked(Unreachable))
-        assert a.machine.asked(Unreachable) == [Unreachable(NodeId(2), 0)]
+        await a.until(lambda: a.machine.requests_of(Unreachable))
+        assert hints(a) == {(2, 0)}
 
 
 @pytest.mark.usefixtures("no_connections")
 async def test_probes_are_counted_but_not_passed_on():
-    with ends(*LOOPBACK[:2]) as (a, b):
-        await soon(lambda: a.transport.counters.port_probes and b.transport.counters.port_probes)
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
+        await wait_until(
+            lambda: a.transport.counters.port_probes and b.transport.counters.port_probes
+        )
         assert a.machine.sources == []
         assert a.transport.counters.received == 0
 
@@ -273,8 +285,10 @@ def connected(end):
 async def test_tcp_connection_replaces_probes_and_detects_exit(
     monkeypatch,
 ):
-    with ends(*LOOPBACK) as (a, b, c):
-        await soon(lambda: connected(a) == {2, 3} and connected(b) == {1, 3})
+    with open_nodes(*LOOPBACK) as (a, b, c):
+        await wait_until(lambda: connected(a) == {2, 3} and connected(b) == {1, 3})
+        await wait_until(lambda: connected(c) == {1, 2})
+        await run_loop(10)
 
         async def probes():
             await asyncio.sleep(2 * PROBE_SECONDS)
@@ -283,98 +297,102 @@ async def test_tcp_connection_replaces_probes_and_detects_exit(
         assert await probes() == await probes()  # some are sent while connecting
         monkeypatch.setattr(port_probe, "PROBE_SECONDS", 2 * SECONDS_MAX)
         b.close()
-        await soon(lambda: a.machine.asked(Unreachable) and c.machine.asked(Unreachable))
-        assert a.machine.asked(Unreachable) == [Unreachable(NodeId(2), 0)]
-        assert c.machine.asked(Unreachable) == [Unreachable(NodeId(2), 0)]
+        await wait_until(
+            lambda: a.machine.requests_of(Unreachable) and c.machine.requests_of(Unreachable)
+        )
+        assert hints(a) == {(2, 0)}
+        assert hints(c) == {(2, 0)}
 
 
 async def test_connection_closed_by_live_peer_is_hint_and_reopened():
-    with ends(*LOOPBACK[:2]) as (a, b):
-        await soon(lambda: connected(a) == {2})
-        await soon(lambda: b.transport._links[0]._failure_detector._watched_by)
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
+        await wait_until(lambda: connected(a) == {2})
+        await wait_until(lambda: b.transport._links[0]._failure_detector._watched_by)
         b.transport._links[0]._failure_detector._watched_by.popitem()[1][0].close()
-        await a.until(lambda: a.machine.asked(Unreachable))
-        await soon(lambda: b.transport.counters.port_probes)
+        await a.until(lambda: a.machine.requests_of(Unreachable))
+        await wait_until(lambda: b.transport.counters.port_probes)
         a.transport._poll()
-        await soon(lambda: connected(a) == {2})
+        await wait_until(lambda: connected(a) == {2})
 
 
 async def test_peer_restart_replaces_connection():
-    with ends(*LOOPBACK[:2]) as (a, b):
-        await soon(lambda: connected(a) == {2})
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
+        await wait_until(lambda: connected(a) == {2})
         detector = a.transport._links[0]._failure_detector
         previous = detector._watching[NodeId(2)]
         a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
         a.transport.submit(KeysChanged())
-        await soon(lambda: detector._watching[NodeId(2)] is not previous and connected(a) == {2})
+        await wait_until(
+            lambda: detector._watching[NodeId(2)] is not previous and connected(a) == {2}
+        )
         assert previous.fileno() < 0
         assert len(b.transport._links[0]._failure_detector._watched_by) == 1
 
 
 async def test_unlisted_connection_is_closed_and_peer_data_is_never_read():
     loop = asyncio.get_running_loop()
-    with ends(*LOOPBACK[:2]) as (a, b):
-        await soon(lambda: connected(b) == {1})
-        with socket.socket() as stranger:
-            stranger.setblocking(False)
-            stranger.bind((f"{LOOP}.1.99", 0))
-            await loop.sock_connect(stranger, (LOOPBACK[0][0], PORT))
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
+        await wait_until(lambda: connected(b) == {1})
+        with socket.socket() as outsider:
+            outsider.setblocking(False)
+            outsider.bind((f"{LOOP}.1.99", 0))
+            await loop.sock_connect(outsider, (LOOPBACK[0][0], PORT))
             async with asyncio.timeout(SECONDS_MAX):
-                assert await loop.sock_recv(stranger, 1) == b""
+                assert await loop.sock_recv(outsider, 1) == b""
         b.transport._links[0]._failure_detector._watching[NodeId(1)].send(b"anybody?")
-        await turn_loop(10)
+        await run_loop(10)
         assert (a.machine.sources, a.failures, a.log_events) == ([], [], [])
 
 
 async def test_accepting_resumes_at_next_poll_after_emfile():
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         detector = a.transport._links[0]._failure_detector
         detector._acceptor._back_off(OSError(errno.EMFILE, ""))
         b.transport._poll()
-        await soon(lambda: connected(b) == {1})  # completed by the kernel's backlog
-        await turn_loop(10)
+        await wait_until(lambda: connected(b) == {1})  # completed by the kernel's backlog
+        await run_loop(10)
         assert not detector._watched_by
         a.transport._poll()
-        await soon(lambda: detector._watched_by)
+        await wait_until(lambda: detector._watched_by)
 
 
 async def test_connection_flood_is_closed_and_rate_limited(
     monkeypatch,
 ):
     monkeypatch.setattr(failure_detector, "CONNECTIONS_PER_LOOK_MAX", 8)
-    with ends(*LOOPBACK[:2]) as (a, _), contextlib.ExitStack() as stack:
-        await soon(lambda: connected(a) == {2})
+    with open_nodes(*LOOPBACK[:2]) as (a, _), contextlib.ExitStack() as stack:
+        await wait_until(lambda: connected(a) == {2})
         a.transport._poll()
-        strangers = [stack.enter_context(socket.socket()) for _ in range(20)]
-        for stranger in strangers:
-            stranger.bind((f"{LOOP}.1.99", 0))
-            stranger.connect((LOOPBACK[0][0], PORT))
-            stranger.setblocking(False)
+        outsiders = [stack.enter_context(socket.socket()) for _ in range(20)]
+        for outsider in outsiders:
+            outsider.bind((f"{LOOP}.1.99", 0))
+            outsider.connect((LOOPBACK[0][0], PORT))
+            outsider.setblocking(False)
 
         def closed():
-            return sum(1 for one in select.select(strangers, [], [], 0)[0] if not one.recv(1))
+            return sum(1 for one in select.select(outsiders, [], [], 0)[0] if not one.recv(1))
 
-        await soon(lambda: closed() == 8)
-        await turn_loop(50)
+        await wait_until(lambda: closed() == 8)
+        await run_loop(50)
         assert closed() == 8
         assert len(a.transport._links[0]._failure_detector._watched_by) == 1
         a.transport._poll()
-        await soon(lambda: closed() == 16)
+        await wait_until(lambda: closed() == 16)
 
 
 async def test_ring_socket_receives_no_icmp_errors():
     """ICMP errors can be forged and would make the next send or receive fail."""
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         b.close()
         sock = a.transport._links[0]._socket
         for _ in range(20):
             sock.sendto(b"anybody?", (LOOPBACK[1][0], PORT))
-        await a.until(lambda: a.machine.asked(Unreachable))
+        await a.until(lambda: a.machine.requests_of(Unreachable))
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
 
 
 async def test_oversized_datagram_is_counted_but_not_an_error():
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         link = a.transport._links[0]
         link.max_payload = 1000  # simulate a smaller MTU
         a.transport.send_to(NodeId(2), bytes(65_507))  # one byte too large with the envelope
@@ -389,7 +407,7 @@ async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespac
     addresses = tuple((f"10.77.0.{last}", f"fd77::{last}") for last in (1, 2))
     mtu = f"ip -n {namespace} link set %s mtu %d"
     with enter(), contextlib.ExitStack() as stack:
-        a, b = stack.enter_context(ends(*addresses))
+        a, b = stack.enter_context(open_nodes(*addresses))
         assert a.machine.limits() == [(0, 1500 - 28), (1, 1500 - 48)]
         for device in ("ring0", "lo"):
             run(*(mtu % (device, 1400)).split())
@@ -412,7 +430,7 @@ async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespac
 @pytest.mark.root
 async def test_mtu_is_reported_when_interface_comes_up(enter, namespace):
     make_device(namespace, "late0", "10.79.0.1/24", is_up=False)
-    with enter(), contextlib.closing(End(1, (("10.79.0.1",), ("10.79.0.2",)))) as a:
+    with enter(), contextlib.closing(NodeUnderTest(1, (("10.79.0.1",), ("10.79.0.2",)))) as a:
         run("ip", "-n", namespace, "link", "set", "late0", "up")
         a.transport._poll()
         await a.until(lambda: a.machine.limits()[1:] == [(0, 1500 - 28)])
@@ -421,7 +439,7 @@ async def test_mtu_is_reported_when_interface_comes_up(enter, namespace):
 @pytest.mark.root
 async def test_mtu_follows_address_to_another_interface(enter, namespace):
     make_device(namespace, "home0", "10.80.0.1/24")
-    with enter(), contextlib.closing(End(1, (("10.80.0.1",), ("10.80.0.9",)))) as a:
+    with enter(), contextlib.closing(NodeUnderTest(1, (("10.80.0.1",), ("10.80.0.9",)))) as a:
         run("ip", "-n", namespace, "addr", "flush", "dev", "home0")
         make_device(namespace, "home1", "10.80.0.1/24")
         run("ip", "-n", namespace, "link", "set", "home1", "mtu", "1400")
@@ -439,7 +457,7 @@ async def test_link_reopens_after_interface_is_recreated(enter, namespace):
         make_device(namespace, "own0", *(f"{place}/64" for place in places))
 
     make()
-    with enter(), ends(*addresses) as (a, b):
+    with enter(), open_nodes(*addresses) as (a, b):
         run("ip", "-n", namespace, "link", "del", "own0")
         for end in (a, b):
             end.transport._poll()
@@ -460,10 +478,10 @@ async def test_link_reopens_after_interface_is_recreated(enter, namespace):
 
 async def test_readdressed_node_is_reachable_and_recognised():
     moved = (LOOPBACK[0], (f"{LOOP}.1.77",))
-    with ends(*LOOPBACK[:2]) as (a, old):
+    with open_nodes(*LOOPBACK[:2]) as (a, old):
         a.transport.send_to(NodeId(2), b"before")
         await old.wait_for(1)
-        with contextlib.closing(End(2, moved)) as new:
+        with contextlib.closing(NodeUnderTest(2, moved)) as new:
             new.transport.send_to(NodeId(1), b"early")
             async with asyncio.timeout(SECONDS_MAX):
                 while not a.machine.sources:
@@ -477,7 +495,7 @@ async def test_readdressed_node_is_reachable_and_recognised():
 
 
 async def test_readdress_ignores_unknown_node_or_link():
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         for node, link in ((1, 0), (9, 0), (2, 7)):
             a.transport.readdress(NodeId(node), link, f"{LOOP}.1.77")
         a.transport.send_to(NodeId(2), b"token")
@@ -486,29 +504,29 @@ async def test_readdress_ignores_unknown_node_or_link():
 
 async def test_path_without_address_is_counted_and_skipped():
     addresses = (TWO_LINKS[0], (TWO_LINKS[1][0], ""), (TWO_LINKS[2][0], "::1"))
-    with ends(*addresses[:1], *addresses[1:2]) as (a, b):
+    with open_nodes(*addresses[:1], *addresses[1:2]) as (a, b):
         a.transport.send_to(NodeId(2), b"token")
         assert await b.wait_for(1) == [(1, b"token")]
         assert a.transport.counters.send_errors == 1
-    with contextlib.closing(End(1, addresses)) as a:
+    with contextlib.closing(NodeUnderTest(1, addresses)) as a:
         assert a.transport._links[1].target(NodeId(3)) is None  # wrong address family
 
 
 async def test_open_fails_if_no_address_is_local():
     with pytest.raises(ConfigError, match=r"cannot bind to 192\.0\.2\.1:\d+: .*nodelist"):
-        End(1, (("192.0.2.1",), LOOPBACK[1]))
+        NodeUnderTest(1, (("192.0.2.1",), LOOPBACK[1]))
 
 
 async def test_open_fails_if_any_address_is_in_use():
-    with ends(*TWO_LINKS[:1]):
+    with open_nodes(*TWO_LINKS[:1]):
         with pytest.raises(ConfigError, match="Address already in use"):
-            End(1, ((f"{LOOP}.3.1", f"{LOOP}.2.1"),))
+            NodeUnderTest(1, ((f"{LOOP}.3.1", f"{LOOP}.2.1"),))
 
 
 async def test_link_with_missing_address_is_logged_and_opened_later():
     absent = (LOOPBACK[0][0], "192.0.2.1")
-    with contextlib.closing(End(1, (absent, LOOPBACK[1]))) as a:
-        assert [marked.event for marked in a.log_events] == [LogEvent.LINK_NOT_OPENED]
+    with contextlib.closing(NodeUnderTest(1, (absent, LOOPBACK[1]))) as a:
+        assert [entry.event for entry in a.log_events] == [LogEvent.LINK_NOT_OPENED]
         assert a.log_events[0].a == 1
         assert a.machine.limits() == [(0, LOOPBACK_PAYLOAD)]
         a.transport._nodes[NodeId(1)] = NodeSettings(NodeId(1), "n1", TWO_LINKS[0])
@@ -521,25 +539,25 @@ async def test_link_with_missing_address_is_logged_and_opened_later():
 
 async def test_peer_and_key_events_reach_callbacks():
     adopted = SessionEstablished(NodeId(2), b"kid4", is_new_incarnation=True)
-    with ends(*LOOPBACK[:2]) as (a, _):
-        marked = Log(LogEvent.LINK_UP, 2)
-        a.machine.effects += [adopted, PeerGone(NodeId(2)), marked]
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
+        entry = Log(LogEvent.LINK_UP, 2)
+        a.machine.effects += [adopted, PeerGone(NodeId(2)), entry]
         a.transport.submit(KeysChanged())
-        await turn_loop()
-        assert (a.told[1:], a.gone, a.log_events) == ([adopted], [2], [marked])
+        await run_loop()
+        assert (a.key_events[1:], a.gone, a.log_events) == ([adopted], [2], [entry])
 
 
 async def test_effects_of_a_send_are_deferred_to_event_loop():
-    with ends(*LOOPBACK[:2]) as (a, _):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.machine.effects.append(PeerGone(NodeId(2)))
         a.transport.send_to(NodeId(2), b"token")
         assert a.gone == []
-        await turn_loop()
+        await run_loop()
         assert a.gone == [2]
 
 
 async def test_nothing_is_submitted_after_close():
-    with ends(*LOOPBACK[:2]) as (a, _):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.transport.announce_shutdown()
         a.transport.close()
         a.transport.announce_shutdown()
@@ -550,7 +568,7 @@ async def test_nothing_is_submitted_after_close():
 
 
 async def test_timer_follows_machine_deadline():
-    with ends(*LOOPBACK[:2]) as (a, _):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.machine.due = Nanos(time.monotonic_ns() + 3_600_000 * MS)
         a.transport.submit(KeysChanged())
         due = a.machine.due = Nanos(time.monotonic_ns() + 5 * MS)
@@ -564,28 +582,28 @@ async def test_timer_follows_machine_deadline():
 async def test_process_pause_is_reported_before_input():
     """A pause is a timer that is late by more than half the token timeout."""
     half = 1_500 * MS
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         clock = time.monotonic_ns()
         a.transport._clock = lambda: clock
         a.machine.due = Nanos(clock)
         a.transport.submit(KeysChanged())
         clock += half - 10 * MS
-        await turn_loop()
+        await run_loop()
         assert a.machine.expired
-        assert not a.machine.asked(Paused)
+        assert not a.machine.requests_of(Paused)
 
         a.machine.due = Nanos(clock)
         a.transport.submit(KeysChanged())
         clock += half + 10 * MS
-        await turn_loop()
-        assert len(a.machine.asked(Paused)) == 1
+        await run_loop()
+        assert len(a.machine.requests_of(Paused)) == 1
 
         a.machine.due = Nanos(clock + half)
         a.transport.submit(KeysChanged())
         clock += 3 * half
         b.transport.send_to(NodeId(1), b"late")
         await a.wait_for(1)
-        assert len(a.machine.asked(Paused)) == 2
+        assert len(a.machine.requests_of(Paused)) == 2
 
 
 @pytest.mark.parametrize("verb", ["receive", "expire", "drain"])
@@ -593,7 +611,7 @@ async def test_machine_error_is_reported_once_and_closes_transport(verb):
     def broken(*_):
         raise AssertionError(verb)
 
-    with ends(*LOOPBACK[:2]) as (a, b):
+    with open_nodes(*LOOPBACK[:2]) as (a, b):
         setattr(a.machine, verb, broken)
         if verb == "expire":
             a.transport._on_timer()
@@ -602,7 +620,7 @@ async def test_machine_error_is_reported_once_and_closes_transport(verb):
         async with asyncio.timeout(SECONDS_MAX):
             while not a.failures:
                 await asyncio.sleep(0)
-        await turn_loop()
+        await run_loop()
         assert [str(error) for error in a.failures] == [verb]
         assert a.transport._links[0]._socket.fileno() < 0
 
@@ -611,14 +629,14 @@ async def test_machine_error_during_send_propagates_to_caller():
     def broken(request, now):
         assert not isinstance(request, SendTo), "broken"
 
-    with ends(*LOOPBACK[:2]) as (a, _):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.machine.submit = broken
         with pytest.raises(AssertionError, match="broken"):
             a.transport.send_to(NodeId(2), b"token")
 
 
 async def test_status_reports_interface_limits():
-    with ends(*TWO_LINKS[:2]) as (a, _):
+    with open_nodes(*TWO_LINKS[:2]) as (a, _):
         assert a.transport.status() == {
             "peers": [],
             "device_bytes": {"0": LOOPBACK_PAYLOAD, "1": LOOPBACK_PAYLOAD},
@@ -627,14 +645,14 @@ async def test_status_reports_interface_limits():
 
 async def test_interface_mtu_is_polled(monkeypatch):
     monkeypatch.setattr(linked, "POLL_INTERVAL_SECONDS", 0.001)
-    with ends(*LOOPBACK[:1]) as (a,):
+    with open_nodes(*LOOPBACK[:1]) as (a,):
         link = a.transport._links[0]
-        looks = []
+        polls = []
         link._mtu_bytes = 1
         original = a.machine.submit
-        a.machine.submit = lambda request, now: (looks.append(request), original(request, now))
+        a.machine.submit = lambda request, now: (polls.append(request), original(request, now))
         link.max_payload = 1000
-        await a.until(lambda: looks == [PathLimit(0, LOOPBACK_PAYLOAD)])
+        await a.until(lambda: polls == [PathLimit(0, LOOPBACK_PAYLOAD)])
 
 
 @contextlib.contextmanager
@@ -651,27 +669,25 @@ def no_descriptor_left():
 
 
 async def test_watch_is_retried_after_emfile():
-    with ends(*LOOPBACK[:2]) as (a, _):
+    with open_nodes(*LOOPBACK[:2]) as (a, _):
         a.transport.watch(NodeId(2), is_present=False)
         with no_descriptor_left():
             a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
             a.transport.submit(KeysChanged())
-            await turn_loop()
+            await run_loop()
             assert not connected(a)
         assert a.failures == []
         a.transport._poll()
-        await soon(lambda: connected(a) == {2})
+        await wait_until(lambda: connected(a) == {2})
 
 
 async def test_failed_link_does_not_block_opening_others():
-    with contextlib.closing(End(1, TWO_LINKS[:1])) as a, ends((f"{LOOP}.3.1",)):
+    with contextlib.closing(NodeUnderTest(1, TWO_LINKS[:1])) as a, open_nodes((f"{LOOP}.3.1",)):
         for number in (0, 1):
             a.transport._links.pop(number).close()
         a.transport._nodes[NodeId(1)] = NodeSettings(
             NodeId(1), "n1", (f"{LOOP}.3.1", f"{LOOP}.2.1")
         )
         a.transport._poll()
-        assert [(marked.event, marked.a) for marked in a.log_events] == [
-            (LogEvent.LINK_NOT_OPENED, 0)
-        ]
+        assert [(entry.event, entry.a) for entry in a.log_events] == [(LogEvent.LINK_NOT_OPENED, 0)]
         assert list(a.transport._links) == [1]

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.engine.daemon.loopback import LOOP
-from tests.engine.net.sockets.standin import secure_transport
+from tests.engine.net.sockets.stub_machine import secure_transport
 from tests.engine.net.sockets.test_contract import Inbox
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.crypto.keys import derive
@@ -28,7 +28,7 @@ AUTHKEY = bytes(range(256))
 HELLO = b"hello"
 
 
-class End(Inbox):
+class NodeUnderTest(Inbox):
     def __init__(self, node, addresses, authkey=AUTHKEY):
         super().__init__()
         self.gone = []
@@ -37,8 +37,8 @@ class End(Inbox):
         settings = Settings(
             node_id=NodeId(node),
             nodes=tuple(
-                NodeSettings(NodeId(number), f"n{number}", each)
-                for number, each in enumerate(addresses, 1)
+                NodeSettings(NodeId(number), f"n{number}", item)
+                for number, item in enumerate(addresses, 1)
             ),
             transport=secure_transport(*ports),
         )
@@ -74,17 +74,17 @@ class End(Inbox):
 async def open_ready(addresses, enter=contextlib.nullcontext):
     """Open three nodes and wait until each has received a frame from both others."""
     with enter():
-        made = [End(node, addresses) for node in range(1, len(addresses) + 1)]
+        nodes = [NodeUnderTest(node, addresses) for node in range(1, len(addresses) + 1)]
     async with asyncio.timeout(SECONDS_MAX):
-        while any(len({node for node, _ in end.received}) < 2 for end in made):
-            for end in made:
+        while any(len({node for node, _ in end.received}) < 2 for end in nodes):
+            for end in nodes:
                 end.transport.send_all([HELLO])
             await asyncio.sleep(0.01)
-    return made
+    return nodes
 
 
-def close(made):
-    for end in made:
+def close(nodes):
+    for end in nodes:
         end.close()
 
 
@@ -97,38 +97,38 @@ async def test_frames_of_every_size_arrive_intact_and_in_order(request, addresse
     enter = request.getfixturevalue("enter") if addresses is NAMESPACE else contextlib.nullcontext
     sizes = [1, 1200, 9_000, SECURE_FRAME_BYTES_MAX, 40, SECURE_FRAME_BYTES_MAX]
     frames = [bytes([number]) * size for number, size in enumerate(sizes)]
-    made = await open_ready(addresses, enter)
+    nodes = await open_ready(addresses, enter)
     with contextlib.ExitStack() as stack:
-        stack.callback(close, made)
+        stack.callback(close, nodes)
         for turn in range(1, 21):
-            made[0].transport.send_all(frames)
+            nodes[0].transport.send_all(frames)
             async with asyncio.timeout(SECONDS_MAX):
-                while any(len(end.genuine(1)) < turn * len(frames) for end in made[1:]):
+                while any(len(end.genuine(1)) < turn * len(frames) for end in nodes[1:]):
                     await asyncio.sleep(0)
-        for end in made[1:]:
+        for end in nodes[1:]:
             assert end.genuine(1) == frames * 20
 
 
 async def test_peer_shutdown_is_noticed_immediately():
-    made = await open_ready(ONE_LINK)
+    nodes = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
-        stack.callback(close, made)
-        made[2].transport.announce_shutdown()
-        made[2].close()
+        stack.callback(close, nodes)
+        nodes[2].transport.announce_shutdown()
+        nodes[2].close()
         async with asyncio.timeout(SECONDS_MAX):
-            while not (made[0].gone == made[1].gone == [3]):
+            while not (nodes[0].gone == nodes[1].gone == [3]):
                 await asyncio.sleep(0.001)
 
 
 async def test_peer_crash_is_detected_before_silence_timeout(monkeypatch):
     monkeypatch.setattr("unisono._engine.net.ust.peer.SILENCE_NS", 2 * SECONDS_MAX * SECOND)
-    made = await open_ready(ONE_LINK)
+    nodes = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
-        stack.callback(close, made)
-        made[2].close()
-        made[0].transport.send_to(NodeId(3), b"token")
+        stack.callback(close, nodes)
+        nodes[2].close()
+        nodes[0].transport.send_to(NodeId(3), b"token")
         async with asyncio.timeout(SECONDS_MAX):
-            while made[0].gone != [3]:
+            while nodes[0].gone != [3]:
                 await asyncio.sleep(0.001)
 
 

@@ -50,7 +50,7 @@ class SharedSecret:
 
 
 @dataclass
-class Loot:
+class Findings:
     """The numbers of packets seen and decrypted, by type, and their contents."""
 
     seen: dict[PacketType, int] = field(default_factory=lambda: dict.fromkeys(PacketType, 0))
@@ -70,55 +70,55 @@ class OutstandingHello:
     state: Handshake
 
 
-class Thief:
+class Attacker:
     """An attacker with the authkey and, optionally, further secrets."""
 
-    def __init__(self, authkey: bytes, cluster: str, more: Iterable[bytes] = ()) -> None:
+    def __init__(self, authkey: bytes, cluster: str, secrets: Iterable[bytes] = ()) -> None:
         self.keys = derive(authkey, cluster)
         self._cluster = cluster
-        self._guesses = dict.fromkeys(more)
-        self._guesses |= dict.fromkeys(_obvious(authkey, self.keys))
-        self._greetings: list[OutstandingHello] = []
+        self._guesses = dict.fromkeys(secrets)
+        self._guesses |= dict.fromkeys(_obvious_guesses(authkey, self.keys))
+        self._hellos: list[OutstandingHello] = []
         self._sessions: dict[tuple[int, NodeId], AESGCM] = {}
         self._sender_keys: dict[tuple[NodeId, int], AESGCM] = {}
-        self.loot = Loot()
+        self.findings = Findings()
 
-    def rob(self, recorded: Iterable[bytes]) -> Loot:
+    def attack(self, recorded: Iterable[bytes]) -> Findings:
         """Decrypt as many of the recorded packets as possible."""
         packets: dict[PacketType, list[tuple[Header, bytes]]] = {kind: [] for kind in PacketType}
         for packet in dict.fromkeys(recorded):
             header = decode_header(packet)
             packets[header.type].append((header, packet))
-            self.loot.seen[header.type] += 1
+            self.findings.seen[header.type] += 1
         for header, packet in packets[PacketType.HELLO]:
-            self._rob_hello(header, packet)
+            self._attack_hello(header, packet)
         for header, packet in packets[PacketType.ANSWER]:
-            self._rob_answer(header, packet)
+            self._attack_answer(header, packet)
         for header, packet in packets[PacketType.PAIR]:
-            self._rob_pair(header, packet)
-        for header, packet in _wholes(packets[PacketType.GROUP]):
-            self._rob_group(header, packet)
-        return self.loot
+            self._attack_pair(header, packet)
+        for header, packet in _reassembled(packets[PacketType.GROUP]):
+            self._attack_group(header, packet)
+        return self.findings
 
     # -- handshakes --------------------------------------------------------------------------------
 
-    def _rob_hello(self, header: Header, packet: bytes) -> None:
+    def _attack_hello(self, header: Header, packet: bytes) -> None:
         hello = decode_hello(packet)
         self._check_mac(packet)
-        ends = header.sender.to_bytes(4, "big") + hello.destination.to_bytes(4, "big")
-        prologue = b"unisono/ust1\0" + self._cluster.encode() + b"\0" + ends + self.keys.kid
+        open_nodes = header.sender.to_bytes(4, "big") + hello.destination.to_bytes(4, "big")
+        prologue = b"unisono/ust1\0" + self._cluster.encode() + b"\0" + open_nodes + self.keys.kid
         state = Handshake(initiator=False, psk=self.keys.psk, prologue=prologue)
         payload, _ = decode_payload(state.read(hello.noise))
-        self.loot.opened[PacketType.HELLO] += 1
-        self._greetings.append(OutstandingHello(header.sender, hello.destination, payload, state))
+        self.findings.opened[PacketType.HELLO] += 1
+        self._hellos.append(OutstandingHello(header.sender, hello.destination, payload, state))
         self._guess(hello.noise[:KEY_BYTES], payload.boot * 2, payload.boot + bytes(16))
         self._guess(state._ck, state._h)
 
-    def _rob_answer(self, header: Header, packet: bytes) -> None:
+    def _attack_answer(self, header: Header, packet: bytes) -> None:
         answer = decode_answer(packet)
         self._check_mac(packet)
         self._guess(answer.noise[:KEY_BYTES])
-        for outstanding in self._greetings:
+        for outstanding in self._hellos:
             if (outstanding.initiator, outstanding.payload.session) == (
                 answer.destination,
                 answer.session,
@@ -127,22 +127,22 @@ class Thief:
 
     def _finish(self, outstanding: OutstandingHello, answer: Answer) -> None:
         """Try to complete the handshake in the role of the initiator."""
-        for state in self._pretenders(outstanding):
+        for state in self._candidate_states(outstanding):
             try:
                 payload, grant = decode_payload(state.read(answer.noise))
             except WireError:
                 continue
-            self.loot.opened[PacketType.ANSWER] += 1
+            self.findings.opened[PacketType.ANSWER] += 1
             secrets: Secrets = state.split()
             self._sessions[payload.session, outstanding.initiator] = AESGCM(secrets.send)
             self._sessions[outstanding.payload.session, outstanding.responder] = AESGCM(
                 secrets.receive
             )
             if grant is not None:
-                self._learn(outstanding.responder, grant.generation, grant.key)
+                self._rebuild_index(outstanding.responder, grant.generation, grant.key)
             return
 
-    def _pretenders(self, outstanding: OutstandingHello) -> Iterator[Handshake]:
+    def _candidate_states(self, outstanding: OutstandingHello) -> Iterator[Handshake]:
         """Yield the initiator's handshake state with each guess as its ephemeral secret."""
         for guess in self._guesses:
             for secret in (X25519PrivateKey.from_private_bytes(guess), SharedSecret(guess)):
@@ -153,30 +153,30 @@ class Thief:
 
     def _check_mac(self, packet: bytes) -> None:
         mac = packet[-2 * MAC_BYTES : -MAC_BYTES]
-        self.loot.genuine_macs += is_first_mac(self.keys, packet[: -2 * MAC_BYTES], mac)
+        self.findings.genuine_macs += is_first_mac(self.keys, packet[: -2 * MAC_BYTES], mac)
 
     # -- sessions and frames -----------------------------------------------------------------------
 
-    def _rob_pair(self, header: Header, packet: bytes) -> None:
+    def _attack_pair(self, header: Header, packet: bytes) -> None:
         known = self._sessions.get((header.key, header.sender))
         body = _first_opened([known] if known else self._as_keys(), header, packet)
         if body is None:
             return
-        self.loot.opened[PacketType.PAIR] += 1
+        self.findings.opened[PacketType.PAIR] += 1
         for record in decode_records(body):
-            self.loot.records.append(record)
+            self.findings.records.append(record)
             if isinstance(record, Key):
-                self._learn(header.sender, record.generation, record.key)
+                self._rebuild_index(header.sender, record.generation, record.key)
 
-    def _rob_group(self, header: Header, packet: bytes) -> None:
+    def _attack_group(self, header: Header, packet: bytes) -> None:
         known = self._sender_keys.get((header.sender, header.key))
         keys = [known] if known else self._as_sender_keys(header)
         frame = _first_opened(keys, header, packet)
         if frame is not None:
-            self.loot.opened[PacketType.GROUP] += 1
-            self.loot.frames.append(frame)
+            self.findings.opened[PacketType.GROUP] += 1
+            self.findings.frames.append(frame)
 
-    def _learn(self, sender: NodeId, generation: int, secret: bytes) -> None:
+    def _rebuild_index(self, sender: NodeId, generation: int, secret: bytes) -> None:
         self._sender_keys[sender, generation] = AESGCM(group_key(secret, sender, generation))
 
     def _guess(self, *values: bytes) -> None:
@@ -190,7 +190,7 @@ class Thief:
         return [*map(AESGCM, secrets), *self._as_keys()]
 
 
-def _obvious(authkey: bytes, keys: ClusterKeys) -> Iterator[bytes]:
+def _obvious_guesses(authkey: bytes, keys: ClusterKeys) -> Iterator[bytes]:
     """Yield the obvious guesses that can be derived from the authkey."""
     yield from (keys.psk, keys.mac1, keys.cookie, keys.kid * 8)
     yield from (bytes([value]) * KEY_BYTES for value in range(4))
@@ -209,7 +209,7 @@ def _first_opened(keys: Sequence[AESGCM], header: Header, packet: bytes) -> byte
     return None
 
 
-def _wholes(packets: Sequence[tuple[Header, bytes]]) -> Iterator[tuple[Header, bytes]]:
+def _reassembled(packets: Sequence[tuple[Header, bytes]]) -> Iterator[tuple[Header, bytes]]:
     """Yield unfragmented packets and reassembled frames, skipping incomplete ones."""
     pieces: dict[tuple[bytes, int], dict[int, bytes]] = {}
     for header, packet in packets:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from random import Random
 
-from tests.engine.net.links.wires import joined
+from tests.engine.net.links.network import joined
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
 from unisono._engine.net.ust.frames import FrameOpener, FrameSealer
@@ -51,7 +51,7 @@ class Line:
         """Receive each packet in its own read, and return the completed frames."""
         return [frame for packet in packets for frame in self.open(packet)]
 
-    def seal_each(self) -> None:
+    def seal_per_fragment(self) -> None:
         """Switch the sender to per-fragment encryption."""
         self.sealer.on_corrupted(self.now)
 
@@ -69,8 +69,8 @@ class Line:
         aside = {"delivered", "pieces"}
         return {what: n for what, n in counters.items() if n and what not in aside}
 
-    def twin(self, packet: bytes) -> bytes:
+    def forge_copy(self, packet: bytes) -> bytes:
         """Return a forgery with the headers of `packet` and a random body."""
-        is_piece = decode_header(packet).flags == Flag.FRAGMENT
-        kept = PREFIX_BYTES if is_piece else HEADER_BYTES
+        is_fragment = decode_header(packet).flags == Flag.FRAGMENT
+        kept = PREFIX_BYTES if is_fragment else HEADER_BYTES
         return packet[:kept] + self.random.randbytes(len(packet) - kept)

@@ -24,7 +24,7 @@ def _forge(genuine: Sequence[bytes], random: Random) -> bytes:
     packet = genuine[int(random.random() * len(genuine))]
     match int(random.random() * 8):
         case 0 | 1 | 2 | 3:
-            return _bent(packet, random)
+            return _flip_bits(packet, random)
         case 4:
             return packet[: int(random.random() * len(packet))]
         case 5:
@@ -38,10 +38,10 @@ def _forge(genuine: Sequence[bytes], random: Random) -> bytes:
             return packet[:kept] + random.randbytes(len(packet) - kept)
 
 
-def _bent(packet: bytes, random: Random) -> bytes:
+def _flip_bits(packet: bytes, random: Random) -> bytes:
     """Flip one to three bits, half of the time within the first 48 bytes."""
-    bent = bytearray(packet)
-    scope = min(len(bent), 48) if random.random() < 0.5 else len(bent)
+    corrupted = bytearray(packet)
+    scope = min(len(corrupted), 48) if random.random() < 0.5 else len(corrupted)
     for _ in range(1 + int(random.random() * 3)):
-        bent[int(random.random() * scope)] ^= 1 << int(random.random() * 8)
-    return bytes(bent)
+        corrupted[int(random.random() * scope)] ^= 1 << int(random.random() * 8)
+    return bytes(corrupted)

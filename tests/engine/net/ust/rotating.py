@@ -44,7 +44,7 @@ class Ring:
         self.log: list[tuple[int, bytes]] = []
         self.carried = list(carried)
         """Messages left over from an earlier ring, to be ordered after the initial reports."""
-        self.place = dict.fromkeys(self.members, 0)
+        self.position = dict.fromkeys(self.members, 0)
 
 
 class World:
@@ -62,14 +62,14 @@ class World:
         self.answers: dict[int, CommandResult] = {}
         self.progress: list[Progress] = []
         self.log_events: list[tuple[int, Log]] = []
-        self.lost_tells = 0.0
+        self.transfer_loss = 0.0
         self.full_disks: set[int] = set()
-        self.told: list[tuple[int, int]] = []
+        self.transfers: list[tuple[int, int]] = []
         self.on_effect: Callable[[int, Effect], None] = lambda _node, _effect: None
         self._requests = count(1)
         for node in self.ids:
             self.boot(node)
-        self.meet(self.ids)
+        self.form_ring(self.ids)
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -88,9 +88,9 @@ class World:
         self.sessions = {pair for pair in self.sessions if node not in pair}
         ring = self.rings.pop(node, None)
         if ring is not None:
-            self.meet([one for one in ring.members if one != node and one in self.up])
+            self.form_ring([one for one in ring.members if one != node and one in self.up])
 
-    def meet(self, members: Iterable[int]) -> None:
+    def form_ring(self, members: Iterable[int]) -> None:
         """Form a ring of `members`, establishing any missing sessions."""
         members = tuple(sorted(members))
         carried: list[tuple[int, bytes]] = []
@@ -98,24 +98,24 @@ class World:
             id(ring): ring for node, ring in self.rings.items() if node in members
         }.values():
             stay = [node for node in ring.members if node in members and node in self.up]
-            seen = max(ring.place[node] for node in stay)
+            seen = max(ring.position[node] for node in stay)
             end = self.random.randint(seen, len(ring.log))
             for node in stay:
-                while self.rings[node] is ring and ring.place[node] < end:
+                while self.rings[node] is ring and ring.position[node] < end:
                     self._deliver(node)
             lost = ring.log[end:] + ring.carried
             carried += [sent for sent in lost if sent[0] in stay]
-        made = Ring(members, carried)
+        new_ring = Ring(members, carried)
         for node in members:
-            self.rings[node] = made
-        self.shake_hands(members)
+            self.rings[node] = new_ring
+        self.establish_sessions(members)
         for node in members:
             self.up[node].receive(KeyringView(tuple(map(NodeId, members))), self.now)
-            self.carry(node)
-        made.log += made.carried
-        made.carried = []
+            self.run_node(node)
+        new_ring.log += new_ring.carried
+        new_ring.carried = []
 
-    def shake_hands(self, members: Iterable[int]) -> None:
+    def establish_sessions(self, members: Iterable[int]) -> None:
         """Establish a session for each pair in which one node accepts the other's active key."""
         for pair in combinations(sorted(members), 2):
             if frozenset(pair) in self.sessions:
@@ -128,12 +128,12 @@ class World:
                         self.up[node].submit(SessionEstablished(NodeId(peer), kid, False), self.now)
                     break
         for node in members:
-            self.carry(node)
+            self.run_node(node)
 
-    def part(self, *groups: Iterable[int]) -> None:
+    def partition(self, *groups: Iterable[int]) -> None:
         """Partition the cluster into `groups`."""
         for group in groups:
-            self.meet(node for node in group if node in self.up)
+            self.form_ring(node for node in group if node in self.up)
 
     def command(
         self,
@@ -148,39 +148,39 @@ class World:
         request = next(self._requests)
         command = KeyringAsked(ClientId(1), request, verb, force, seconds * 1_000, argument)
         self.up[node].submit(command, self.now)
-        self.carry(node)
+        self.run_node(node)
         return request
 
-    def do(
+    def run_command(
         self, node: int, verb: Verb, argument: bytes = b"", *, force: bool = False
     ) -> CommandResult:
         """Run a command to completion and return its result."""
         request = self.command(node, verb, argument, force=force)
         self.settle()
-        self.pass_time(60 * SECOND, until=lambda: request in self.answers)
+        self.advance(60 * SECOND, until=lambda: request in self.answers)
         lost = CommandResult(ClientId(1), request, CsError.LIBRARY, {})
         return self.answers.get(request, lost)
 
-    def pass_time(self, nanoseconds: int, until: Callable[[], bool] = lambda: False) -> None:
+    def advance(self, nanoseconds: int, until: Callable[[], bool] = lambda: False) -> None:
         """Advance virtual time, running timers and delivering messages."""
         end = self.now + nanoseconds
         while not until():
-            dues = [due for one in self.up.values() if (due := one.deadline()) is not None]
-            if not dues or min(dues) > end:
+            deadlines = [due for one in self.up.values() if (due := one.deadline()) is not None]
+            if not deadlines or min(deadlines) > end:
                 self.now = Nanos(end)
                 return
-            self.now = Nanos(max(self.now, min(dues)))
+            self.now = Nanos(max(self.now, min(deadlines)))
             for node in list(self.up):
                 if node in self.up:
                     self.up[node].expire(self.now)
-                    self.carry(node)
+                    self.run_node(node)
             self.settle()
 
     def settle(self) -> None:
         """Deliver all ordered messages, in a random interleaving."""
         for _ in range(STEPS_MAX):
             rings = {node: self.rings[node] for node in self.up if node in self.rings}
-            behind = [node for node, ring in rings.items() if ring.place[node] < len(ring.log)]
+            behind = [node for node, ring in rings.items() if ring.position[node] < len(ring.log)]
             if not behind:
                 return
             self._deliver(self.random.choice(behind))
@@ -190,21 +190,21 @@ class World:
 
     def _deliver(self, node: int) -> None:
         ring = self.rings[node]
-        origin, body = ring.log[ring.place[node]]
-        ring.place[node] += 1
+        origin, body = ring.log[ring.position[node]]
+        ring.position[node] += 1
         self.up[node].receive(KeyringDelivered(NodeId(origin), body), self.now)
-        self.carry(node)
+        self.run_node(node)
 
-    def carry(self, node: int) -> None:
+    def run_node(self, node: int) -> None:
         """Execute a node's effects until none remain."""
-        life = self.up[node]
+        rotation = self.up[node]
 
         def apply(effect: Effect) -> None:
             self.on_effect(node, effect)
-            if self.up.get(node) is life:  # it may have crashed in `on_effect`
+            if self.up.get(node) is rotation:  # it may have crashed in `on_effect`
                 self.apply(node, effect)
 
-        run_effects(life.drain, apply, lambda: self.up.get(node) is life)
+        run_effects(rotation.drain, apply, lambda: self.up.get(node) is rotation)
 
     def apply(self, node: int, effect: Effect) -> None:
         match effect:
@@ -229,13 +229,13 @@ class World:
                 pass
 
     def _tell(self, node: int, tell: SendRecord) -> None:
-        self.told.append((node, tell.node))
+        self.transfers.append((node, tell.node))
         assert isinstance(tell.record, Rotate)
         if frozenset((node, tell.node)) not in self.sessions or tell.node not in self.up:
             return
-        if self.random.random() >= self.lost_tells:
+        if self.random.random() >= self.transfer_loss:
             self.up[tell.node].submit(KeyReceived(NodeId(node), tell.record), self.now)
-            self.carry(tell.node)
+            self.run_node(tell.node)
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -244,7 +244,7 @@ class World:
         found = {node: getattr(one.keys, role) for node, one in self.up.items()}
         return {node: key.kid if key is not None else None for node, key in found.items()}
 
-    def strangers(self) -> list[tuple[int, int]]:
+    def incompatible_pairs(self) -> list[tuple[int, int]]:
         """Return the pairs in which the second node does not accept the first one's active key."""
         return [
             (one, other)
@@ -253,7 +253,7 @@ class World:
             if self.contexts[other].keyring.find(self.contexts[one].keyring.active.kid) is None
         ]
 
-    def can_meet(self, one: int, other: int) -> bool:
+    def can_connect(self, one: int, other: int) -> bool:
         """Return True if a handshake succeeds in at least one direction."""
         rings = self.contexts[one].keyring, self.contexts[other].keyring
         a, b = rings
@@ -265,4 +265,4 @@ class World:
 
     def logged(self, event: LogEvent) -> list[int]:
         """Return the nodes that have logged `event`."""
-        return [node for node, marked in self.log_events if marked.event is event]
+        return [node for node, entry in self.log_events if entry.event is event]

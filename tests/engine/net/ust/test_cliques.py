@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from tests.support.cases import one_in
 from unisono._base.ids import NodeId
 from unisono._engine.net.ust.cliques import clique_of
 
@@ -46,7 +47,7 @@ def oracle(votes: dict[NodeId, int], broken: dict[NodeId, set[NodeId]]) -> set[f
     return groups
 
 
-@pytest.mark.parametrize("count", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("count", [1, 2, 3, 4, pytest.param(5, marks=pytest.mark.long)])
 def test_cliques_match_brute_force(count: int) -> None:
     votes = {NodeId(node): 1 for node in range(1, count + 1)}
     for broken in graphs(count):
@@ -63,9 +64,10 @@ def test_weighted_cliques_match_brute_force(part: int) -> None:
         assert groups == oracle(votes, broken), broken
 
 
-def test_connected_majority_always_forms_a_clique() -> None:
+@pytest.mark.parametrize("step", one_in(2, [13, 1]))
+def test_connected_majority_always_forms_a_clique(step: int) -> None:
     votes = {NodeId(node): 1 for node in range(1, 6)}
-    for broken in graphs(5):
+    for broken in islice(graphs(5), 0, None, step):
         has_majority = any(
             not any(other in broken[one] for one, other in combinations(chosen, 2))
             for chosen in combinations(votes, 3)
@@ -74,10 +76,11 @@ def test_connected_majority_always_forms_a_clique() -> None:
         assert (max(sizes) >= 3) == has_majority
 
 
+@pytest.mark.parametrize("count", one_in(2, [24, 64]))
 @pytest.mark.parametrize("share", [0.02, 0.5])
-def test_clique_members_agree_in_large_random_graph(share: float) -> None:
+def test_clique_members_agree_in_large_random_graph(count: int, share: float) -> None:
     random = Random(str(share))
-    nodes = range(1, 65)
+    nodes = range(1, count + 1)
     pairs = [
         (NodeId(one), NodeId(other))
         for one, other in combinations(nodes, 2)
@@ -85,7 +88,7 @@ def test_clique_members_agree_in_large_random_graph(share: float) -> None:
     ]
     broken = broken_map(nodes, tuple(pairs))
     votes = {NodeId(node): 1 for node in nodes}
-    for node in (1, 20, 64):
+    for node in (1, 20, count):
         group = clique_of(NodeId(node), votes, broken)
         assert node in group
         assert not any(other in broken[one] for one, other in combinations(group, 2))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from tests.engine.net.ust.mutations import FORGERIES, forgeries
-from tests.engine.net.ust.wires import KEYS, Wires
+from tests.engine.net.ust.network import KEYS, Network
 from unisono._base.crypto.noise import Handshake
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
@@ -54,7 +54,7 @@ from unisono._engine.net.ust.wire.records import (
 )
 
 MACS = bytes(range(32))
-PIECE_HEAD = bytes((1 << 4 | PacketType.GROUP, 0, Flag.FRAGMENT))
+FRAGMENT_PREFIX = bytes((1 << 4 | PacketType.GROUP, 0, Flag.FRAGMENT))
 PAYLOAD = Payload(bytes(16), 7, 0, 3, 0)
 GRANT = KeyGrant(1, bytes(32), 9)
 RECORDS: tuple[list[Record], ...] = (
@@ -134,9 +134,9 @@ def test_decoder_raises_only_wire_error_on_forgeries(name: str) -> None:
         decode(packet)
 
 
-def counted(wires: Wires, number: int) -> Counter[str]:
+def counted(network: Network, number: int) -> Counter[str]:
     """Return the drop counters of node `number`, summed over its peers."""
-    status = wires.machines[number].status(wires.now)
+    status = network.machines[number].status(network.now)
     dropped, peers = status["dropped"], status["peers"]
     assert isinstance(dropped, dict)
     assert isinstance(peers, list)
@@ -146,24 +146,24 @@ def counted(wires: Wires, number: int) -> Counter[str]:
     return total
 
 
-def recording(wires: Wires, kinds: Sequence[PacketType]) -> list[bytes]:
+def recording(network: Network, kinds: Sequence[PacketType]) -> list[bytes]:
     """Return the recorded packets of the given types from node 1 to node 2."""
     return [
         packet
-        for source, node, _, packet in wires.recorded
+        for source, node, _, packet in network.recorded
         if (source, node) == (1, 2) and packet[1] & 0x0F in kinds
     ]
 
 
-def busy(count: int = 3) -> Wires:
+def busy(count: int = 3) -> Network:
     """Return a cluster that has exchanged handshakes, records and fragmented frames."""
-    wires = Wires(count)
-    wires.form()
+    network = Network(count)
+    network.form()
     for number in range(40):
-        wires.send(1, b"%d" % number * 100)
-        wires.send(1, bytes([number]) * 5_000)
-    wires.run(200)
-    return wires
+        network.send(1, b"%d" % number * 100)
+        network.send(1, bytes([number]) * 5_000)
+    network.run(200)
+    return network
 
 
 @pytest.mark.parametrize(
@@ -179,29 +179,29 @@ def busy(count: int = 3) -> Wires:
 def test_forgeries_are_counted_and_change_nothing(
     kinds: Sequence[PacketType], count: int, source: int | None
 ) -> None:
-    wires = busy()
-    genuine = recording(wires, kinds)
+    network = busy()
+    genuine = recording(network, kinds)
     assert genuine
     # MAC2 is ignored unless cookies are required, so these forgeries are valid HELLOs.
-    greetings = {packet[:-MAC_BYTES] for packet in genuine if packet[1] & 0x0F == PacketType.HELLO}
-    frames = {number: list(frames) for number, frames in wires.frames.items()}
-    before, events = counted(wires, 2), len(wires.events[2])
+    hellos = {packet[:-MAC_BYTES] for packet in genuine if packet[1] & 0x0F == PacketType.HELLO}
+    frames = {number: list(frames) for number, frames in network.frames.items()}
+    before, events = counted(network, 2), len(network.events[2])
     uncounted = 0
     for number, packet in enumerate(forgeries(genuine, count, seed=len(kinds))):
-        wires.hand(2, [packet], source)
+        network.inject(2, [packet], source)
         # A forged fragment is not counted itself; its frame is, as lost or spoiled.
-        is_piece = packet[1:4] == PIECE_HEAD and len(packet) > HEADER_BYTES
-        uncounted += is_piece or packet[:-MAC_BYTES] in greetings
+        is_fragment = packet[1:4] == FRAGMENT_PREFIX and len(packet) > HEADER_BYTES
+        uncounted += is_fragment or packet[:-MAC_BYTES] in hellos
         if number % 500 == 0:
-            wires.run(1)
-    wires.run(2_000)
-    drops = counted(wires, 2) - before
+            network.run(1)
+    network.run(2_000)
+    drops = counted(network, 2) - before
     assert drops.total() + uncounted >= count, drops
-    assert wires.frames == frames
-    assert wires.events[2][events:] == []
-    lines = wires.logged(2, LogEvent.INVALID_DIGEST)
+    assert network.frames == frames
+    assert network.events[2][events:] == []
+    lines = network.logged(2, LogEvent.INVALID_DIGEST)
     assert len(lines) <= COMPLAINT_LINES_MAX
-    assert wires.is_formed()
-    wires.send(1, b"still here")
-    wires.run(100)
-    assert wires.frames[2][-1] == (1, b"still here")
+    assert network.is_formed()
+    network.send(1, b"still here")
+    network.run(100)
+    assert network.frames[2][-1] == (1, b"still here")

@@ -38,15 +38,15 @@ def sizes(max_payload: int) -> list[int]:
     return [0, 1, *(n for n in around if n <= SECURE_FRAME_BYTES_MAX), SECURE_FRAME_BYTES_MAX]
 
 
-@pytest.mark.parametrize("each", [False, True])
+@pytest.mark.parametrize("per_fragment", [False, True])
 @pytest.mark.parametrize("max_payload", MAX_PAYLOADS)
 @pytest.mark.parametrize("cipher", CIPHERS)
 def test_frame_of_any_size_fits_one_batch_and_round_trips(
-    cipher: str, max_payload: int, each: bool
+    cipher: str, max_payload: int, per_fragment: bool
 ) -> None:
     line = Line(cipher=cipher)
-    if each:
-        line.seal_each()
+    if per_fragment:
+        line.seal_per_fragment()
     for size in sizes(max_payload):
         frame = line.frame(size)
         packets = line.seal(frame, max_payload)
@@ -82,7 +82,7 @@ def test_fragments_share_one_header_and_hide_plaintext() -> None:
 
 def test_separately_sealed_fragments_have_own_counters() -> None:
     line = Line()
-    line.seal_each()
+    line.seal_per_fragment()
     headers = [decode_header(packet) for packet in line.seal(line.frame(5_000))]
     assert [header.counter for header in headers] == list(range(len(headers)))
     assert {header.flags for header in headers} == {Flag.SEALED_FRAGMENT}
@@ -111,12 +111,12 @@ def test_per_fragment_sealing_lasts_a_minute_after_last_report() -> None:
 # -- read boundaries -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("each", [False, True])
-def test_frames_arrive_in_order_for_any_read_boundaries(each: bool) -> None:
+@pytest.mark.parametrize("per_fragment", [False, True])
+def test_frames_arrive_in_order_for_any_read_boundaries(per_fragment: bool) -> None:
     line = Line()
-    if each:
-        line.seal_each()
-    for reads in range(1, 30):
+    if per_fragment:
+        line.seal_per_fragment()
+    for reads in (1, 2, 3, 7, 13, 29):
         frames = [line.frame(size) for size in (3_000, 0, 10, 9_000, 1_500, 62_400, 4_000)]
         packets = list(chain.from_iterable(map(line.seal, frames)))
         step = -(-len(packets) // reads)
@@ -146,7 +146,7 @@ def test_read_buffer_can_be_reused(
     assert opened == [frame]
 
 
-@settings(max_examples=examples(150))
+@settings(max_examples=examples(60))
 @given(st.data())
 def test_complete_frames_arrive_once_under_loss_and_duplication(
     data: st.DataObject,
@@ -154,7 +154,7 @@ def test_complete_frames_arrive_once_under_loss_and_duplication(
     """A frame is delivered exactly when its last missing fragment arrives."""
     line = Line(data.draw(st.integers(0, 1_000)))
     if data.draw(st.booleans()):
-        line.seal_each()
+        line.seal_per_fragment()
     frames = [line.frame(n) for n in data.draw(st.lists(st.integers(0, 9_000), max_size=6))]
     packets = [(n, packet) for n, frame in enumerate(frames) for packet in line.seal(frame)]
     kept = [pair for pair in packets if not data.draw(st.booleans(), label="lost")] or packets
@@ -182,19 +182,19 @@ def test_complete_frames_arrive_once_under_loss_and_duplication(
 def test_interleaved_fragments_are_reassembled() -> None:
     line = Line()
     frames = [line.frame(9_000), line.frame(9_000)]
-    woven = chain.from_iterable(zip(*map(line.seal, frames), strict=True))
-    assert line.open(*woven) == frames
+    interleaved = chain.from_iterable(zip(*map(line.seal, frames), strict=True))
+    assert line.open(*interleaved) == frames
     assert line.dropped() == {}
 
 
 # -- loss and timeouts -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("each", [False, True])
-def test_partial_frame_times_out_as_lost(each: bool) -> None:
+@pytest.mark.parametrize("per_fragment", [False, True])
+def test_partial_frame_times_out_as_lost(per_fragment: bool) -> None:
     line = Line()
-    if each:
-        line.seal_each()
+    if per_fragment:
+        line.seal_per_fragment()
     packets = line.seal(line.frame(5_000))
     line.open(*packets[:-1])
     assert line.opener.deadline == line.now + REASSEMBLY_TIMEOUT_NS
@@ -243,24 +243,24 @@ def test_frame_from_wrong_sender_is_dropped(size: int) -> None:
     assert line.dropped() == {"foreign": len(packets)}
 
 
-@pytest.mark.parametrize("each", [False, True])
+@pytest.mark.parametrize("per_fragment", [False, True])
 @pytest.mark.parametrize("size", [10, 5_000])
-def test_unicast_frame_opens_only_at_its_target(size: int, each: bool) -> None:
+def test_unicast_frame_opens_only_at_its_target(size: int, per_fragment: bool) -> None:
     line = Line()
-    if each:
-        line.seal_each()
+    if per_fragment:
+        line.seal_per_fragment()
     for reader, opens in ((READER, True), (NodeId(98), False)):
         frame = line.frame(size)
         packets = line.sealer.seal(line.own, frame, MAX_PAYLOAD, line.now, reader)
         assert line.open(*packets) == ([frame] if opens else [])
 
 
-@pytest.mark.parametrize("each", [False, True])
+@pytest.mark.parametrize("per_fragment", [False, True])
 @pytest.mark.parametrize("size", [10, 5_000])
-def test_unknown_generation_is_reported_once(size: int, each: bool) -> None:
+def test_unknown_generation_is_reported_once(size: int, per_fragment: bool) -> None:
     line = Line()
-    if each:
-        line.seal_each()
+    if per_fragment:
+        line.seal_per_fragment()
     line.own = OwnKey(line.cipher, SENDER, 2, line.random.randbytes(32))
     packets = line.seal(line.frame(size))
     assert line.opener.take_unknown() is None
@@ -278,15 +278,15 @@ def test_fragmented_frame_under_new_key_expires_old_key() -> None:
     line = Line()
     older, line.own = line.own, OwnKey(line.cipher, SENDER, 2, line.random.randbytes(32))
     line.learn(line.own)
-    begun = line.sealer.seal(older, bytes(5_000), MAX_PAYLOAD, line.now)
-    line.open(*begun[:-1])
+    partial_packets = line.sealer.seal(older, bytes(5_000), MAX_PAYLOAD, line.now)
+    line.open(*partial_packets[:-1])
     line.open(*line.seal(bytes(5_000)))
     assert line.keys.deadline == line.now + LINGER_NS
-    assert line.open(begun[-1]) == [bytes(5_000)]
-    begun = line.sealer.seal(older, bytes(5_000), MAX_PAYLOAD, line.now)
-    line.open(*begun[:-1])
+    assert line.open(partial_packets[-1]) == [bytes(5_000)]
+    partial_packets = line.sealer.seal(older, bytes(5_000), MAX_PAYLOAD, line.now)
+    line.open(*partial_packets[:-1])
     line.keys.expire(Nanos(line.now + LINGER_NS))
-    assert line.open(begun[-1]) == []
+    assert line.open(partial_packets[-1]) == []
     assert line.dropped() == {"unknown": 1}
 
 

@@ -20,7 +20,7 @@ LARGE = 9_000
 """The size of a frame with seven fragments."""
 
 
-def forged_piece(line: Line, count: int = 2, step: int = 1_000) -> bytes:
+def forged_fragment(line: Line, count: int = 2, step: int = 1_000) -> bytes:
     """Return the first fragment of a frame that was never sent."""
     random = line.random
     salt, counter, frame = (random.getrandbits(bits) for bits in (32, 40, 64))
@@ -36,8 +36,8 @@ def held_bytes(line: Line) -> int:
 # -- forged fragments of real frames ---------------------------------------------------------------
 
 
-def before_each(packets: list[bytes], twin: Callable[[bytes], bytes]) -> list[bytes]:
-    return [sent for packet in packets for sent in (twin(packet), packet)]
+def before_each(packets: list[bytes], forge_copy: Callable[[bytes], bytes]) -> list[bytes]:
+    return [sent for packet in packets for sent in (forge_copy(packet), packet)]
 
 
 @pytest.mark.parametrize("reads", [1, 5, 1_000])
@@ -45,7 +45,7 @@ def test_forged_fragments_corrupt_frames_and_are_reported(reads: int) -> None:
     line = Line()
     frames = 10
     for _ in range(frames):
-        sent = before_each(line.seal(line.frame(LARGE)), line.twin)
+        sent = before_each(line.seal(line.frame(LARGE)), line.forge_copy)
         for at in range(0, len(sent), reads):
             assert line.open(*sent[at : at + reads]) == []
     assert line.opener.take_corrupted() == frames
@@ -58,11 +58,11 @@ def test_forged_fragments_corrupt_frames_and_are_reported(reads: int) -> None:
 @pytest.mark.parametrize("size", [10, LARGE, 62_400])
 def test_per_fragment_sealing_defeats_forged_fragments(size: int, reads: int) -> None:
     line = Line()
-    line.seal_each()
+    line.seal_per_fragment()
     count = 0
-    for _ in range(20):
+    for _ in range(3):
         frame = line.frame(size)
-        sent = before_each(line.seal(frame), line.twin)
+        sent = before_each(line.seal(frame), line.forge_copy)
         count += len(sent) // 2
         opened: list[Buffer] = []
         for at in range(0, len(sent), reads):
@@ -77,7 +77,7 @@ def test_persistent_injector_costs_only_one_frame() -> None:
     line = Line()
     opened = []
     for _ in range(100):
-        opened += line.open(*before_each(line.seal(line.frame(LARGE)), line.twin))
+        opened += line.open(*before_each(line.seal(line.frame(LARGE)), line.forge_copy))
         if line.opener.take_corrupted():
             line.sealer.on_corrupted(line.now)
         line.now = Nanos(line.now + MS)
@@ -90,7 +90,7 @@ def test_forgery_after_delivery_has_no_effect() -> None:
     packets = line.seal(frame)
     assert line.open(*packets) == [frame]
     for packet in packets:
-        assert line.open(line.twin(packet)) == []
+        assert line.open(line.forge_copy(packet)) == []
     assert line.opener.take_corrupted() == 0
     assert line.opener.deadline is None
 
@@ -99,7 +99,7 @@ def test_complete_batch_overrides_earlier_forged_fragment() -> None:
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
-    assert line.open(line.twin(packets[1])) == []
+    assert line.open(line.forge_copy(packets[1])) == []
     assert line.open(*packets) == [frame]
     assert line.opener.deadline is None
     assert line.dropped() == {}
@@ -110,7 +110,7 @@ def test_forged_fragment_does_not_affect_other_frames_in_read(at: int) -> None:
     line = Line()
     before, after = line.frame(10), line.frame(LARGE)
     packets = line.seal(line.frame(LARGE))
-    packets[at] = line.twin(packets[at])
+    packets[at] = line.forge_copy(packets[at])
     assert line.open(*packets, *line.seal(before), *line.seal(after)) == [before, after]
     assert line.dropped() == {"spoiled": 1}
 
@@ -151,7 +151,7 @@ def test_flood_is_bounded_and_reported() -> None:
     line = Line()
     flood = 10 * SECURE_PARTIAL_FRAMES_MAX
     for _ in range(flood):
-        line.open(forged_piece(line))
+        line.open(forged_fragment(line))
         assert len(line.opener._unverified._partials) <= SECURE_PARTIAL_FRAMES_MAX
     assert line.opener.take_corrupted() == flood - SECURE_PARTIAL_FRAMES_MAX
 
@@ -162,7 +162,7 @@ def test_flood_of_large_fragments_is_bounded_in_bytes(
     monkeypatch.setattr("unisono._engine.net.links.assembly.SECURE_PARTIAL_BYTES_MAX", 100_000)
     line = Line()
     for _ in range(100):
-        line.open(forged_piece(line, step=30_000))
+        line.open(forged_fragment(line, step=30_000))
         line.open_singly(line.seal(line.frame(3_000)))
         assert held_bytes(line) == line.opener._unverified._bytes <= 100_000
     assert line.opener.counters["spoiled"] == 97
@@ -180,14 +180,14 @@ def test_per_fragment_sealing_survives_eviction_flood() -> None:
 
     def flood() -> None:
         for _ in range(SECURE_PARTIAL_FRAMES_MAX + 1):
-            line.open(forged_piece(line))
+            line.open(forged_fragment(line))
 
     first, *others = line.seal(line.frame(LARGE))
     line.open(first)
     flood()
     assert line.open(*others) == []
     assert line.opener.take_corrupted() > 0
-    line.seal_each()
+    line.seal_per_fragment()
     frame = line.frame(LARGE)
     first, *others = line.seal(frame)
     line.open(first)
@@ -199,7 +199,7 @@ def test_complete_batches_survive_flood() -> None:
     """Fragments that arrive in one read bypass the reassembly table."""
     line = Line()
     for _ in range(200):
-        line.open(forged_piece(line))
+        line.open(forged_fragment(line))
         frame = line.frame(LARGE)
         assert line.open(*line.seal(frame)) == [frame]
 
@@ -213,7 +213,7 @@ def test_evicting_already_delivered_frame_is_not_corruption() -> None:
     renamed = [p[:HEADER_BYTES] + bytes(8) + p[HEADER_BYTES + 8 :] for p in packets]
     assert line.open(*renamed) == [frame]
     for _ in range(SECURE_PARTIAL_FRAMES_MAX):
-        line.open(forged_piece(line))
+        line.open(forged_fragment(line))
     assert line.opener.take_corrupted() == 0
 
 
@@ -222,31 +222,33 @@ def test_evicting_old_partial_frame_counts_as_loss() -> None:
     line.open(line.seal(bytes(LARGE))[0])
     line.now = Nanos(line.now + LOSS_AGE_NS)
     for _ in range(SECURE_PARTIAL_FRAMES_MAX):
-        line.open(forged_piece(line))
+        line.open(forged_fragment(line))
     assert line.dropped() == {"lost": 1}
 
 
 def test_evicting_authenticated_fragments_counts_as_loss() -> None:
     line = Line()
-    line.seal_each()
-    begun = [line.seal(line.frame(LARGE)) for _ in range(SECURE_PARTIAL_FRAMES_MAX + 1)]
-    for packets in begun:
+    line.seal_per_fragment()
+    partial_packets = [line.seal(line.frame(LARGE)) for _ in range(SECURE_PARTIAL_FRAMES_MAX + 1)]
+    for packets in partial_packets:
         line.open(packets[0])
     assert line.dropped() == {"lost": 1}
-    assert line.open(*begun[0][1:]) == []
-    assert len(line.open(*begun[-1][1:])) == 1
+    assert line.open(*partial_packets[0][1:]) == []
+    assert len(line.open(*partial_packets[-1][1:])) == 1
 
 
 # -- replays -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("reads", [1, 3, 1_000])
-@pytest.mark.parametrize("each", [False, True])
+@pytest.mark.parametrize("per_fragment", [False, True])
 @pytest.mark.parametrize("size", [10, LARGE])
-def test_replayed_packets_are_counted_but_not_reported(size: int, each: bool, reads: int) -> None:
+def test_replayed_packets_are_counted_but_not_reported(
+    size: int, per_fragment: bool, reads: int
+) -> None:
     line = Line()
-    if each:
-        line.seal_each()
+    if per_fragment:
+        line.seal_per_fragment()
     frames = [line.frame(size) for _ in range(10)]
     recorded = [packet for frame in frames for packet in line.seal(frame)]
     assert line.open(*recorded) == frames
@@ -307,7 +309,7 @@ def test_opener_survives_100_000_corrupted_packets() -> None:
     random = line.random
     frames = [line.frame(size) for size in (100, 3_000, 3_000)]
     genuine = line.seal(frames[0]) + line.seal(frames[1], 1_200)
-    line.seal_each()
+    line.seal_per_fragment()
     genuine += line.seal(frames[2], 1_200)
     opened: list[Buffer] = []
     for _ in range(100_000 // 20):

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cases import in_one_test
+from tests.support.cases import examples, in_one_test
 from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
@@ -30,7 +30,7 @@ KEYS = derive(bytes(range(256)), "demo")
 CIPHER = CIPHERS["aes256"]
 
 
-class End:
+class Side:
     """One side of a pair of peers, with a manual clock."""
 
     def __init__(self, me: int, other: int, seed: int = 1, keys: ClusterKeys = KEYS) -> None:
@@ -79,11 +79,11 @@ class End:
         return self.peer.current is not None and self.peer.has_key(1)
 
 
-def pair(seed: int = 1) -> tuple[End, End]:
-    return End(1, 2, seed), End(2, 1, seed)
+def pair(seed: int = 1) -> tuple[Side, Side]:
+    return Side(1, 2, seed), Side(2, 1, seed)
 
 
-def exchange(a: End, b: End, rounds: int = 10) -> None:
+def exchange(a: Side, b: Side, rounds: int = 10) -> None:
     """Deliver packets in both directions for a number of rounds."""
     for _ in range(rounds):
         for source, target in ((a, b), (b, a)):
@@ -91,13 +91,13 @@ def exchange(a: End, b: End, rounds: int = 10) -> None:
                 target.receive(packet)
 
 
-def advance(a: End, b: End, nanoseconds: int) -> None:
-    """Advance both clocks in 10 ms steps, delivering every packet."""
-    end = a.now + nanoseconds
+def advance(a: Side, b: Side, nanoseconds: int) -> None:
+    """Advance both clocks in small steps, delivering every packet."""
+    end, step = a.now + nanoseconds, max(10 * MS, nanoseconds // 200)
     while a.now < end:
-        for each in (a, b):
-            each.now = Nanos(each.now + 10 * MS)
-            each.peer.expire(each.now)
+        for side in (a, b):
+            side.now = Nanos(side.now + step)
+            side.peer.expire(side.now)
         exchange(a, b)
 
 
@@ -131,20 +131,20 @@ def test_simultaneous_hellos_yield_one_session() -> None:
     assert a.peer.current.name == b.peer.current.name
 
 
-@in_one_test("seed", range(25))
+@in_one_test("seed", range(examples(25)))
 def test_handshake_survives_loss_duplication_and_reordering(seed: int) -> None:
     random = Random(seed)
     a, b = pair(seed)
-    late: list[tuple[End, bytes]] = []
+    late: list[tuple[Side, bytes]] = []
     for _ in range(3_000):
         for source, target in ((a, b), (b, a)):
             source.now = Nanos(source.now + 10 * MS)
             source.peer.expire(source.now)
             for packet in source.take():
-                fate = random.random()
-                if fate > 0.5:
+                roll = random.random()
+                if roll > 0.5:
                     target.receive(packet)
-                if fate > 0.8:
+                if roll > 0.8:
                     late.append((target, packet))
         if late and random.random() < 0.5:
             target, packet = late.pop(random.randrange(len(late)))
@@ -239,7 +239,7 @@ def test_forged_answer_does_not_block_genuine_one() -> None:
 
 
 def test_key_mismatch_yields_no_session() -> None:
-    a, b = End(1, 2), End(2, 1, keys=derive(bytes(256), "demo"))
+    a, b = Side(1, 2), Side(2, 1, keys=derive(bytes(256), "demo"))
     b.context.keyring.previous = ClusterKeys(KEYS.kid, bytes(32), KEYS.mac1, KEYS.cookie)
     a.peer.expire(a.now)
     exchange(a, b)
@@ -272,7 +272,7 @@ def test_restart_creates_new_session_and_invalidates_old_frames() -> None:
     a.peer.expire(a.now)
     exchange(a, b)
     recorded = a.own.seal(b"of the former life", salt=1)
-    restarted = End(1, 2, seed=2)
+    restarted = Side(1, 2, seed=2)
     restarted.now = b.now = Nanos(b.now + ALIVE_NS)
     restarted.peer.expire(restarted.now)
     exchange(restarted, b)
@@ -288,17 +288,17 @@ def test_duplicate_daemon_does_not_displace_live_one() -> None:
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
-    twin = End(1, 2, seed=2)
-    twin.now = b.now = Nanos(b.now + ALIVE_NS - 1)
-    twin.peer.expire(twin.now)
-    exchange(twin, b)
+    duplicate = Side(1, 2, seed=2)
+    duplicate.now = b.now = Nanos(b.now + ALIVE_NS - 1)
+    duplicate.peer.expire(duplicate.now)
+    exchange(duplicate, b)
     assert b.peer.boot == a.context.boot
     assert [note.event for note in b.peer.events if isinstance(note, Log)] == [
         LogEvent.NODE_ID_TWICE
     ]
-    advance(twin, b, 2 * ALIVE_NS)
-    assert b.peer.boot == twin.context.boot
-    assert twin.is_ready
+    advance(duplicate, b, 2 * ALIVE_NS)
+    assert b.peer.boot == duplicate.context.boot
+    assert duplicate.is_ready
     assert b.is_ready
 
 
@@ -340,14 +340,14 @@ def test_silent_peer_gets_hellos_but_keeps_session() -> None:
     b.now = Nanos(b.now + SILENCE_NS - 1)
     b.peer.expire(b.now)
     assert b.take() == []
-    greetings = 0
+    hellos = 0
     for _ in range(5):
         due = b.peer.deadline
         assert due is not None
         b.now = due
         b.peer.expire(b.now)
-        greetings += len(b.take())
-    assert greetings == 5
+        hellos += len(b.take())
+    assert hellos == 5
     assert b.peer.current is session
     b.receive(a.peer.seal_current([Bye()]) or b"")
     assert b.peer.deadline == b.now + SILENCE_NS
@@ -397,14 +397,14 @@ def test_lost_renewal_is_retried_while_traffic_flows() -> None:
     exchange(a, b)
     previous = b.peer.current
     a.now = b.now = Nanos(SESSION_RENEW_NS * 112 // 100)
-    a.peer.heard(a.now)
+    a.peer.on_received(a.now)
     a.peer.expire(a.now)
     assert PacketType.HELLO in {decode_header(lost).type for lost in a.take()}
     for _ in range(20):
         a.now = b.now = Nanos(a.now + 100 * MS)
-        for each in (a, b):
-            each.peer.heard(each.now)  # simulate continuous traffic
-            each.peer.expire(each.now)
+        for side in (a, b):
+            side.peer.on_received(side.now)  # simulate continuous traffic
+            side.peer.expire(side.now)
         exchange(a, b)
     assert b.peer.current is not previous
 
@@ -416,12 +416,12 @@ def test_key_distribution_pauses_while_peer_is_silent() -> None:
     a.now = b.now = Nanos(a.now + SILENCE_NS)
     a.peer.expire(a.now)
     a.peer.share([a.own, OwnKey(CIPHER, NodeId(1), 2, bytes(32))], a.now)
-    said: list[bytes] = []
+    sent: list[bytes] = []
     for _ in range(100):
         a.now = Nanos(a.now + 100 * MS)
         a.peer.expire(a.now)
-        said += a.take()
-    assert {decode_header(packet).type for packet in said} == {PacketType.HELLO}
+        sent += a.take()
+    assert {decode_header(packet).type for packet in sent} == {PacketType.HELLO}
     a.receive(b.peer.seal_current([Bye()]) or b"")
     a.peer.expire(a.now)
     exchange(a, b)

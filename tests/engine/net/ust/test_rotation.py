@@ -3,7 +3,7 @@
 import pytest
 
 from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, World
-from tests.support.cases import in_one_test
+from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
@@ -32,7 +32,7 @@ NOW = Nanos(0)
 INSTALL, USE, REMOVE, SHOW = Verb.INSTALL, Verb.USE, Verb.REMOVE, Verb.SHOW
 
 
-def everywhere(world: World, role: str, key: Authkey | None) -> bool:
+def all_nodes_have(world: World, role: str, key: Authkey | None) -> bool:
     kid = key.kid if key is not None else None
     return set(world.kids(role).values()) == {kid}
 
@@ -40,33 +40,33 @@ def everywhere(world: World, role: str, key: Authkey | None) -> bool:
 def rotate(world: World, node: int = 1, key: Authkey = NEW) -> None:
     """Run install, use and remove to completion."""
     for verb, argument in ((INSTALL, key.raw), (USE, b""), (REMOVE, b"")):
-        answer = world.do(node, verb, argument)
+        answer = world.run_command(node, verb, argument)
         assert answer.error is CsError.OK, answer
 
 
 # -- the three steps -------------------------------------------------------------------------------
 
 
-@in_one_test("seed", range(20))
+@in_one_test("seed", range(examples(20)))
 def test_all_nodes_accept_key_before_any_activates_it(seed: int) -> None:
     world = World(4, seed)
-    strangers: list[tuple[int, int]] = []
+    incompatible_pairs: list[tuple[int, int]] = []
 
-    def look(_node: int, _effect: Effect) -> None:
-        strangers.extend(world.strangers())
+    def observe(_node: int, _effect: Effect) -> None:
+        incompatible_pairs.extend(world.incompatible_pairs())
 
-    world.on_effect = look
-    assert world.do(2, INSTALL, NEW.raw).body["done"] == [1, 2, 3, 4]
-    assert everywhere(world, "active", OLD)
-    assert everywhere(world, "next", NEW)
-    assert world.do(3, USE).error is CsError.OK
-    assert everywhere(world, "active", NEW)
-    assert everywhere(world, "previous", OLD)
-    assert world.do(4, REMOVE).error is CsError.OK
-    assert everywhere(world, "previous", None)
+    world.on_effect = observe
+    assert world.run_command(2, INSTALL, NEW.raw).body["done"] == [1, 2, 3, 4]
+    assert all_nodes_have(world, "active", OLD)
+    assert all_nodes_have(world, "next", NEW)
+    assert world.run_command(3, USE).error is CsError.OK
+    assert all_nodes_have(world, "active", NEW)
+    assert all_nodes_have(world, "previous", OLD)
+    assert world.run_command(4, REMOVE).error is CsError.OK
+    assert all_nodes_have(world, "previous", None)
     assert all(one.keys.retired == (OLD.kid,) for one in world.up.values())
     assert all(disk == world.up[node].keys for node, disk in world.disks.items())
-    assert strangers == []
+    assert incompatible_pairs == []
 
 
 def test_largest_key_is_transferred_in_chunks() -> None:
@@ -80,11 +80,11 @@ def test_key_material_never_appears_on_ring() -> None:
     world = World(3)
     sent: list[bytes] = []
 
-    def look(_node: int, effect: Effect) -> None:
+    def observe(_node: int, effect: Effect) -> None:
         if isinstance(effect, Multicast):
             sent.append(bytes(effect.payload))
 
-    world.on_effect = look
+    world.on_effect = observe
     rotate(world)
     assert sent
     secrets = [NEW.raw, NEW.keys.psk, NEW.keys.mac1, NEW.keys.cookie]
@@ -95,9 +95,9 @@ def test_key_material_never_appears_on_ring() -> None:
 def test_repr_and_show_reveal_only_fingerprints() -> None:
     key = Authkey.from_bytes(b"s3cret--" * 32, "demo")
     world = World(2)
-    world.do(1, INSTALL, key.raw)
+    world.run_command(1, INSTALL, key.raw)
     shown = repr(
-        [world.up[1].keys, world.contexts[1], world.do(1, SHOW), StoreKeys(world.disks[1])]
+        [world.up[1].keys, world.contexts[1], world.run_command(1, SHOW), StoreKeys(world.disks[1])]
     )
     assert key.keys.fingerprint in shown
     assert "s3cret" not in shown
@@ -106,31 +106,31 @@ def test_repr_and_show_reveal_only_fingerprints() -> None:
 
 def test_key_is_sent_once_by_one_node() -> None:
     world = World(4)
-    world.do(3, INSTALL, NEW.raw)
-    assert sorted(set(world.told)) == [(3, 1), (3, 2), (3, 4)]
-    told = len(world.told)
-    world.pass_time(10 * SECOND)
-    assert len(world.told) == told == 3
+    world.run_command(3, INSTALL, NEW.raw)
+    assert sorted(set(world.transfers)) == [(3, 1), (3, 2), (3, 4)]
+    transfers = len(world.transfers)
+    world.advance(10 * SECOND)
+    assert len(world.transfers) == transfers == 3
 
 
 def test_key_transfer_is_retried_under_loss() -> None:
     world = World(4, seed=5)
-    world.lost_tells = 0.9
-    assert world.do(1, INSTALL, NEW.raw).error is CsError.OK
-    assert everywhere(world, "next", NEW)
+    world.transfer_loss = 0.9
+    assert world.run_command(1, INSTALL, NEW.raw).error is CsError.OK
+    assert all_nodes_have(world, "next", NEW)
 
 
 def test_install_times_out_and_names_unresponsive_node() -> None:
     world = World(3)
     world.full_disks.add(3)
-    answer = world.do(1, INSTALL, NEW.raw)
+    answer = world.run_command(1, INSTALL, NEW.raw)
     assert (answer.error, answer.body["missing"]) == (CsError.TIMEOUT, [3])
     assert world.progress[-1].body["done"] == [1, 2]
-    world.pass_time(60 * SECOND)
-    assert world.told.count((1, 3)) == 150
-    assert LogEvent.KEY_NOT_TAKEN in {marked.event for _, marked in world.log_events}
+    world.advance(60 * SECOND)
+    assert world.transfers.count((1, 3)) == 150
+    assert LogEvent.KEY_NOT_TAKEN in {entry.event for _, entry in world.log_events}
     assert LogEvent.KEYS_NOT_STORED in {
-        marked.event for node, marked in world.log_events if node == 3
+        entry.event for node, entry in world.log_events if node == 3
     }
 
 
@@ -139,10 +139,10 @@ def test_install_completes_once_disk_has_space() -> None:
     world.full_disks.add(3)
     request = world.command(1, INSTALL, NEW.raw)
     world.settle()
-    world.pass_time(7 * SECOND)
+    world.advance(7 * SECOND)
     assert request not in world.answers
     world.full_disks.clear()
-    world.pass_time(7 * SECOND)
+    world.advance(7 * SECOND)
     assert world.answers[request].error is CsError.OK
     assert world.disks[3].next == NEW
 
@@ -151,23 +151,23 @@ def test_install_completes_once_disk_has_space() -> None:
 
 
 def test_use_without_install_suggests_install() -> None:
-    answer = World(2).do(1, USE)
+    answer = World(2).run_command(1, USE)
     assert answer.error is CsError.NOT_EXIST
     assert "install" in str(answer.body["text"])
 
 
 def test_use_requires_force_if_a_member_lacks_key() -> None:
     world = World(3)
-    world.lost_tells = 1.0
+    world.transfer_loss = 1.0
     world.command(1, INSTALL, NEW.raw, seconds=1)
     world.settle()
-    answer = world.do(1, USE)
+    answer = world.run_command(1, USE)
     assert (answer.error, answer.body["missing"]) == (CsError.BAD_OPERATION, [2, 3])
-    world.lost_tells = 0.0
+    world.transfer_loss = 0.0
     world.up[1]._transfers._by_node.clear()
-    answer = world.do(1, USE, force=True)
+    answer = world.run_command(1, USE, force=True)
     assert answer.error is CsError.OK
-    assert everywhere(world, "active", NEW)
+    assert all_nodes_have(world, "active", NEW)
 
 
 @in_one_test(
@@ -188,7 +188,7 @@ def test_invalid_command_is_rejected_without_changes(
     verb: Verb, argument: bytes, text: str
 ) -> None:
     world = World(2)
-    answer = world.do(1, verb, argument)
+    answer = world.run_command(1, verb, argument)
     assert answer.error is not CsError.OK
     assert text in str(answer.body["text"])
     assert set(world.disks.values()) == {Authkeys(OLD)}
@@ -196,24 +196,24 @@ def test_invalid_command_is_rejected_without_changes(
 
 def test_install_requires_force_while_previous_key_exists() -> None:
     world = World(2)
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, USE)
-    assert "remove" in str(world.do(1, INSTALL, OTHER.raw).body["text"])
-    assert world.do(1, INSTALL, OTHER.raw, force=True).error is CsError.OK
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, USE)
+    assert "remove" in str(world.run_command(1, INSTALL, OTHER.raw).body["text"])
+    assert world.run_command(1, INSTALL, OTHER.raw, force=True).error is CsError.OK
 
 
 def test_removed_key_cannot_be_reinstalled() -> None:
     world = World(2)
     rotate(world)
-    assert "was removed" in str(world.do(1, INSTALL, OLD.raw).body["text"])
+    assert "was removed" in str(world.run_command(1, INSTALL, OLD.raw).body["text"])
 
 
 def test_next_key_can_be_removed_by_fingerprint() -> None:
     world = World(3)
-    world.do(1, INSTALL, NEW.raw)
-    assert world.do(2, REMOVE, NEW.kid).error is CsError.OK
-    assert everywhere(world, "next", None)
-    assert world.do(3, INSTALL, OTHER.raw).error is CsError.OK
+    world.run_command(1, INSTALL, NEW.raw)
+    assert world.run_command(2, REMOVE, NEW.kid).error is CsError.OK
+    assert all_nodes_have(world, "next", None)
+    assert world.run_command(3, INSTALL, OTHER.raw).error is CsError.OK
 
 
 def test_pending_commands_are_limited() -> None:
@@ -227,8 +227,8 @@ def test_show_includes_last_report_of_absent_node() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
-    world.do(1, INSTALL, NEW.raw)
-    nodes = world.do(2, SHOW).body["nodes"]
+    world.run_command(1, INSTALL, NEW.raw)
+    nodes = world.run_command(2, SHOW).body["nodes"]
     assert isinstance(nodes, list)
     shown = {row["node"]: (row["is_present"], row["next"]) for row in nodes}
     assert shown == {1: (True, NEW.kid.hex()), 2: (True, NEW.kid.hex()), 3: (False, None)}
@@ -237,7 +237,7 @@ def test_show_includes_last_report_of_absent_node() -> None:
 # -- two operators ---------------------------------------------------------------------------------
 
 
-@in_one_test("seed", range(20))
+@in_one_test("seed", range(examples(20)))
 def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
     world = World(3, seed)
     world.settle()
@@ -246,20 +246,20 @@ def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
         world.command(2, INSTALL, OTHER.raw): OTHER,
     }
     world.settle()
-    world.pass_time(40 * SECOND)
+    world.advance(40 * SECOND)
     won = [key for request, key in requests.items() if world.answers[request].error is CsError.OK]
     assert sorted(world.errors()) == [CsError.OK, CsError.BUSY]
-    assert everywhere(world, "next", won[0])
+    assert all_nodes_have(world, "next", won[0])
 
 
-@in_one_test("seed", range(20))
+@in_one_test("seed", range(examples(20)))
 def test_concurrent_use_and_remove_agree(seed: int) -> None:
     world = World(3, seed)
-    world.do(1, INSTALL, NEW.raw)
+    world.run_command(1, INSTALL, NEW.raw)
     world.command(1, USE)
     world.command(2, REMOVE, NEW.kid)
     world.settle()
-    world.pass_time(40 * SECOND)
+    world.advance(40 * SECOND)
     assert sorted(world.errors()) == [CsError.OK, CsError.OK, CsError.BUSY]
     assert len({(one.keys.active.kid, one.keys.retired) for one in world.up.values()}) == 1
 
@@ -274,15 +274,15 @@ def test_node_down_during_rotation_catches_up(down_at: int) -> None:
     for step, (verb, argument) in enumerate(((INSTALL, NEW.raw), (USE, b""))):
         if step == down_at:
             world.crash(3)
-        assert world.do(1, verb, argument).error is CsError.OK
+        assert world.run_command(1, verb, argument).error is CsError.OK
     if down_at == 2:
         world.crash(3)
     world.boot(3)
-    assert world.can_meet(1, 3)
-    world.meet(world.ids)
+    assert world.can_connect(1, 3)
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(SECOND)
-    assert everywhere(world, "active", NEW)
+    world.advance(SECOND)
+    assert all_nodes_have(world, "active", NEW)
     assert world.disks[3].active == NEW
 
 
@@ -290,10 +290,10 @@ def test_node_with_previous_key_is_updated_before_joining() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, USE)
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, USE)
     world.boot(3)
-    world.shake_hands(world.ids)
+    world.establish_sessions(world.ids)
     assert world.disks[3].active == NEW
     assert world.disks[3].previous == OLD
 
@@ -302,82 +302,82 @@ def test_remove_names_absent_node_that_it_locks_out() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, USE)
-    answer = world.do(1, REMOVE)
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, USE)
+    answer = world.run_command(1, REMOVE)
     assert answer.error is CsError.OK
     assert (answer.body["absent"], answer.body["by_hand"]) == ([3], [3])
     world.boot(3)
-    assert not world.can_meet(1, 3)
+    assert not world.can_connect(1, 3)
     assert world.contexts[1].keyring.retired == (OLD.kid,)
 
 
 def test_absent_node_with_next_key_rejoins_after_removal() -> None:
     world = World(3)
-    world.do(1, INSTALL, NEW.raw)
+    world.run_command(1, INSTALL, NEW.raw)
     world.crash(3)
-    world.do(1, USE)
-    assert world.do(1, REMOVE).body["by_hand"] == []
+    world.run_command(1, USE)
+    assert world.run_command(1, REMOVE).body["by_hand"] == []
     world.boot(3)
-    assert world.can_meet(1, 3)
-    world.meet(world.ids)
+    assert world.can_connect(1, 3)
+    world.form_ring(world.ids)
     world.settle()
-    assert everywhere(world, "active", NEW)
-    assert everywhere(world, "previous", None)
+    assert all_nodes_have(world, "active", NEW)
+    assert all_nodes_have(world, "previous", None)
     assert world.disks[3].retired == (OLD.kid,)
 
 
 def test_partitioned_node_with_live_sessions_catches_up() -> None:
     world = World(3)
     world.settle()
-    world.part([1, 2], [3])
+    world.partition([1, 2], [3])
     rotate(world)
     assert world.disks[3].active == OLD
-    world.meet(world.ids)
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(SECOND)
-    assert everywhere(world, "active", NEW)
-    assert everywhere(world, "previous", None)
+    world.advance(SECOND)
+    assert all_nodes_have(world, "active", NEW)
+    assert all_nodes_have(world, "previous", None)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@in_one_test("seed", range(examples(10)))
 def test_diverged_partitions_converge_on_one_key(seed: int) -> None:
     world = World(5, seed)
     world.settle()
-    world.part([1, 2, 3], [4, 5])
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, USE)
-    world.do(4, INSTALL, OTHER.raw)
-    world.do(4, USE)
-    world.meet(world.ids)
+    world.partition([1, 2, 3], [4, 5])
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, USE)
+    world.run_command(4, INSTALL, OTHER.raw)
+    world.run_command(4, USE)
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(SECOND)
-    assert everywhere(world, "active", NEW)
+    world.advance(SECOND)
+    assert all_nodes_have(world, "active", NEW)
 
 
 def test_install_resumes_after_installer_restart() -> None:
     world = World(3)
-    world.lost_tells = 1.0
+    world.transfer_loss = 1.0
     world.command(1, INSTALL, NEW.raw)
     world.settle()
     world.crash(1)
     world.settle()
     assert world.kids("next") == {2: None, 3: None}
-    world.lost_tells = 0.0
+    world.transfer_loss = 0.0
     world.boot(1)
-    world.meet(world.ids)
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(SECOND)
-    assert everywhere(world, "next", NEW)
+    world.advance(SECOND)
+    assert all_nodes_have(world, "next", NEW)
 
 
 def test_command_is_resent_after_membership_change() -> None:
     world = World(3, seed=3)
     request = world.command(1, INSTALL, NEW.raw)
-    world.meet([1, 2])
-    world.meet(world.ids)
+    world.form_ring([1, 2])
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(SECOND)
+    world.advance(SECOND)
     assert world.answers[request].error is CsError.OK
 
 
@@ -405,14 +405,14 @@ def test_delayed_transfer_of_removed_key_is_ignored() -> None:
     world.on_effect = lambda node, effect: (
         late.append((node, effect)) if isinstance(effect, SendRecord) else None
     )
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, REMOVE, NEW.kid)
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, REMOVE, NEW.kid)
     for node, effect in late:
         world.apply(node, effect)
     assert world.disks[2].next is None
 
 
-def lone(keys: Authkeys) -> Rotation:
+def unjoined_rotation(keys: Authkeys) -> Rotation:
     """Return the rotation machine of node 1 of 3, before it has joined a ring."""
     context = Context(NodeId(1), "demo", Keyring(OLD.keys), CIPHERS["aes256"], bytes, bytes(16))
     return Rotation(context, keys, [NodeId(node) for node in (1, 2, 3)])
@@ -424,7 +424,7 @@ def lone(keys: Authkeys) -> Rotation:
     ids=["removed", "previous"],
 )
 def test_stale_key_from_lagging_node_is_ignored(keys: Authkeys) -> None:
-    rotation = lone(keys)
+    rotation = unjoined_rotation(keys)
     (record,) = rotate_records(NEW.kid, NEW.raw, is_active=True)
     rotation.submit(KeyReceived(NodeId(2), record), NOW)
     assert rotation.keys == keys
@@ -432,7 +432,7 @@ def test_stale_key_from_lagging_node_is_ignored(keys: Authkeys) -> None:
 
 def test_command_before_all_reports_is_ignored() -> None:
     keys = Authkeys(OLD, previous=NEW)
-    rotation = lone(keys)
+    rotation = unjoined_rotation(keys)
     rotation.receive(KeyringView((NodeId(1), NodeId(2))), NOW)
     held = encode_held(keys.held(1))
     remove = encode_ordered(Ordered(Order.REMOVE, NEW.kid))
@@ -445,13 +445,13 @@ def test_command_before_all_reports_is_ignored() -> None:
 
 
 def test_ignored_command_is_resent() -> None:
-    rotation = lone(Authkeys(OLD))
+    rotation = unjoined_rotation(Authkeys(OLD))
     members = NodeId(1), NodeId(2)
 
     def orders() -> list[Ordered]:
         sent = [effect for effect in rotation.drain() if isinstance(effect, Multicast)]
-        said = [decode_keyring(effect.payload[HEADER_BYTES:]) for effect in sent]
-        return [one for one in said if isinstance(one, Ordered)]
+        messages = [decode_keyring(effect.payload[HEADER_BYTES:]) for effect in sent]
+        return [one for one in messages if isinstance(one, Ordered)]
 
     def complete() -> None:
         rotation.receive(KeyringView(members), NOW)
@@ -502,13 +502,13 @@ def test_transfer_to_non_member_gives_up_silently() -> None:
     world = World(3)
     world.settle()
     world.crash(3)
-    world.do(1, INSTALL, NEW.raw)
-    world.do(1, USE)
-    world.lost_tells = 1.0
+    world.run_command(1, INSTALL, NEW.raw)
+    world.run_command(1, USE)
+    world.transfer_loss = 1.0
     world.boot(3)
-    world.shake_hands([1, 3])
-    world.pass_time(10 * SECOND)
-    assert world.told.count((1, 3)) == 5
+    world.establish_sessions([1, 3])
+    world.advance(10 * SECOND)
+    assert world.transfers.count((1, 3)) == 5
     assert world.logged(LogEvent.KEY_NOT_TAKEN) == []
 
 
@@ -521,9 +521,9 @@ def test_install_survives_full_disk_and_membership_change() -> None:
     world.crash(3)
     world.settle()
     world.full_disks.clear()
-    world.pass_time(10 * SECOND)
+    world.advance(10 * SECOND)
     assert world.answers[request].error is CsError.OK
-    assert everywhere(world, "next", NEW)
+    assert all_nodes_have(world, "next", NEW)
 
 
 # -- crashes and faults ----------------------------------------------------------------------------
@@ -534,15 +534,15 @@ def script(world: World) -> None:
     for verb, argument in ((INSTALL, NEW.raw), (USE, b""), (REMOVE, b"")):
         for _ in range(3):
             at = min(world.up)
-            if verb is USE and everywhere(world, "active", NEW):
+            if verb is USE and all_nodes_have(world, "active", NEW):
                 break
             if verb is REMOVE and not any(world.kids("previous").values()):
                 break
-            if world.do(at, verb, argument).error is CsError.OK:
+            if world.run_command(at, verb, argument).error is CsError.OK:
                 break
 
 
-class Death:
+class CrashAt:
     """An effect hook that crashes and restarts a node just before its n-th effect."""
 
     def __init__(self, world: World, victim: int, at: int) -> None:
@@ -558,35 +558,33 @@ class Death:
             world = self.world
             world.crash(node)
             world.boot(node)
-            assert any(world.can_meet(node, other) for other in world.up if other != node)
-            world.meet(world.ids)
+            assert any(world.can_connect(node, other) for other in world.up if other != node)
+            world.form_ring(world.ids)
 
 
-@pytest.mark.parametrize("victim", [1, 2, 3])
+@pytest.mark.parametrize("victim", one_in(3, [1, 2, 3]))
 def test_rotation_survives_crash_at_any_effect(
     victim: int,
 ) -> None:
     for crash_at in range(200):
         world = World(3, seed=crash_at)
         world.settle()
-        world.on_effect = death = Death(world, victim, crash_at)
+        world.on_effect = crash = CrashAt(world, victim, crash_at)
         script(world)
-        world.pass_time(5 * SECOND)
-        assert everywhere(world, "active", NEW), crash_at
-        assert everywhere(world, "previous", None), crash_at
-        if death.left >= 0:
+        world.advance(5 * SECOND)
+        assert all_nodes_have(world, "active", NEW), crash_at
+        assert all_nodes_have(world, "previous", None), crash_at
+        if crash.left >= 0:
             assert crash_at > 5
             return
     raise AssertionError("the script has no end")
 
 
-@in_one_test("seed", range(150))
-def test_cluster_converges_after_random_faults(
-    seed: int,
-) -> None:
+def check_convergence(seed: int) -> None:
+    """Apply random commands, crashes and partitions, then check that all nodes agree."""
     world = World(4, seed)
     random = world.random
-    world.lost_tells = 0.3
+    world.transfer_loss = 0.3
     for _ in range(40):
         match random.randrange(8):
             case 0 | 1 | 2:
@@ -600,33 +598,46 @@ def test_cluster_converges_after_random_faults(
             case 4:
                 for node in set(world.ids) - set(world.up):
                     world.boot(node)
-                    world.meet([node])
+                    world.form_ring([node])
             case 5:
                 nodes = random.sample(list(world.up), len(world.up))
                 at = random.randint(0, len(nodes))
                 for group in (nodes[:at], nodes[at:]):
                     if group:
-                        world.meet(group)
+                        world.form_ring(group)
             case 6:
-                world.pass_time(random.randrange(3) * SECOND)
+                world.advance(random.randrange(3) * SECOND)
             case _:
                 world.settle()
     for node in set(world.ids) - set(world.up):
         world.boot(node)
     world.sessions = {frozenset((a, b)) for a in world.ids for b in world.ids if a < b}
-    world.meet(world.ids)
+    world.form_ring(world.ids)
     world.settle()
-    world.pass_time(120 * SECOND)
+    world.advance(120 * SECOND)
     assert len(set(world.kids("active").values())) == 1
-    assert world.strangers() == []
+    assert world.incompatible_pairs() == []
     assert {disk.active for disk in world.disks.values()} == {world.up[1].keys.active}
-    world.lost_tells = 0.0
-    answer = world.do(1, USE)
+    world.transfer_loss = 0.0
+    answer = world.run_command(1, USE)
     if answer.error is not CsError.OK:
         fresh = Authkey.from_bytes(b"fresh" * 50, "demo")
-        assert world.do(1, INSTALL, fresh.raw, force=True).error is CsError.OK
-        assert world.do(1, USE).error is CsError.OK
-        assert everywhere(world, "active", fresh)
-    while world.do(1, REMOVE).error is CsError.OK:
+        assert world.run_command(1, INSTALL, fresh.raw, force=True).error is CsError.OK
+        assert world.run_command(1, USE).error is CsError.OK
+        assert all_nodes_have(world, "active", fresh)
+    while world.run_command(1, REMOVE).error is CsError.OK:
         pass
-    assert everywhere(world, "previous", None)
+    assert all_nodes_have(world, "previous", None)
+
+
+@in_one_test("seed", range(examples(24)))
+def test_cluster_converges_after_random_faults(
+    seed: int,
+) -> None:
+    check_convergence(seed)
+
+
+@pytest.mark.long
+@in_one_test("seed", range(24, 150))
+def test_cluster_converges_for_more_seeds(seed: int) -> None:
+    check_convergence(seed)

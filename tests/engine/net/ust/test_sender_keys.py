@@ -18,7 +18,7 @@ def own(generation: int = 1, secret: bytes = b"s" * 32, cipher: str = "aes256") 
     return OwnKey(CIPHERS[cipher], SENDER, generation, secret)
 
 
-def told(*keys: OwnKey, cipher: str = "aes256") -> PeerKeys:
+def peer_with(*keys: OwnKey, cipher: str = "aes256") -> PeerKeys:
     peer = PeerKeys(CIPHERS[cipher], NodeId(99), SENDER, LINGER_NS)
     for key in keys:
         peer.learn(key.generation, key.secret, key.next_counter)
@@ -32,7 +32,7 @@ def opened(peer: PeerKeys, packet: bytes, now: Nanos = NOW) -> bytes | None:
 @pytest.mark.parametrize("cipher", CIPHERS)
 def test_frame_is_encrypted_and_opens_once(cipher: str) -> None:
     key = own(cipher=cipher)
-    peer = told(key, cipher=cipher)
+    peer = peer_with(key, cipher=cipher)
     packet = key.seal(b"a frame of the ring", salt=7)
     assert b"frame" not in packet
     assert opened(peer, packet) == b"a frame of the ring"
@@ -42,7 +42,7 @@ def test_frame_is_encrypted_and_opens_once(cipher: str) -> None:
 
 def test_unseal_does_not_update_replay_window() -> None:
     key = own()
-    peer = told(key)
+    peer = peer_with(key)
     prefix, sealed = key.seal_parts(b"frame", salt=7)
     header = decode_header(prefix)
     for _ in range(2):
@@ -57,7 +57,7 @@ def test_unseal_does_not_update_replay_window() -> None:
 @given(at=st.integers(0, (24 + 5 + 16) * 8 - 1))
 def test_bit_flip_fails_authentication(at: int) -> None:
     key = own()
-    peer = told(key)
+    peer = peer_with(key)
     packet = bytearray(key.seal(b"frame", salt=1))
     packet[at // 8] ^= 1 << at % 8
     header = decode_header(key.seal(b"frame", salt=1))._replace(counter=0)
@@ -78,7 +78,7 @@ def test_nonces_are_unique() -> None:
 def test_frames_from_before_key_distribution_are_rejected() -> None:
     key = own()
     recorded = [key.seal(b"old", salt=1) for _ in range(5)]
-    peer = told(key)
+    peer = peer_with(key)
     assert [opened(peer, packet) for packet in recorded] == [None] * 5
     assert peer.replayed == 5
     assert opened(peer, key.seal(b"new", salt=1)) == b"new"
@@ -86,7 +86,7 @@ def test_frames_from_before_key_distribution_are_rejected() -> None:
 
 def test_relearning_key_keeps_replay_window() -> None:
     key = own()
-    peer = told(key)
+    peer = peer_with(key)
     packet = key.seal(b"x", salt=1)
     assert opened(peer, packet) == b"x"
     peer.learn(1, key.secret, 0)
@@ -95,7 +95,7 @@ def test_relearning_key_keeps_replay_window() -> None:
 
 def test_old_generation_expires_after_linger_time() -> None:
     first, second = own(1, b"1" * 32), own(2, b"2" * 32)
-    peer = told(first, second)
+    peer = peer_with(first, second)
     late = [first.seal(b"late", salt=1) for _ in range(3)]
     assert opened(peer, late[0]) == b"late"
     assert peer.deadline is None
@@ -111,18 +111,18 @@ def test_old_generation_expires_after_linger_time() -> None:
 
 
 def test_third_generation_evicts_oldest() -> None:
-    peer = told(*(own(number, bytes([number]) * 32) for number in (1, 2, 3)))
+    peer = peer_with(*(own(number, bytes([number]) * 32) for number in (1, 2, 3)))
     assert [peer.knows(number) for number in (1, 2, 3)] == [False, True, True]
 
 
 def test_forget_drops_all_keys() -> None:
-    peer = told(own())
+    peer = peer_with(own())
     peer.forget()
     assert not peer.knows(1)
 
 
 def test_frame_from_another_sender_is_rejected() -> None:
-    peer = told(own())
+    peer = peer_with(own())
     other = OwnKey(CIPHERS["aes256"], NodeId(4), 1, b"s" * 32)
     assert opened(peer, other.seal(b"x", salt=1)) is None
 
@@ -149,7 +149,7 @@ def test_wrong_key_size_is_rejected() -> None:
 
 def test_relearning_old_generation_keeps_newer_one() -> None:
     first, second = own(1, b"1" * 32), own(2, b"2" * 32)
-    peer = told(first, second, first)
+    peer = peer_with(first, second, first)
     assert opened(peer, first.seal(b"old", salt=1)) == b"old"
     assert opened(peer, second.seal(b"new", salt=1)) == b"new"
     peer.expire(Nanos(NOW + LINGER_NS))

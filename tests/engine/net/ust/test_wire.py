@@ -3,10 +3,10 @@
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.cases import in_one_test
+from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._engine.net.ust.wire import fragments, handshake, records
@@ -134,6 +134,7 @@ def test_payload_of_wrong_size_is_rejected(size: int) -> None:
         handshake.decode_payload(bytes(size))
 
 
+@settings(max_examples=examples(40))
 @given(st.lists(RECORDS, max_size=records.RECORDS_MAX))
 def test_records_round_trip(some: list[records.Record]) -> None:
     assert records.decode_records(records.encode_records(some)) == some
@@ -208,10 +209,10 @@ def test_decoded_fragment_lies_within_its_frame(
 @pytest.mark.parametrize("size", [128, 256, 1024, 1025, 4096])
 def test_authkey_chunks_fit_minimum_mtu(size: int) -> None:
     key = bytes(number % 251 for number in range(size))
-    told = records.rotate_records(b"kid!", key, is_active=True)
-    assert b"".join(record.chunk for record in told) == key
+    emitted = records.rotate_records(b"kid!", key, is_active=True)
+    assert b"".join(record.chunk for record in emitted) == key
     overhead = len(GROUP.encode()) + 16
-    assert all(len(records.encode_records([one])) + overhead <= 1_200 for one in told)
+    assert all(len(records.encode_records([one])) + overhead <= 1_200 for one in emitted)
 
 
 @pytest.mark.parametrize(

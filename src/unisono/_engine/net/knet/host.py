@@ -100,7 +100,7 @@ class Host:
         self._has_sent |= self.links.any_up
         return self.links.any_up
 
-    def on_whole(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
+    def try_single_packet(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Return a new, unfragmented and uncompressed message, or None without side effects."""
         if len(packet) <= DATA_HEAD_BYTES:
             return None
@@ -163,7 +163,7 @@ class Host:
         return message
 
     def _count_received(self, link: int, packets: int, size: int, now: Nanos) -> None:
-        self.links.heard(link, now)
+        self.links.on_received(link, now)
         if (statistics := self.statistics.get(link)) is not None:
             statistics.rx_data_packets += packets
             statistics.rx_data_bytes += size
@@ -218,8 +218,8 @@ class Host:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        dues = (self.links.deadline, self._assembly.deadline)
-        return min((due for due in dues if due is not None), default=None)
+        deadlines = (self.links.deadline, self._assembly.deadline)
+        return min((due for due in deadlines if due is not None), default=None)
 
     @property
     def reassembly_deadline(self) -> Nanos | None:

@@ -151,7 +151,7 @@ class KnetTransport:
                 self._slots.finish()
             case Paused():
                 pass  # the links compensate for pauses themselves
-        self._changed()
+        self._invalidate_caches()
 
     def receive(
         self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
@@ -175,7 +175,7 @@ class KnetTransport:
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
-        self._changed()
+        self._invalidate_caches()
         if self._old_crypto_expires_at is not None and self._old_crypto_expires_at <= now:
             self._old_crypto_expires_at = None
             self._slots.finish()
@@ -191,8 +191,8 @@ class KnetTransport:
         """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
-            dues = [host.deadline for host in self._hosts.values()] if self._is_started else []
-            self._deadline = min((due for due in dues if due is not None), default=None)
+            deadlines = [host.deadline for host in self._hosts.values()] if self._is_started else []
+            self._deadline = min((due for due in deadlines if due is not None), default=None)
         return self._deadline
 
     def drain(self) -> list[Effect]:
@@ -220,7 +220,7 @@ class KnetTransport:
         if self._slots.has_multiple:
             return None
         try:
-            message = host.on_whole(self._slots.seal.open(packet), link, now)
+            message = host.try_single_packet(self._slots.seal.open(packet), link, now)
         except WireError:
             return None
         return None if message is None or self._is_misdirected(message) else message
@@ -248,7 +248,7 @@ class KnetTransport:
         small: list[bytes] = []
         for datagram in datagrams:
             if self._sealer.advance_seq():
-                self._announce(now)
+                self._announce_seq(now)
             packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
             if len(packets) == 1:
                 small += packets
@@ -260,7 +260,7 @@ class KnetTransport:
         if small:
             self._effects.append(Transmit(recipients.paths, small))
 
-    def _announce(self, now: Nanos) -> None:
+    def _announce_seq(self, now: Nanos) -> None:
         """Ping all hosts with our sequence number, so that rarely addressed ones keep up."""
         for host in self._hosts.values():
             host.links.ping_all(now)
@@ -313,7 +313,7 @@ class KnetTransport:
                     self._dropped["wrong_link"] += 1
                 else:
                     has_control = True
-                    self._on_link(packet, host, now)
+                    self._on_control_packet(packet, host, now)
             except WireError:
                 self._dropped["malformed"] += 1
             if message is not None and not self._is_misdirected(message):
@@ -327,7 +327,7 @@ class KnetTransport:
             has_control = True
         if has_control:
             self._update_host(host, now)
-            self._changed()
+            self._invalidate_caches()
         self._update_deadline(host)
 
     def _is_misdirected(self, message: Buffer) -> bool:
@@ -351,7 +351,9 @@ class KnetTransport:
         if due is not None and (self._deadline is None or due < self._deadline):
             self._deadline = due  # no other timer has changed
 
-    def _on_link(self, packet: Ping | MtuProbe | MtuReply, host: Host, now: Nanos) -> None:
+    def _on_control_packet(
+        self, packet: Ping | MtuProbe | MtuReply, host: Host, now: Nanos
+    ) -> None:
         """Handle a ping, a pong, an MTU probe or an MTU reply."""
         if isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
@@ -376,7 +378,7 @@ class KnetTransport:
         self._send_probes(host)
         for number, is_up in host.links.take_changes():
             if (statistics := host.statistics.get(number)) is not None:
-                statistics.changed(is_up=is_up)
+                statistics.record_state_change(is_up=is_up)
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, host.node, number))
         if host.links.gone:
@@ -403,7 +405,7 @@ class KnetTransport:
         packet_type = (
             "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
         )
-        host.statistics[packet.link].sent(packet_type, 1, len(sealed))
+        host.statistics[packet.link].record_sent(packet_type, 1, len(sealed))
         self._effects.append(Transmit(((host.node, packet.link),), [sealed]))
 
     def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
@@ -426,7 +428,7 @@ class KnetTransport:
                 host.links.restart_mtu_discovery(now)
                 self._update_host(host, now)
 
-    def _changed(self) -> None:
+    def _invalidate_caches(self) -> None:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._flush_statistics()

@@ -52,7 +52,7 @@ class Recipients:
             for host, links in self._hosts:
                 host.links.frames_sent += packets
                 for link in links:
-                    host.statistics[link].sent("data", packets, size)
+                    host.statistics[link].record_sent("data", packets, size)
 
 
 class MessageSealer:
@@ -113,8 +113,8 @@ class MessageSealer:
             return 0, message
         number, text = compress(settings.model, settings.level, message)
         if number:
-            for place, more in enumerate((1, len(message), len(text))):
-                self._compressed[place] += more
+            for index, amount in enumerate((1, len(message), len(text))):
+                self._compressed[index] += amount
         return number, text
 
     def statistics(self) -> dict[str, int]:

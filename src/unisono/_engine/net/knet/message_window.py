@@ -25,42 +25,42 @@ _WRAP: Final = 1 << 16
 class MessageWindow:
     """A sliding window of the sequence numbers received from one host."""
 
-    __slots__ = ("_consistent_at", "_begun_at", "_last_active_clock", "_top", "_window")
+    __slots__ = ("_consistent_at", "_first_message_at", "_last_active_clock", "_highest", "_window")
 
     def __init__(self) -> None:
         self._window: Window | None = None
         """The window, or None if the next message determines its position."""
-        self._top = 0
+        self._highest = 0
         """The highest sequence number seen, unwrapped."""
         self._consistent_at = Nanos(0)
-        self._begun_at = Nanos(0)
+        self._first_message_at = Nanos(0)
         """When the first message arrived."""
         self._last_active_clock = 0
         """The host's timestamp in its newest ping with a non-zero sequence number."""
 
     def _unwrap(self, seq: int) -> int:
         """Return the unwrapped value of `seq` that is closest to the highest one seen."""
-        return self._top + (seq - self._top + _WRAP // 2) % _WRAP - _WRAP // 2
+        return self._highest + (seq - self._highest + _WRAP // 2) % _WRAP - _WRAP // 2
 
     def has_seen(self, seq: int) -> bool:
         """Return True if `accept` would reject `seq`."""
         if self._window is None:
             return False
         number = self._unwrap(seq)
-        return number - self._top > AHEAD_MAX or self._window.has_seen(number)
+        return number - self._highest > AHEAD_MAX or self._window.has_seen(number)
 
     def accept(self, seq: int, now: Nanos) -> bool:
         """Record `seq`, and return False if it is a duplicate or outside the window."""
         window = self._window
         if window is None:
             window = self._window = Window(WINDOW)
-            self._top = _WRAP + seq
-            self._begun_at = now
+            self._highest = _WRAP + seq
+            self._first_message_at = now
         number = self._unwrap(seq)
-        if number > self._top:
-            if number - self._top > AHEAD_MAX:
+        if number > self._highest:
+            if number - self._highest > AHEAD_MAX:
                 return False
-            self._top = number
+            self._highest = number
         return window.accept(number)
 
     def reset(self) -> None:
@@ -71,7 +71,7 @@ class MessageWindow:
         """Resynchronise with a ping, which carries the host's sequence number and timestamp."""
         if not seq:
             is_late = 0 < self._last_active_clock - clock_ns < PING_DELAY_NS_MAX
-            if not is_late and now - self._begun_at >= REORDER_NS:
+            if not is_late and now - self._first_message_at >= REORDER_NS:
                 self._window = None
                 self._last_active_clock = 0
             return
@@ -79,11 +79,11 @@ class MessageWindow:
         if self._window is None:
             return
         number = self._unwrap(seq)
-        if number > self._top - WINDOW:
+        if number > self._highest - WINDOW:
             self._consistent_at = now
         elif now - self._consistent_at > RESYNC_NS:
             self._window = None
             return
-        if number > self._top:
-            self._top = number
+        if number > self._highest:
+            self._highest = number
             self._window.advance(number)

@@ -93,14 +93,14 @@ def make_seal(crypto: PacketCrypto, entropy: Callable[[int], bytes]) -> Seal:
     """Create the `Seal` for the given crypto settings."""
     algorithm = HASHES[crypto.hash]
     if algorithm is None:
-        return Clear()
+        return PlaintextSeal()
     mac = HMAC(crypto.key, algorithm)
     if not CIPHERS[crypto.cipher]:
-        return Signature(mac)
-    return Encryption(mac, crypto.key[: CIPHERS[crypto.cipher]], entropy)
+        return HmacSeal(mac)
+    return EncryptingSeal(mac, crypto.key[: CIPHERS[crypto.cipher]], entropy)
 
 
-class Clear:
+class PlaintextSeal:
     """A `Seal` that leaves packets unprotected."""
 
     __slots__ = ()
@@ -122,7 +122,7 @@ class Clear:
         return run.cut()
 
 
-class Signature:
+class HmacSeal:
     """A `Seal` that appends an HMAC to the plaintext."""
 
     __slots__ = ("_mac", "overhead_bytes")
@@ -170,7 +170,7 @@ class Signature:
         return plain
 
 
-class Encryption(Signature):
+class EncryptingSeal(HmacSeal):
     """A `Seal` that encrypts with AES-CBC under a random IV and appends an HMAC.
 
     Creating a cipher object per packet would cost more than the encryption, so one CBC chain is
@@ -226,7 +226,7 @@ class Encryption(Signature):
                 f"{BLOCK_BYTES}-byte blocks plus the HMAC"
             )
         text = self._decrypt(self._verify(packet))
-        return text[BLOCK_BYTES : _end(text, len(text))]
+        return text[BLOCK_BYTES : _padding_start(text, len(text))]
 
     def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         step = run.step - self.overhead_bytes
@@ -240,14 +240,14 @@ class Encryption(Signature):
         ends = [*range(step, len(text), step), len(text)]
         try:
             return [
-                text[start + BLOCK_BYTES : _end(text, end)]
+                text[start + BLOCK_BYTES : _padding_start(text, end)]
                 for start, end in zip(range(0, len(text), step), ends, strict=True)
             ]
         except WireError:
             return None
 
 
-def _end(text: bytes, end: int) -> int:
+def _padding_start(text: bytes, end: int) -> int:
     """Return where the padding starts in the packet that ends at `end`, or raise `WireError`."""
     size = text[end - 1]
     if not 0 < size <= BLOCK_BYTES or text[end - size : end] != _PADDING[size]:

@@ -12,21 +12,21 @@ PACKET_TYPES: Final = ("data", "ping", "pong", "pmtu")
 LINK_KEYS_U8: Final = ("enabled", "connected")
 LINK_KEYS_U32: Final = (
     "mtu", "latency_min", "latency_max", "latency_ave", "latency_samples", "down_count", "up_count",
-    *(f"tx_{packet_type}_{what}" for packet_type in PACKET_TYPES for what in ("errors", "retries")),
+    *(f"tx_{packet_type}_{field}" for packet_type in PACKET_TYPES for field in ("errors", "retries")),
 )  # fmt: skip
 LINK_KEYS_U64: Final = (
-    *(f"{direction}_{packet_type}_{what}" for packet_type in PACKET_TYPES
-      for direction in ("tx", "rx") for what in ("packets", "bytes")),
+    *(f"{direction}_{packet_type}_{field}" for packet_type in PACKET_TYPES
+      for direction in ("tx", "rx") for field in ("packets", "bytes")),
     "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
     "rx_total_retries",
 )  # fmt: skip
 """The 64-bit keys of `stats.knet.nodeID.linkN`."""
 HANDLE_KEYS: Final = (
     "tx_uncompressed_packets",
-    *(f"{direction}_compressed_{what}" for direction in ("tx", "rx")
-      for what in ("packets", "original_bytes", "size_bytes")),
-    *(f"{direction}_compress_time_{what}" for direction in ("tx", "rx")
-      for what in ("min", "max", "ave")),
+    *(f"{direction}_compressed_{field}" for direction in ("tx", "rx")
+      for field in ("packets", "original_bytes", "size_bytes")),
+    *(f"{direction}_compress_time_{field}" for direction in ("tx", "rx")
+      for field in ("min", "max", "ave")),
     "tx_crypt_packets", "tx_crypt_byte_overhead", "tx_crypt_time_min", "tx_crypt_time_max",
     "tx_crypt_time_ave", "rx_crypt_packets", "rx_crypt_time_min", "rx_crypt_time_max",
     "rx_crypt_time_ave",
@@ -50,19 +50,19 @@ class LinkStatistics:
         self.rx_data_packets = 0
         self.rx_data_bytes = 0
 
-    def sent(self, packet_type: str, packets: int, size: int) -> None:
+    def record_sent(self, packet_type: str, packets: int, size: int) -> None:
         """Count sent packets of one type, totalling `size` bytes."""
-        self._count(f"tx_{packet_type}", packets, size)
+        self._add(f"tx_{packet_type}", packets, size)
 
     def record_received(self, packet_type: str, size: int) -> None:
         """Count a received control packet; the caller counts data packets directly, for speed."""
-        self._count(f"rx_{packet_type}", 1, size)
+        self._add(f"rx_{packet_type}", 1, size)
 
-    def _count(self, what: str, packets: int, size: int) -> None:
-        self._counts[f"{what}_packets"] += packets
-        self._counts[f"{what}_bytes"] += size
+    def _add(self, field: str, packets: int, size: int) -> None:
+        self._counts[f"{field}_packets"] += packets
+        self._counts[f"{field}_bytes"] += size
 
-    def changed(self, *, is_up: bool) -> None:
+    def record_state_change(self, *, is_up: bool) -> None:
         """Count a link state change."""
         self._counts["up_count" if is_up else "down_count"] += 1
 
@@ -70,9 +70,9 @@ class LinkStatistics:
         """Add a latency sample."""
         counts = self._counts
         samples = min(counts["latency_samples"] + 1, self._samples_max)
-        least = latency_us if samples == 1 else min(counts["latency_min"], latency_us)
+        minimum = latency_us if samples == 1 else min(counts["latency_min"], latency_us)
         mean = (counts["latency_ave"] * (samples - 1) + latency_us) // samples
-        counts["latency_min"], counts["latency_ave"] = least, mean
+        counts["latency_min"], counts["latency_ave"] = minimum, mean
         counts["latency_max"] = max(counts["latency_max"], latency_us)
         counts["latency_samples"] = samples
 
@@ -83,9 +83,9 @@ class LinkStatistics:
             "rx_data_bytes": self.rx_data_bytes,
         }
         for direction in ("tx", "rx"):
-            for what in ("packets", "bytes"):
+            for field in ("packets", "bytes"):
                 total = sum(
-                    counts[f"{direction}_{packet_type}_{what}"] for packet_type in PACKET_TYPES
+                    counts[f"{direction}_{packet_type}_{field}"] for packet_type in PACKET_TYPES
                 )
-                counts[f"{direction}_total_{what}"] = total
+                counts[f"{direction}_total_{field}"] = total
         return counts

@@ -33,16 +33,21 @@ class Link:
     __slots__ = (
         "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
         "_outstanding", "_ping_at", "_pong_streak", "_pongs_needed", "_silent_since", "_up_since",
-        "_yields", "answered_at", "changes", "config", "interval_ns", "is_idle", "is_one_way",
+        "_pings_second", "answered_at", "changes", "config", "interval_ns", "is_idle", "is_one_way",
         "is_up", "latency_ns", "losses", "path",
     )  # fmt: skip
 
     def __init__(
-        self, config: LinkSettings, *, mtu_bytes: int, mtu_interval_ns: int, yields: bool = False
+        self,
+        config: LinkSettings,
+        *,
+        mtu_bytes: int,
+        mtu_interval_ns: int,
+        pings_second: bool = False,
     ) -> None:
         """Create a stopped link.
 
-        Exactly one end sets `yields`, and lets the other end ping first while the link is idle.
+        Exactly one end sets `pings_second`, and lets the other end ping first while the link is idle.
         """
         self.config = config
         self.interval_ns = max(config.ping_interval_ns, MS)
@@ -59,7 +64,7 @@ class Link:
         self.changes = 0
         """The number of transitions between up and down."""
         self.is_idle = False
-        """Whether the link carries almost no traffic; cleared by `Links.stay_awake`."""
+        """Whether the link carries almost no traffic; cleared by `Links.keep_active`."""
         self._is_running = False
         self._outstanding: dict[int, tuple[Nanos, int]] = {}
         """The send time and size (0 for a heartbeat) of each unanswered ping, oldest first."""
@@ -74,7 +79,7 @@ class Link:
         """The earliest time from which the ping timeout counts, as idle links are pinged less
         often.
         """
-        self._yields = yields
+        self._pings_second = pings_second
         self._is_postponed = False
         """Whether the next ping has been postponed because the link is idle."""
         self._frames = 0
@@ -96,12 +101,12 @@ class Link:
         """When the next ping or timeout is due, or None."""
         if not self._is_running:
             return None
-        dues = [self._ping_at]
+        deadlines = [self._ping_at]
         if self.is_up:
-            dues.append(self._down_at)
+            deadlines.append(self._down_at)
         if self.path.deadline is not None:
-            dues.append(self.path.deadline)
-        return min(dues)
+            deadlines.append(self.path.deadline)
+        return min(deadlines)
 
     @property
     def _down_at(self) -> Nanos:
@@ -144,7 +149,7 @@ class Link:
         self.path.start(now)
         return True
 
-    def heard(self) -> None:
+    def on_received(self) -> None:
         """Record an authentic packet, which by itself does not bring the link up."""
         self.is_one_way = not self.is_up
 
@@ -155,7 +160,7 @@ class Link:
         self._pong_streak = 0
         self.path.stop()
 
-    def _note_flapping(self) -> None:
+    def _update_flap_penalty(self) -> None:
         """Double the pongs required after a short uptime, or reset them after a long one."""
         uptime = self._down_at - self._up_since
         if uptime < FLAP_NS:
@@ -174,7 +179,7 @@ class Link:
         """Mark the link as down and return True if its pings have timed out."""
         if not self.is_up or now < self._down_at:
             return False
-        self._note_flapping()
+        self._update_flap_penalty()
         self._set_down()
         return True
 
@@ -195,8 +200,8 @@ class Link:
             self._is_postponed = False
             # Send the MTU check in addition to the heartbeat, so that losing it does not count as
             # silence. Skip it when idle: a ring that is losing large frames is never idle.
-            is_wanted = self._check_next and (not self.is_idle or self.path.is_unconfirmed)
-            if is_wanted and (size := self.path.check(now)):
+            needs_check = self._check_next and (not self.is_idle or self.path.is_unconfirmed)
+            if needs_check and (size := self.path.check(now)):
                 sizes.append(size)
             self._check_next = not self._check_next
         if (size := self.path.probe(now)) != 0:
@@ -243,11 +248,15 @@ class Link:
 
     def _postpone_ping(self, sent: Nanos) -> None:
         """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
-        is_quick = self.latency_ns < self.interval_ns
-        if self.is_idle and self.is_up and is_quick and not self.path.is_unconfirmed:
+        is_low_latency = self.latency_ns < self.interval_ns
+        if self.is_idle and self.is_up and is_low_latency and not self.path.is_unconfirmed:
             due = sent + self.config.idle_interval_ns
             # Align all links' pings to share one wake-up. The yielding end pings with its pong.
-            due += self.interval_ns // 2 if self._yields else -(due % self.config.idle_interval_ns)
+            due += (
+                self.interval_ns // 2
+                if self._pings_second
+                else -(due % self.config.idle_interval_ns)
+            )
             self._ping_at = Nanos(max(self._ping_at, due))
             self._silent_since = Nanos(self._ping_at - self.interval_ns)
             self._is_postponed = True

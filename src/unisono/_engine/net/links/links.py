@@ -51,9 +51,9 @@ class Links:
         mtu_bytes: int,
         mtu_interval_ns: int,
         now: Nanos,
-        yields: bool = False,
+        pings_second: bool = False,
     ) -> None:
-        """Create the links described by `configs`; see `Link` for `yields`.
+        """Create the links described by `configs`; see `Link` for `pings_second`.
 
         Raises:
             UsageError: If the mode is unknown or there are too many links.
@@ -64,7 +64,7 @@ class Links:
                 f"{mode!r} (expected one of {MODES})"
             )
         self._make_link = partial(
-            Link, mtu_bytes=mtu_bytes, mtu_interval_ns=mtu_interval_ns, yields=yields
+            Link, mtu_bytes=mtu_bytes, mtu_interval_ns=mtu_interval_ns, pings_second=pings_second
         )
         self._links = {config.number: self._make_link(config) for config in configs}
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
@@ -76,8 +76,8 @@ class Links:
         self.frames_sent = 0
         """The number of frames sent to the peer, maintained by the transport."""
         self._mode = mode
-        self._by_rank = _by_rank(configs)
-        self._choice: tuple[int, ...] = self._by_rank[:1]
+        self._by_priority = _by_priority(configs)
+        self._choice: tuple[int, ...] = self._by_priority[:1]
         self._next_index = 0
         self._probes: deque[Probe] = deque(maxlen=PROBES_WAITING_MAX)
         self._changes: deque[tuple[int, bool]] = deque(maxlen=LINK_CHANGES_MAX)
@@ -88,7 +88,7 @@ class Links:
         """The current round of probing, or 0 if the peer is not suspected."""
         self._round_pings = 0
         self._step_at = Nanos(0)
-        self._was_heard = False
+        self._has_received = False
         """Whether a packet has arrived in the current round of probing."""
 
     def reconfigure(self, configs: Sequence[LinkSettings], mode: str) -> None:
@@ -108,7 +108,7 @@ class Links:
         self._probes += waiting
         self.numbers = tuple(sorted(self._links))
         self._mode = mode
-        self._by_rank = _by_rank(configs)
+        self._by_priority = _by_priority(configs)
         self._choose()
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
@@ -150,10 +150,10 @@ class Links:
         return max((link.answered_at for link in self._links.values()), default=Nanos(0))
 
     def _choose(self) -> None:
-        up = tuple(number for number in self._by_rank if self._links[number].is_up)
+        up = tuple(number for number in self._by_priority if self._links[number].is_up)
         self._choice = up[:1] if self._mode == "passive" else up
         if not up:
-            self._choice = self._by_rank[:1]
+            self._choice = self._by_priority[:1]
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -163,7 +163,7 @@ class Links:
         for item in self._links.values():
             item.start(now)
         if link in self._links and self._links[link].set_up(now):
-            self._changed(link)
+            self._on_link_changed(link)
         self._ping_due(now)
 
     def resume(self, now: Nanos) -> None:
@@ -178,16 +178,16 @@ class Links:
         self._is_running = False
         for number, link in self._links.items():
             if link.stop():
-                self._changed(number)
+                self._on_link_changed(number)
         self._clear_suspicion()
         self._probes.clear()
 
-    def heard(self, link: int, now: Nanos) -> None:
+    def on_received(self, link: int, now: Nanos) -> None:
         """Record that an authentic packet arrived over `link`."""
         self.gone = False
-        self._was_heard = True
+        self._has_received = True
         if link in self._links:
-            self._links[link].heard()
+            self._links[link].on_received()
 
     def on_pong(self, link: int, time_ns: int, now: Nanos) -> None:
         """Process the reply to the ping identified by `time_ns`."""
@@ -196,11 +196,11 @@ class Links:
             self.unsolicited_pongs += 1
             return
         sent, came_up = answer
-        self.heard(link, now)
+        self.on_received(link, now)
         if self._suspected_at is not None and sent >= self._suspected_at:
             self._clear_suspicion()
         if came_up:
-            self._changed(link)
+            self._on_link_changed(link)
         self._ping_due(now)
 
     def piggyback_ping(self, link: int, now: Nanos) -> Probe | None:
@@ -234,7 +234,7 @@ class Links:
                 link.path.start(now)
         self._ping_due(now)
 
-    def stay_awake(self, link: int) -> None:
+    def keep_active(self, link: int) -> None:
         """Keep `link` at the normal ping interval, because its pings are carrying reports."""
         self._links[link].is_idle = False
 
@@ -259,10 +259,10 @@ class Links:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        dues = [link.deadline for link in self._links.values()]
+        deadlines = [link.deadline for link in self._links.values()]
         if self._round:
-            dues.append(self._step_at)
-        return min((due for due in dues if due is not None), default=None)
+            deadlines.append(self._step_at)
+        return min((due for due in deadlines if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -276,7 +276,7 @@ class Links:
             if late > link.interval_ns:
                 link.compensate_pause(late, now)
             if link.check_timeout(now):
-                self._changed(number)
+                self._on_link_changed(number)
         self._ping_due(now)
 
     def _ping_due(self, now: Nanos) -> None:
@@ -298,7 +298,7 @@ class Links:
     def _begin_round(self, now: Nanos) -> None:
         self._round += 1
         self._round_pings = 0
-        self._was_heard = False
+        self._has_received = False
         self._ping_suspect(now)
 
     def _ping_suspect(self, now: Nanos) -> None:
@@ -309,11 +309,11 @@ class Links:
     def _step(self, late: int, now: Nanos) -> None:
         if self._round_pings < SUSPECT_PINGS:
             self._ping_suspect(now)
-        elif (self._was_heard or late > SUSPECT_STEP_NS) and self._round < SUSPECT_ROUNDS:
+        elif (self._has_received or late > SUSPECT_STEP_NS) and self._round < SUSPECT_ROUNDS:
             # The packet may predate the exit, or this process may have been paused.
             self._begin_round(now)
         else:
-            self.gone = not self._was_heard
+            self.gone = not self._has_received
             self._round = 0
 
     def _clear_suspicion(self) -> None:
@@ -322,7 +322,7 @@ class Links:
 
     # -- output ------------------------------------------------------------------------------------
 
-    def _changed(self, number: int) -> None:
+    def _on_link_changed(self, number: int) -> None:
         self._changes.append((number, self._links[number].is_up))
         self._choose()
 
@@ -343,6 +343,6 @@ class Links:
         return [self._links[number].status() for number in self.numbers]
 
 
-def _by_rank(configs: Sequence[LinkSettings]) -> tuple[int, ...]:
+def _by_priority(configs: Sequence[LinkSettings]) -> tuple[int, ...]:
     best = sorted(configs, key=lambda config: (-max(config.priority, 1), config.number))
     return tuple(config.number for config in best)

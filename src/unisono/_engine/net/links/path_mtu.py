@@ -25,7 +25,7 @@ class PathMtu:
 
     __slots__ = (
         "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_unverified", "_limit",
-        "_lost", "_next_at", "_size", "_started", "_tried_at", "_tries", "_wait_ns", "max_payload",
+        "_lost", "_next_at", "_size", "_started", "_last_attempt_at", "_attempts", "_wait_ns", "max_payload",
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int, wait_ns: int) -> None:
@@ -62,8 +62,8 @@ class PathMtu:
         """The smallest size that is known or assumed to be too large."""
         self._size = 0
         """The size being probed, or 0."""
-        self._tries = 0
-        self._tried_at = Nanos(0)
+        self._attempts = 0
+        self._last_attempt_at = Nanos(0)
         self._next_at: Nanos | None = None
         self._check_at: Nanos | None = None
         """When the outstanding check of `max_payload` was sent, or None."""
@@ -123,7 +123,7 @@ class PathMtu:
         """Treat probes sent before the answered heartbeat of time `sent` as lost."""
         # Allow half an interval, so that reordering is not mistaken for loss.
         before = sent - self._wait_ns // 2
-        if self._size and self._tries == PROBE_ATTEMPTS and self._tried_at <= before:
+        if self._size and self._attempts == PROBE_ATTEMPTS and self._last_attempt_at <= before:
             self._high = self._size
             self._choose(now)
         if self._check_at is not None and self._check_at <= before:
@@ -145,9 +145,9 @@ class PathMtu:
             self._search([self._limit, self.max_payload + STEP_BYTES], now)
             if not self._size:
                 return 0
-        self._tries += 1
-        self._tried_at = now
-        self._next_at = Nanos(now + self._wait_ns) if self._tries < PROBE_ATTEMPTS else None
+        self._attempts += 1
+        self._last_attempt_at = now
+        self._next_at = Nanos(now + self._wait_ns) if self._attempts < PROBE_ATTEMPTS else None
         return self._size
 
     def check(self, now: Nanos) -> int:
@@ -168,7 +168,7 @@ class PathMtu:
 
     def _choose(self, now: Nanos) -> None:
         """Schedule the next size to probe, or the next search if this one has converged."""
-        self._tries = 0
+        self._attempts = 0
         self._size = 0
         if self._fixed or not self._limit:
             self._next_at = None

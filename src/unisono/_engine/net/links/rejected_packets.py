@@ -173,7 +173,7 @@ class RejectedPackets:
                 "seconds_ago": _seconds(now - entry.last_at),
                 "help": "" if reason is None else _REMEDIES[reason].format(peer=entry.source),
             }
-            for (_host_, reason), entry in self._entries.items()
+            for (_host, reason), entry in self._entries.items()
             if now - entry.last_at < STATUS_RETENTION_NS
         ]
 

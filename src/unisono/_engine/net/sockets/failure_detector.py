@@ -142,18 +142,18 @@ class FailureDetector:
             self._disconnect(node)
             return
         self._probe.watch(node, is_present=False)
-        self._loop.add_reader(sock.fileno(), self._on_end, node, sock)
+        self._loop.add_reader(sock.fileno(), self._on_disconnect, node, sock)
 
-    def _on_end(self, node: NodeId, sock: socket.socket) -> None:
+    def _on_disconnect(self, node: NodeId, sock: socket.socket) -> None:
         """Handle a closed connection by falling back to probes and reporting a possible exit."""
         try:
             sock.recv(1)
-            has_ended = True
+            has_exited = True
         except OSError as error:
-            has_ended = isinstance(error, ConnectionResetError)  # other errors mean no route
+            has_exited = isinstance(error, ConnectionResetError)  # other errors mean no route
         self._disconnect(node)
         self._probe.watch(node, is_present=True)
-        if has_ended:  # read its last datagrams first, so that they do not count as liveness
+        if has_exited:  # read its last datagrams first, so that they do not count as liveness
             self._loop.call_soon(self._hint, node)
 
     def _disconnect(self, node: NodeId) -> None:
@@ -176,16 +176,16 @@ class FailureDetector:
 
     def _close_excess(self) -> None:
         """Close connections beyond one per node at each address, preferring dead ones."""
-        for host, kept in list(self._watched_by.items()):
-            while len(kept) > self._peers.count_at(host):
-                sock = next(filter(_has_ended, kept), kept[0])
-                kept.remove(sock)
+        for host, connections in list(self._watched_by.items()):
+            while len(connections) > self._peers.count_at(host):
+                sock = next(filter(_is_closed, connections), connections[0])
+                connections.remove(sock)
                 sock.close()
-            if not kept:
+            if not connections:
                 del self._watched_by[host]
 
 
-def _has_ended(sock: socket.socket) -> bool:
+def _is_closed(sock: socket.socket) -> bool:
     try:
         return not sock.recv(1, socket.MSG_PEEK)
     except BlockingIOError:

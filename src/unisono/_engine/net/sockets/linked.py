@@ -83,7 +83,7 @@ class LinkedTransport:
     """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
-        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_detects_ends",
+        "_armed_ns", "_checks_ports", "_clock", "_closed", "_deferred", "_detects_exits",
         "_handlers", "_links", "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log",
         "_on_peer_exit", "_pause_ns", "_poll_timer", "_receive", "_routes", "_timer", "_wanted",
         "counters",
@@ -114,7 +114,7 @@ class LinkedTransport:
         self._loop = loop
         self._machine = machine
         self._on_peer_exit = on_peer_gone
-        self._detects_ends = detects_exits
+        self._detects_exits = detects_exits
         self._checks_ports = settings.transport.kind == KNET  # knet may be running without a key
         self._on_failure = on_failure
         self._clock = clock
@@ -134,7 +134,7 @@ class LinkedTransport:
             Log: self._on_log,
         }
         self._links: dict[int, Link] = {}
-        self._wanted = self._links_of(settings)
+        self._wanted = self._select_links(settings)
         """This node's configured links; those that are not open are retried periodically."""
         try:
             self._open_at_start()
@@ -195,9 +195,9 @@ class LinkedTransport:
         return {**status, "device_bytes": payloads}
 
     def readdress(self, node: NodeId, link: int, address: str) -> None:
-        found = self._links.get(link)
-        if found is not None and node != self._me and node in self._nodes:
-            found.readdress(node, address)
+        open_link = self._links.get(link)
+        if open_link is not None and node != self._me and node in self._nodes:
+            open_link.readdress(node, address)
             self._routes.clear()
 
     def reconfigure(self, settings: Settings) -> None:
@@ -213,14 +213,14 @@ class LinkedTransport:
                     link.readdress(node_id, *_endpoint(node_settings, number))
         self._routes.clear()
         self._send(Reconfigure(make_link_config(settings)))  # BYE must still reach removed nodes
-        self._wanted = self._links_of(settings)
+        self._wanted = self._select_links(settings)
         for number in self._links.keys() - {config.number for config in self._wanted}:
             self._links.pop(number).close()
         for link in self._links.values():
             for node in previous.keys() - self._nodes.keys():
                 link.forget(node)
         self._routes.clear()
-        self._open_more()
+        self._open_missing_links()
 
     def submit(self, request: Any) -> None:
         """Submit a request that is specific to the machine."""
@@ -243,7 +243,7 @@ class LinkedTransport:
 
     # -- the links ---------------------------------------------------------------------------------
 
-    def _links_of(self, settings: Settings) -> list[LinkSettings]:
+    def _select_links(self, settings: Settings) -> list[LinkSettings]:
         """Return the links on which this node has an address."""
         linked = settings.transport.linked
         assert linked is not None
@@ -298,16 +298,16 @@ class LinkedTransport:
             limit=self._on_limit,
             counters=self.counters,
             on_log=self._on_log,
-            detects_exits=self._detects_ends,
+            detects_exits=self._detects_exits,
             checks_ports=self._checks_ports,
             loop=self._loop,
         )
 
-    def _open_more(self) -> None:
+    def _open_missing_links(self) -> None:
         """Open the links that failed earlier or were added since."""
         if len(self._links) < len(self._wanted):
             self._log_open_errors(self._open_links())
-            self._attempt(self._drain)
+            self._call_guarded(self._drain)
 
     def _poll(self) -> None:
         self._poll_timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
@@ -317,7 +317,7 @@ class LinkedTransport:
                 self._routes.clear()
             else:
                 link.poll()
-        self._open_more()
+        self._open_missing_links()
 
     # -- input -------------------------------------------------------------------------------------
 
@@ -351,9 +351,9 @@ class LinkedTransport:
 
     def _submit_safely(self, request: Any) -> None:
         """Submit a request from an event-loop callback, reporting errors to `on_failure`."""
-        self._attempt(lambda now: self._submit(request, now))
+        self._call_guarded(lambda now: self._submit(request, now))
 
-    def _attempt(self, action: Callable[[Nanos], None]) -> None:
+    def _call_guarded(self, action: Callable[[Nanos], None]) -> None:
         if self._closed:
             return
         try:
@@ -386,7 +386,7 @@ class LinkedTransport:
 
     def _defer(self, effect: Any) -> None:
         if not self._deferred:
-            self._loop.call_soon(self._attempt, self._drain)
+            self._loop.call_soon(self._call_guarded, self._drain)
         self._deferred.append(effect)
 
     def _fail(self, error: Exception) -> None:
@@ -409,7 +409,7 @@ class LinkedTransport:
             for effect in effects:
                 handlers[type(effect)](effect)
         else:
-            self._loop.call_soon(self._attempt, self._drain)
+            self._loop.call_soon(self._call_guarded, self._drain)
         if not self._closed:
             self._arm(now)
 
@@ -422,17 +422,17 @@ class LinkedTransport:
 
     def _find_routes(self, paths: tuple[Path, ...]) -> list[Route]:
         """Resolve and cache the addresses for `paths` by link, skipping those that have none."""
-        found: dict[int, list[SocketAddress]] = {}
+        by_link: dict[int, list[SocketAddress]] = {}
         for node, number in paths:
             link = self._links.get(number)
             address = link.target(node) if link is not None else None
             if address is None:
                 self.counters.send_errors += 1
             else:
-                found.setdefault(number, []).append(address)
+                by_link.setdefault(number, []).append(address)
         if len(self._routes) >= ROUTES_REMEMBERED_MAX:
             self._routes.clear()
-        routes = [(self._links[number].sender, addresses) for number, addresses in found.items()]
+        routes = [(self._links[number].sender, addresses) for number, addresses in by_link.items()]
         self._routes[paths] = routes
         return routes
 
@@ -462,7 +462,7 @@ class LinkedTransport:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._attempt(self._expire)
+        self._call_guarded(self._expire)
 
     def _expire(self, now: Nanos) -> None:
         if now - self._armed_ns > self._pause_ns:

@@ -33,7 +33,7 @@ class PeerAddresses:
         self._hosts = Sources({}, block_unlisted=False)
         self._by_port: dict[tuple[str, int], NodeId] = {}
         self._counts: Counter[str] = Counter()
-        self._learn()
+        self._rebuild_index()
 
     def target(self, node: NodeId) -> SocketAddress | None:
         """Return a node's socket address, or None if it cannot be reached over this link.
@@ -52,13 +52,13 @@ class PeerAddresses:
         if port is None:
             port = self._endpoints[node].port if node in self._endpoints else 0
         self._endpoints[node] = Endpoint(address, port)
-        self._learn()
+        self._rebuild_index()
 
     def forget(self, node: NodeId) -> bool:
         """Remove a node, and return False if it was not present."""
         if self._endpoints.pop(node, None) is None:
             return False
-        self._learn()
+        self._rebuild_index()
         return True
 
     def identify(self, source: tuple[str, int]) -> NodeId | None:
@@ -69,7 +69,7 @@ class PeerAddresses:
         """Return the number of nodes at `host`, an address in the kernel's text form."""
         return self._counts[host.partition("%")[0]]
 
-    def _learn(self) -> None:
+    def _rebuild_index(self) -> None:
         known = {node: endpoint for node, endpoint in self._endpoints.items() if endpoint.address}
         self._counts = Counter(canonical_address(endpoint.address) for endpoint in known.values())
         self._by_port = {

@@ -24,7 +24,7 @@ OnHint = Callable[[NodeId], None]
 class _ProbedPort:
     """A UDP socket connected to one peer's ring port."""
 
-    __slots__ = ("_listens", "_loop", "_on_closed", "socket")
+    __slots__ = ("_is_reading", "_loop", "_on_closed", "socket")
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class _ProbedPort:
         self.socket = sock
         self._on_closed = on_closed
         self._loop = loop
-        self._listens = False
+        self._is_reading = False
 
     def probe(self) -> None:
         try:
@@ -44,12 +44,12 @@ class _ProbedPort:
             self._on_closed()
         except OSError:
             return  # a routing error says nothing about the daemon
-        if not self._listens:
-            self._listens = True
+        if not self._is_reading:
+            self._is_reading = True
             self._loop.add_reader(self.socket.fileno(), self._on_answer)
 
     def _on_answer(self) -> None:
-        self._listens = False
+        self._is_reading = False
         self._loop.remove_reader(self.socket.fileno())
         try:
             self.socket.recv(1)

@@ -129,7 +129,7 @@ class Sender:
             try:
                 self._socket.sendmsg((data,), self._segments_of(step), 0, address)
             except OSError as error:
-                if self._is_lost(error, batch, address):
+                if self._handle_batch_error(error, batch, address):
                     return
             else:
                 counters = self._counters
@@ -140,7 +140,9 @@ class Sender:
         for datagram in batch:
             self.send(datagram, address)
 
-    def _is_lost(self, error: OSError, batch: DatagramBatch, address: SocketAddress) -> bool:
+    def _handle_batch_error(
+        self, error: OSError, batch: DatagramBatch, address: SocketAddress
+    ) -> bool:
         """Handle a rejected batch, and return False if its datagrams should be sent one by one."""
         is_too_large = self._too_large
         if is_too_large is not None and error.errno in _TOO_LARGE:

@@ -154,13 +154,13 @@ class UdpTransport:
         """Change a peer's address. This transport has only link 0."""
         if link == 0 and node != self._me and node in self._addresses:
             self._addresses[node] = address
-            self._learn()
+            self._rebuild_index()
 
     def reconfigure(self, settings: Settings) -> None:
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
-        self._learn()
+        self._rebuild_index()
 
-    def _learn(self) -> None:
+    def _rebuild_index(self) -> None:
         self._sources.learn({address: node for node, address in self._addresses.items()})
         self._targets = {
             node: socket_address(address, self._port) for node, address in self._addresses.items()

@@ -124,17 +124,17 @@ class Channel:
             self.send_record(NeedKey(unknown))
         return end
 
-    def on_plain(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
+    def try_single_packet(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Decrypt an unfragmented GROUP packet, or return None without side effects."""
         if self.is_gone or self._effects or self.opener.has_corrupted:
             return None
         frame = self.opener.open_plain(packet)
         if frame is not None:
-            self.peer.heard(now)
-            self.links.heard(link, now)
+            self.peer.on_received(now)
+            self.links.on_received(link, now)
         return frame
 
-    def on_whole(self, batch: DatagramBatch, link: int, now: Nanos) -> bytes | None:
+    def try_whole_frame(self, batch: DatagramBatch, link: int, now: Nanos) -> bytes | None:
         """Decrypt a batch that holds exactly one frame, or return None without side effects."""
         frame = self.opener.open_whole(batch, now)
         if frame is not None:
@@ -182,8 +182,8 @@ class Channel:
                 pass
 
     def _on_authenticated(self, link: int, now: Nanos) -> None:
-        self.peer.heard(now)
-        self.links.heard(link, now)
+        self.peer.on_received(now)
+        self.links.on_received(link, now)
         if self.is_gone:
             self.is_gone = False
             self.is_stale = True
@@ -203,13 +203,13 @@ class Channel:
 
     def is_silent(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
         """Return True if the peer is gone, or silent for `silence_ns` counted from `since`."""
-        heard_at = self.peer.heard_at or self._created_at
-        return self.is_gone or now - max(heard_at, since) > silence_ns
+        last_seen_at = self.peer.last_seen_at or self._created_at
+        return self.is_gone or now - max(last_seen_at, since) > silence_ns
 
     @property
-    def was_heard(self) -> bool:
+    def was_seen(self) -> bool:
         """Whether an authenticated packet has been received from the peer."""
-        return bool(self.peer.heard_at)
+        return bool(self.peer.last_seen_at)
 
     def is_one_way(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
         """Return True if our pings go unanswered on all links, even if the peer's packets arrive.
@@ -260,7 +260,7 @@ class Channel:
         self._effects += self.peer.events
         self.peer.events.clear()
         for scope, packet in self.peer.packets:
-            self._transmit(self._links_of(scope, link), packet)
+            self._transmit(self._select_links(scope, link), packet)
         self.peer.packets.clear()
         if now - self._corruption_reported_at >= CORRUPTION_REPORT_NS and (
             corrupted := self.opener.take_corrupted()
@@ -272,7 +272,7 @@ class Channel:
             if not request.size:  # only a heartbeat may grow; MTU probes have an exact size
                 if reports := self._reachability.reports_for(self.node, now):
                     records += reports
-                    self.links.stay_awake(request.link)
+                    self.links.keep_active(request.link)
             probe = self.peer.seal_current(records)
             if probe is not None:
                 self._transmit((request.link,), probe)
@@ -283,7 +283,7 @@ class Channel:
             self._mark_gone(now)
             self._effects.append(Log(LogEvent.PEER_GONE, self.node))
 
-    def _links_of(self, scope: LinkScope, link: int | None) -> tuple[int, ...]:
+    def _select_links(self, scope: LinkScope, link: int | None) -> tuple[int, ...]:
         match scope:
             case LinkScope.EVERY:
                 return self.links.numbers

@@ -22,7 +22,7 @@ class CommandRejected(UnisonoError):
         self.nodes = list(nodes)
 
 
-class Checks:
+class CommandValidator:
     """Validates keyring commands once all members have reported their keys."""
 
     __slots__ = ("_cluster", "_member_keys", "nodes")

@@ -10,14 +10,14 @@ from typing import Final, TypeAlias
 from unisono._base.ids import NodeId
 from unisono._engine.limits import CLIQUE_STEPS_MAX
 
-Broken: TypeAlias = Mapping[NodeId, Collection[NodeId]]
+BrokenPairs: TypeAlias = Mapping[NodeId, Collection[NodeId]]
 """For each node, the nodes that it cannot communicate with. The relation is symmetric."""
 _Score: TypeAlias = tuple[int, int, tuple[int, ...]]
 """A clique's total votes, its size, and its negated node IDs, so that lower IDs win ties."""
 _NO_CLIQUE: Final[_Score] = (-1, 0, ())
 
 
-def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozenset[NodeId]:
+def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: BrokenPairs) -> frozenset[NodeId]:
     """Partition the nodes of `votes` into cliques, and return the one that contains `me`.
 
     Cliques are chosen greedily: the one with the most votes first, then the best of the remaining
@@ -25,7 +25,7 @@ def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozen
     reach even indirectly are ignored.
     """
     remaining = reachable_from(me, votes, broken)
-    search = _Search(votes, broken)
+    search = _CliqueSearch(votes, broken)
     while True:
         clique = search.best(remaining)
         if me in clique:
@@ -33,7 +33,7 @@ def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozen
         remaining -= clique
 
 
-def reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> frozenset[NodeId]:
+def reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: BrokenPairs) -> frozenset[NodeId]:
     """Return `me` and all nodes that it can reach, directly or through other nodes."""
     unvisited = {*nodes, me}
     reached: set[NodeId] = set()
@@ -49,7 +49,7 @@ def reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> froze
     return frozenset(reached)
 
 
-class _Search:
+class _CliqueSearch:
     """A branch-and-bound search for the best clique, exact unless it exceeds the step limit.
 
     It branches on the node with the most broken pairs, so the cost depends on the number of broken
@@ -58,7 +58,7 @@ class _Search:
 
     __slots__ = ("_best", "_broken", "_steps", "_votes")
 
-    def __init__(self, votes: Mapping[NodeId, int], broken: Broken) -> None:
+    def __init__(self, votes: Mapping[NodeId, int], broken: BrokenPairs) -> None:
         self._votes = votes
         self._broken = broken
         self._steps = 0
@@ -76,11 +76,11 @@ class _Search:
         if self._score(undecided | chosen)[:2] < self._best[:2]:
             return  # even taking every remaining node cannot beat the best clique
         degree, last = max(
-            ((self._pairs(node, undecided), -node) for node in undecided), default=(0, 0)
+            ((self._degree(node, undecided), -node) for node in undecided), default=(0, 0)
         )
         if degree <= 1:
-            losers = {node for node in undecided if self._is_outranked(node, undecided)}
-            self._best = max(self._best, self._score(undecided - losers | chosen))
+            outranked = {node for node in undecided if self._is_outranked(node, undecided)}
+            self._best = max(self._best, self._score(undecided - outranked | chosen))
             return
         node = NodeId(-last)
         self._search(undecided - {node}, chosen)
@@ -95,7 +95,7 @@ class _Search:
     def _rank(self, node: NodeId) -> tuple[int, int]:
         return self._votes.get(node, 1), -node
 
-    def _pairs(self, node: NodeId, among: frozenset[NodeId]) -> int:
+    def _degree(self, node: NodeId, among: frozenset[NodeId]) -> int:
         return len(among.intersection(self._broken.get(node, ())))
 
     def _score(self, nodes: frozenset[NodeId]) -> _Score:

@@ -83,9 +83,9 @@ class FrameSealer:
 
     def on_corrupted(self, now: Nanos) -> bool:
         """Switch to per-fragment encryption, and return True if it was not already in use."""
-        was_whole = now >= self.per_fragment_until
+        was_disabled = now >= self.per_fragment_until
         self.per_fragment_until = Nanos(now + PER_FRAGMENT_NS)
-        return was_whole
+        return was_disabled
 
 
 class FrameOpener:
@@ -159,8 +159,8 @@ class FrameOpener:
         """When the oldest partial frame expires, or None."""
         if not self._unverified and not self._sealed:
             return None
-        dues = self._unverified.deadline, self._sealed.deadline
-        return min((due for due in dues if due is not None), default=None)
+        deadlines = self._unverified.deadline, self._sealed.deadline
+        return min((due for due in deadlines if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
         """Discard the partial frames that have timed out."""

@@ -69,10 +69,10 @@ class HandshakeLimiter:
         if kid in keyring.retired:
             return Reason.RETIRED_KEY
         authkey = header.salt.to_bytes(4, "big")
-        is_ours = header.salt and authkey in [
+        is_same_authkey = header.salt and authkey in [
             keys.authkey_id for keys in (keyring.active, *keyring.others)
         ]
-        return Reason.CLUSTER_DIFFERS if is_ours else Reason.KEY_DIFFERS
+        return Reason.CLUSTER_DIFFERS if is_same_authkey else Reason.KEY_DIFFERS
 
     def is_busy(self) -> bool:
         """Count a HELLO with a valid MAC1, and return True if the rate limit is exceeded."""
@@ -87,7 +87,7 @@ class HandshakeLimiter:
             self._answered.clear()
         return hello.mac1 in self._answered
 
-    def may_answer(self, hello: Hello) -> bool:
+    def may_send_cookie(self, hello: Hello) -> bool:
         """Record `hello`, and return True if this second's cookie budget allows a reply."""
         if len(self._answered) < REPEATED_MAX:
             self._answered.add(hello.mac1)

@@ -131,8 +131,8 @@ class Handshakes:
         """
         outstanding = self._outstanding
         # A peer that was down during a key rotation may not have the key that our HELLO used.
-        is_common = keys.kid == self._context.keyring.active.kid
-        if outstanding is not None and is_common and self._context.me < self._node:
+        uses_active_key = keys.kid == self._context.keyring.active.kid
+        if outstanding is not None and uses_active_key and self._context.me < self._node:
             if now - outstanding.sent_at < OWN_HELLO_NS:
                 return None
         for pending in self._pending.values():

@@ -87,10 +87,12 @@ class KeyEpochs:
         self._switch_at = Nanos(now + SWITCH_NS)
         return True
 
-    def try_switch(self, now: Nanos, has_all: Callable[[int], bool]) -> bool:
+    def try_switch(self, now: Nanos, all_acknowledged: Callable[[int], bool]) -> bool:
         """Switch to the next key and return True if all peers have it or the wait is over."""
         next_key = self._next_key
-        if next_key is None or not (has_all(next_key.generation) or now >= self._switch_at):
+        if next_key is None or not (
+            all_acknowledged(next_key.generation) or now >= self._switch_at
+        ):
             return False
         self.current.erase()
         self.current = next_key

@@ -19,7 +19,7 @@ from unisono._base.wire.service.keyring import Order, Ordered, encode_ordered
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.limits import KEYRING_COMMANDS_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.checks import Checks, CommandRejected, keyring_status
+from unisono._engine.net.ust.checks import CommandRejected, CommandValidator, keyring_status
 from unisono._engine.net.ust.keyring_messages import CommandResult, Effect, Progress
 from unisono._engine.net.ust.member_keys import MemberKeys
 
@@ -38,7 +38,7 @@ class _Phase(Enum):
     """Delivered, and being applied by the members."""
 
 
-class _Pending:
+class _PendingCommand:
     """A keyring command in progress."""
 
     __slots__ = ("command", "deadline", "done", "key", "kid", "order", "phase")
@@ -57,12 +57,12 @@ class _Pending:
 class KeyringCommands:
     """The keyring commands submitted on this node that have not finished yet."""
 
-    __slots__ = ("_checks", "_pending", "_member_keys", "effects")
+    __slots__ = ("_validator", "_pending", "_member_keys", "effects")
 
-    def __init__(self, member_keys: MemberKeys, checks: Checks) -> None:
+    def __init__(self, member_keys: MemberKeys, validator: CommandValidator) -> None:
         self._member_keys = member_keys
-        self._checks = checks
-        self._pending: list[_Pending] = []
+        self._validator = validator
+        self._pending: list[_PendingCommand] = []
         self.effects: list[Effect] = []
 
     # -- called by Rotation ------------------------------------------------------------------------
@@ -72,7 +72,7 @@ class KeyringCommands:
         order = _ORDER_BY_VERB.get(command.verb)
         if command.verb == Verb.SHOW:
             self._respond(
-                command, CsError.OK, keyring_status(self._member_keys, self._checks.nodes, keys)
+                command, CsError.OK, keyring_status(self._member_keys, self._validator.nodes, keys)
             )
         elif order is None:
             self._respond(
@@ -87,7 +87,7 @@ class KeyringCommands:
             )
             self._respond(command, CsError.TRY_AGAIN, {"text": text})
         else:
-            self._pending.append(_Pending(command, order, now))
+            self._pending.append(_PendingCommand(command, order, now))
             self.step(keys)
 
     def ordered(self, message: Ordered, rejection: str | None) -> Authkey | None:
@@ -134,9 +134,9 @@ class KeyringCommands:
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _send(self, pending: _Pending, keys: Authkeys) -> None:
+    def _send(self, pending: _PendingCommand, keys: Authkeys) -> None:
         try:
-            pending.kid, pending.key = self._checks.check(pending.order, pending.command, keys)
+            pending.kid, pending.key = self._validator.check(pending.order, pending.command, keys)
         except CommandRejected as rejection:
             body: dict[str, object] = {"text": str(rejection), "missing": rejection.nodes}
             self._finish(pending, rejection.error, body)
@@ -145,7 +145,7 @@ class KeyringCommands:
         body_bytes = encode_ordered(Ordered(pending.order, pending.kid))
         self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
 
-    def _track_progress(self, pending: _Pending) -> None:
+    def _track_progress(self, pending: _PendingCommand) -> None:
         member_keys = self._member_keys
         if pending.order is Order.INSTALL and self._was_interrupted(pending.kid):
             pending.phase = _Phase.READY
@@ -171,7 +171,7 @@ class KeyringCommands:
             kid in held.accepted for held in member_keys.reports.values()
         )
 
-    def _missing(self, pending: _Pending) -> list[NodeId]:
+    def _missing(self, pending: _PendingCommand) -> list[NodeId]:
         member_keys, kid = self._member_keys, pending.kid
         match pending.order:
             case Order.INSTALL:
@@ -181,20 +181,20 @@ class KeyringCommands:
             case Order.REMOVE:
                 return member_keys.not_retired(kid)
 
-    def _success_response(self, pending: _Pending) -> dict[str, object]:
+    def _success_response(self, pending: _PendingCommand) -> dict[str, object]:
         body: dict[str, object] = {
             "kid": pending.kid.hex(),
             "done": list(self._member_keys.members),
             "missing": [],
-            "absent": self._checks.absent(),
+            "absent": self._validator.absent(),
         }
         if pending.order is Order.REMOVE:
-            body["by_hand"] = self._checks.locked_out()
+            body["by_hand"] = self._validator.locked_out()
         return body
 
-    def _timeout_response(self, pending: _Pending) -> dict[str, object]:
+    def _timeout_response(self, pending: _PendingCommand) -> dict[str, object]:
         member_keys = self._member_keys
-        body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._checks.absent()}
+        body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._validator.absent()}
         silent = [node for node in member_keys.members if node not in member_keys.reports]
         if silent or not member_keys.members:
             body |= {
@@ -208,7 +208,7 @@ class KeyringCommands:
             body["done"] = [node for node in member_keys.members if node not in missing]
         return body
 
-    def _finish(self, pending: _Pending, error: CsError, body: dict[str, object]) -> None:
+    def _finish(self, pending: _PendingCommand, error: CsError, body: dict[str, object]) -> None:
         self._pending.remove(pending)
         self._respond(pending.command, error, body)
 

@@ -102,7 +102,7 @@ class SecureTransport:
             case Begin():
                 self._is_started = True
             case Shutdown():
-                self._farewell()
+                self._announce_shutdown()
             case Unreachable():
                 if (channel := self._channels.get(request.node)) is not None:
                     channel.links.suspect(now)
@@ -126,7 +126,7 @@ class SecureTransport:
                 self._reconfigure(request.config, now)
             case KeysChanged():
                 pass
-        self._changed()
+        self._invalidate_caches()
 
     def receive(
         self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
@@ -154,7 +154,7 @@ class SecureTransport:
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
-        self._changed()
+        self._invalidate_caches()
         if not self._is_started:
             return
         if self._keys.is_due(now):
@@ -228,7 +228,7 @@ class SecureTransport:
         channel = self._channels.get(node)
         if channel is None or not self._is_started or self._effects or self._reachability.excluded:
             return None
-        return channel.on_plain(packet, link, now)
+        return channel.try_single_packet(packet, link, now)
 
     # -- peers -------------------------------------------------------------------------------------
 
@@ -239,7 +239,7 @@ class SecureTransport:
             mtu_bytes=config.mtu_bytes,
             mtu_interval_ns=config.mtu_interval_ns,
             now=now,
-            yields=self._context.me > node,
+            pings_second=self._context.me > node,
         )
         self._apply_limits(links, now)
         return Channel(self._context, node, links, self._reachability, now)
@@ -278,7 +278,7 @@ class SecureTransport:
     def _check_at(self) -> Nanos:
         return Nanos(self._checked_at + self._silence_ns // CHECKS_PER_SILENCE)
 
-    def _changed(self) -> None:
+    def _invalidate_caches(self) -> None:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._recipients.clear()
@@ -291,17 +291,17 @@ class SecureTransport:
         since = self._listening_since
         silent: list[NodeId] = []
         one_way: list[NodeId] = []
-        unheard: list[NodeId] = []
+        unseen: list[NodeId] = []
         for node, channel in self._channels.items():
             if channel.is_silent(silence, since, now):
                 silent.append(node)
-            elif not channel.was_heard:
-                unheard.append(node)
+            elif not channel.was_seen:
+                unseen.append(node)
             elif channel.is_one_way(silence, since, now):
                 one_way.append(node)
         reachability = self._reachability
         started = [node for node, channel in self._channels.items() if channel.take_started()]
-        newly_excluded = reachability.update(silent, one_way, now, unheard, started)
+        newly_excluded = reachability.update(silent, one_way, now, unseen, started)
         self._effects += map(PeerExcluded, sorted(newly_excluded))
         self._effects += reachability.log_events
         reachability.log_events.clear()
@@ -347,7 +347,7 @@ class SecureTransport:
         for packets in self._batches(own, frames, max_payload, target or None, now):
             self._effects.append(Transmit(paths, packets))
         if own.is_exhausted:
-            self._changed()
+            self._invalidate_caches()
 
     def _batches(
         self, own: OwnKey, frames: Sequence[bytes], max_payload: int, to: NodeId | None, now: Nanos
@@ -366,7 +366,7 @@ class SecureTransport:
         if small:
             yield small
 
-    def _farewell(self) -> None:
+    def _announce_shutdown(self) -> None:
         for channel in self._channels.values():
             channel.announce_shutdown()
             self._effects += channel.take_effects()
@@ -384,11 +384,11 @@ class SecureTransport:
     def _try_switch_key(self, now: Nanos) -> None:
         """Switch to the pending sender key once all live peers have it."""
 
-        def has_all(generation: int) -> bool:
+        def all_acknowledged(generation: int) -> bool:
             present = [c for c in self._channels.values() if c.links.any_up and not c.is_gone]
             return all(channel.has_key(generation) for channel in present)
 
-        if self._keys.try_switch(now, has_all):
+        if self._keys.try_switch(now, all_acknowledged):
             self._effects.append(Log(LogEvent.SENDER_KEY_RENEWED, self._keys.current.generation))
             self._share_keys(now)
 
@@ -405,7 +405,7 @@ class SecureTransport:
 
     # -- receiving ---------------------------------------------------------------------------------
 
-    def _channel_of(self, packet: Buffer, origin: Origin) -> Channel | None:
+    def _channel_for(self, packet: Buffer, origin: Origin) -> Channel | None:
         """Return the channel for the source address, or else for the sender named in the header."""
         node = origin.node
         if node is None:
@@ -416,8 +416,8 @@ class SecureTransport:
         """Process a batch that holds exactly one frame, or return False without side effects."""
         if not is_group(batch.data):
             return False
-        channel = self._channel_of(batch.data, origin)
-        frame = None if channel is None else channel.on_whole(batch, origin.link, now)
+        channel = self._channel_for(batch.data, origin)
+        frame = None if channel is None else channel.try_whole_frame(batch, origin.link, now)
         if channel is None or frame is None:
             return False
         self._emit_received(channel.node, [frame])
@@ -426,7 +426,7 @@ class SecureTransport:
 
     def _on_group(self, batch: Sequence[Buffer], offset: int, origin: Origin, now: Nanos) -> int:
         """Process consecutive GROUP packets from `offset`, and return the next index."""
-        channel = self._channel_of(batch[offset], origin)
+        channel = self._channel_for(batch[offset], origin)
         if channel is None:
             self._packet_input.counters["stranger"] += 1
             return offset + 1
@@ -453,7 +453,7 @@ class SecureTransport:
     def _after_frames(self, channel: Channel, link: int, now: Nanos) -> None:
         """Collect the effects of receiving frames, and update the deadline."""
         if channel.has_pending_work(now):
-            self._changed()
+            self._invalidate_caches()
             self._update_channel(channel, link, now)
         due = channel.opener.deadline
         if due is not None and (self._deadline is None or due < self._deadline):
@@ -463,7 +463,7 @@ class SecureTransport:
         channel = self._packet_input.receive(packet, origin, now)
         self._collect_input_effects()
         if channel is not None:
-            self._changed()
+            self._invalidate_caches()
             self._collect_effects(channel, now)
             self._try_switch_key(now)
             if channel.has_started or self._reachability.is_stale:

@@ -12,7 +12,7 @@ from unisono._base.wire.service.keyring import Held, Order, Ordered
 from unisono._engine.agreement import Agreement, prevailing
 
 
-def retired_of(reports: Iterable[Held]) -> list[bytes]:
+def all_retired(reports: Iterable[Held]) -> list[bytes]:
     """Return the fingerprints that any member has retired, without duplicates."""
     return list(dict.fromkeys(kid for held in reports for kid in held.retired))
 
@@ -20,7 +20,7 @@ def retired_of(reports: Iterable[Held]) -> list[bytes]:
 def agreed_active(reports: Iterable[Held]) -> bytes:
     """Return the key that all members should make active, even after partitions have diverged."""
     reports = list(reports)
-    kid: bytes = prevailing(reports, retired_of(reports))
+    kid: bytes = prevailing(reports, all_retired(reports))
     return kid
 
 
@@ -28,7 +28,7 @@ def agreed_next(reports: Iterable[Held]) -> bytes | None:
     """Return the next key that is most common among the members and has no other role, or None."""
     reports = list(reports)
     taken = {held.active for held in reports} | {held.previous for held in reports}
-    taken.update(retired_of(reports))
+    taken.update(all_retired(reports))
     count = Counter(held.next for held in reports if held.next not in taken)
     del count[None]
     return max(count, key=lambda kid: (count[kid], kid or b""), default=None)

@@ -86,7 +86,7 @@ class PacketInput:
             return None
         try:
             header = decode_header(packet)
-            channel = self._channel_of(header, origin, now)
+            channel = self._channel_for(header, origin, now)
             if channel is None:
                 if header.type is PacketType.HELLO:
                     self._on_unlisted_hello(header, packet, origin)
@@ -96,8 +96,8 @@ class PacketInput:
             else:
                 accepted = self._on_handshake(channel, header, packet, origin, now)
         except HandshakeRejected as error:
-            is_other = error.reason is not Reason.CORRUPT_OR_FORGED
-            self.counters["other_key" if is_other else "forged_handshake"] += 1
+            is_other_key = error.reason is not Reason.CORRUPT_OR_FORGED
+            self.counters["other_key" if is_other_key else "forged_handshake"] += 1
             self.log_rejection(error.reason, origin, now, error.theirs)
             return None
         except WireError:
@@ -119,7 +119,7 @@ class PacketInput:
         if line is not None:
             self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
 
-    def _channel_of(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
+    def _channel_for(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
         """Return the sender's channel, or None if it is unknown or does not match the address."""
         if header.sender == self._context.me or origin.node not in {None, header.sender}:
             self.counters["impostor"] += 1
@@ -193,7 +193,7 @@ class PacketInput:
             self.counters["impostor"] += 1
             self.log_rejection(Reason.WRONG_ADDRESS, origin, now)
         elif limiter.is_busy() and not limiter.has_valid_cookie(origin.source, packet, now):
-            if not limiter.may_answer(hello):
+            if not limiter.may_send_cookie(hello):
                 self.counters["hellos_dropped"] += 1
                 return False
             self.counters["cookies_sent"] += 1

@@ -69,7 +69,7 @@ class Peer:
         """Session events and log entries; drained by the channel."""
         self.current: Session | None = None
         self.distribution = KeyDistribution()
-        self.heard_at: Nanos | None = None
+        self.last_seen_at: Nanos | None = None
         self.boot = b""
         """The boot ID of the peer incarnation that the current session belongs to."""
         self._context = context
@@ -95,7 +95,7 @@ class Peer:
 
     def on_peer_exit(self, now: Nanos) -> None:
         """Handle the peer's apparent exit: send one HELLO at once, then retry slowly."""
-        self.heard_at = None
+        self.last_seen_at = None
         self.distribution.forget()
         self._hello_at = now
         self._retry_ns = HELLO_GONE_NS
@@ -116,7 +116,7 @@ class Peer:
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
         previous = self._previous.read_until if self._previous is not None else None
-        dues = (
+        deadlines = (
             self._hello_at,
             self._silent_at,
             self._renew_at,
@@ -126,14 +126,14 @@ class Peer:
             previous,
             self.keys.deadline,
         )
-        return min((due for due in dues if due is not None), default=None)
+        return min((due for due in deadlines if due is not None), default=None)
 
     @property
     def _silent_at(self) -> Nanos | None:
         """When continued silence triggers a new handshake, or None."""
-        if self.heard_at is None or self._hello_at is not None:
+        if self.last_seen_at is None or self._hello_at is not None:
             return None
-        return Nanos(self.heard_at + SILENCE_NS)
+        return Nanos(self.last_seen_at + SILENCE_NS)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -173,9 +173,9 @@ class Peer:
 
     def _is_duplicate_daemon(self, peer: Payload, now: Nanos) -> bool:
         """Return True if a second daemon is using the node ID of a peer that is still alive."""
-        if not self.boot or peer.boot == self.boot or self.heard_at is None:
+        if not self.boot or peer.boot == self.boot or self.last_seen_at is None:
             return False
-        if now - self.heard_at >= ALIVE_NS:
+        if now - self.last_seen_at >= ALIVE_NS:
             return False
         if now >= self._duplicate_log_at:
             self._duplicate_log_at = Nanos(now + DUPLICATE_ID_LOG_NS)
@@ -197,9 +197,9 @@ class Peer:
         """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
         self._handshakes.on_cookie(cookie, now)
 
-    def heard(self, now: Nanos) -> None:
+    def on_received(self, now: Nanos) -> None:
         """Record an authenticated packet from the peer, which makes a new handshake unnecessary."""
-        self.heard_at = now
+        self.last_seen_at = now
         if self._hello_at is not None and self.current is not None:
             self._hello_at = None
             self._retry_ns = HELLO_RETRY_NS_MIN
@@ -216,7 +216,7 @@ class Peer:
             self._handshakes.confirm(session)
             self._activate(session, now)
             self._send_keys(now)
-        self.heard(now)
+        self.on_received(now)
         others: list[Record] = []
         for record in records:
             if isinstance(record, Key):
@@ -267,7 +267,7 @@ class Peer:
         if self._previous is not None:
             self._previous.read_until = Nanos(now + SESSION_LINGER_NS)
         self.current = session
-        self.heard(now)
+        self.on_received(now)
         self._no_answer_at = None
         self._age_warning_at = Nanos(now + SESSION_OLD_NS)
         self._renew_at = None

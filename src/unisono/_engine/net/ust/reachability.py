@@ -15,7 +15,7 @@ from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.limits import HEARING_BYTES_MAX, UNHEARD_NODES_MAX
-from unisono._engine.net.ust.cliques import Broken, clique_of, reachable_from
+from unisono._engine.net.ust.cliques import BrokenPairs, clique_of, reachable_from
 from unisono._engine.net.ust.wire.records import (
     UNHEARD_VERSION_MAX,
     ReachabilityReport,
@@ -135,9 +135,9 @@ class Reachability:
         self._reports[node] = _ReportEntry(report, now, node == sender)
         self.is_stale |= bool(self.excluded)
 
-    def _update_own_report(self, unheard: tuple[int, ...], version: int, now: Nanos) -> None:
+    def _update_own_report(self, unseen: tuple[int, ...], version: int, now: Nanos) -> None:
         version = min(version + 1, UNHEARD_VERSION_MAX)
-        self._own = self._own._replace(version=version, nodes=unheard)
+        self._own = self._own._replace(version=version, nodes=unseen)
         self._changed_at = now
 
     def reports_for(self, peer: NodeId, now: Nanos) -> list[Record]:
@@ -184,7 +184,7 @@ class Reachability:
         silent: Collection[NodeId],
         one_way: Collection[NodeId],
         now: Nanos,
-        unheard: Collection[NodeId] = (),
+        unseen: Collection[NodeId] = (),
         started: Collection[NodeId] = (),
     ) -> frozenset[NodeId]:
         """Recompute the excluded nodes, and return those that are newly excluded.
@@ -203,7 +203,7 @@ class Reachability:
         for node in started:
             if (entry := self._reports.get(node)) is not None:
                 entry.is_outdated = True
-        self._silent = frozenset((*silent, *unheard))
+        self._silent = frozenset((*silent, *unseen))
         own = tuple(sorted((*silent, *one_way)))[:UNHEARD_NODES_MAX]
         is_due = now - self._changed_at > RENEW_TIMEOUTS * self._timeout_ns
         if own != self._own.nodes:
@@ -229,7 +229,9 @@ class Reachability:
         wait_ns = self._timeout_ns // GRACE_DIVISOR + is_majority * self._timeout_ns // 4
         return self._apply_exclusions(wanted, broken, now, 0 if was_paused else wait_ns)
 
-    def _update_newcomers(self, reached: Collection[NodeId], broken: Broken, now: Nanos) -> None:
+    def _update_newcomers(
+        self, reached: Collection[NodeId], broken: BrokenPairs, now: Nanos
+    ) -> None:
         """Track new nodes until they can reach all nodes that were there before them.
 
         Nodes found soon after our own start are not newcomers. A node that no other can reach has
@@ -237,9 +239,9 @@ class Reachability:
         """
         present = {NodeId(self._own.node), *reached}
         new, last, timeout_ns = self._newcomers, self._reached_at, self._timeout_ns
-        is_old = now - self._created_at > STARTUP_TIMEOUTS * timeout_ns
+        is_past_startup = now - self._created_at > STARTUP_TIMEOUTS * timeout_ns
         for node in reached:
-            if is_old and now - last.get(node, self._created_at) > timeout_ns:
+            if is_past_startup and now - last.get(node, self._created_at) > timeout_ns:
                 new[node] = now
             last[node] = now
         self._newcomers = {
@@ -269,7 +271,7 @@ class Reachability:
         return votes, broken
 
     def _apply_exclusions(
-        self, wanted: frozenset[NodeId], broken: Broken, now: Nanos, wait_ns: int
+        self, wanted: frozenset[NodeId], broken: BrokenPairs, now: Nanos, wait_ns: int
     ) -> frozenset[NodeId]:
         """Readmit nodes immediately, but exclude them only after `wait_ns` without change.
 
@@ -293,7 +295,7 @@ class Reachability:
         )
         return new
 
-    def _describe_exclusion(self, broken: Broken) -> str:
+    def _describe_exclusion(self, broken: BrokenPairs) -> str:
         """Return a log message that names the excluded nodes and one broken pair."""
         if not self.excluded:
             return "All live nodes can reach each other again"

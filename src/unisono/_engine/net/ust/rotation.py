@@ -19,7 +19,7 @@ from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.keyring import Held, Order, Ordered, decode_keyring, encode_held
 from unisono._engine.limits import KEY_TRANSFERS_MAX, KEY_TRANSFERS_OUTSIDE_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.checks import Checks, install_problem
+from unisono._engine.net.ust.checks import CommandValidator, install_problem
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono._engine.net.ust.key_transfer import (
@@ -30,7 +30,7 @@ from unisono._engine.net.ust.key_transfer import (
 )
 from unisono._engine.net.ust.keyring_commands import KeyringCommands
 from unisono._engine.net.ust.keyring_messages import Effect, Event, Request, Stored, StoreKeys
-from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active, retired_of
+from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active, all_retired
 from unisono._engine.net.ust.wire.records import rotate_records
 
 STORE_RETRY_NS: Final = 5 * SECOND
@@ -40,7 +40,7 @@ class Rotation:
     """The state machine that rotates one node's authkeys."""
 
     __slots__ = (
-        "_assemblies", "_checks", "_commands", "_context", "_early_key", "_effects",
+        "_assemblies", "_validator", "_commands", "_context", "_early_key", "_effects",
         "_installing_kid", "_keys", "_member_keys", "_serial", "_store_at", "_stored", "_transfers",
     )  # fmt: skip
 
@@ -49,8 +49,8 @@ class Rotation:
         self._context = context
         self._keys = self._stored = keys
         self._member_keys = MemberKeys()
-        self._checks = Checks(self._member_keys, context.cluster, nodes)
-        self._commands = KeyringCommands(self._member_keys, self._checks)
+        self._validator = CommandValidator(self._member_keys, context.cluster, nodes)
+        self._commands = KeyringCommands(self._member_keys, self._validator)
         self._transfers = KeyTransfers()
         self._assemblies = {node: KeyAssembly() for node in nodes if node != context.me}
         self._effects: list[Effect] = []
@@ -64,7 +64,7 @@ class Rotation:
 
     def reconfigure(self, nodes: Sequence[NodeId]) -> None:
         """Apply a change in the set of configured nodes."""
-        self._checks.nodes = tuple(sorted(nodes))
+        self._validator.nodes = tuple(sorted(nodes))
         known = self._assemblies
         others = (node for node in nodes if node != self._context.me)
         self._assemblies = {node: known.get(node, KeyAssembly()) for node in others}
@@ -119,8 +119,8 @@ class Rotation:
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
-        dues = self._store_at, self._transfers.deadline, self._commands.deadline
-        return min((due for due in dues if due is not None), default=None)
+        deadlines = self._store_at, self._transfers.deadline, self._commands.deadline
+        return min((due for due in deadlines if due is not None), default=None)
 
     def drain(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""
@@ -225,7 +225,7 @@ class Rotation:
         if not self._member_keys.is_complete:
             return
         reports = self._reports()
-        self._set_keys(self._keys.with_peers_retired(retired_of(reports)))
+        self._set_keys(self._keys.with_peers_retired(all_retired(reports)))
         active = agreed_active(reports)
         key = self._keys.find(active)
         if key is not None:

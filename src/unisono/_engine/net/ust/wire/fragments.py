@@ -41,13 +41,13 @@ class Fragment(NamedTuple):
 
 
 @lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _ends(count: int, total: int) -> tuple[bytes, ...]:
+def _header_suffixes(count: int, total: int) -> tuple[bytes, ...]:
     """Return the second half of each fragment's header, which follows the frame ID."""
     return tuple([_END.pack(index, count, total) for index in range(count)])
 
 
 @lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _bodies(count: int, total: int, step: int, skipped: int) -> Struct:
+def _body_layout(count: int, total: int, step: int, skipped: int) -> Struct:
     """Return a Struct that extracts all fragment bodies, skipping `skipped` bytes before each."""
     skip = f"{skipped}x" if skipped else ""
     return Struct(f"{skip}{step}s" * (count - 1) + f"{skip}{total - (count - 1) * step}s")
@@ -70,8 +70,8 @@ def encode_fragments(
             f"are {FRAME_BYTES_MAX} bytes and {FRAGMENTS_MAX} fragments"
         )
     parts = [prefix + frame.to_bytes(_FRAME_BYTES, "big")] * (3 * count)
-    parts[1::3] = _ends(count, total)
-    parts[2::3] = _bodies(count, total, min(step, total), 0).unpack(body)
+    parts[1::3] = _header_suffixes(count, total)
+    parts[2::3] = _body_layout(count, total, min(step, total), 0).unpack(body)
     return DatagramBatch(b"".join(parts), max_payload)
 
 
@@ -113,7 +113,7 @@ def join_fragments(run: DatagramBatch, prefix: int) -> bytes | None:
     is_plain = not index and len(data) == total + count * skipped
     if not is_plain or count != -(-total // size) or count > FRAGMENTS_MAX:
         return None
-    return b"".join(_bodies(count, total, min(size, total), skipped).unpack(data))
+    return b"".join(_body_layout(count, total, min(size, total), skipped).unpack(data))
 
 
 def count_consecutive(
@@ -128,7 +128,9 @@ def count_consecutive(
     if len(run) == 1:
         return 1
     start = bytes(run[0][: prefix + _FRAME_BYTES])
-    ends = _ends(fragment.fragments, fragment.total)[fragment.number : fragment.number + len(run)]
+    ends = _header_suffixes(fragment.fragments, fragment.total)[
+        fragment.number : fragment.number + len(run)
+    ]
     size = prefix + FRAGMENT_HEADER_BYTES
     if run[1][:size] != start + ends[1]:
         return 1

@@ -95,23 +95,23 @@ def encode_cookie(header: Header, nonce: bytes, sealed: bytes) -> bytes:
 
 def decode_hello(packet: Buffer) -> Hello:
     """Decode a HELLO, or raise `WireError` if it is not 148 bytes long."""
-    data = _whole(packet, HELLO_BYTES)
+    data = _check_size(packet, HELLO_BYTES)
     (destination,) = _DESTINATION.unpack_from(data, HEADER_BYTES)
-    noise, mac1, mac2 = _tail(data, HEADER_BYTES + _DESTINATION.size)
+    noise, mac1, mac2 = _split_macs(data, HEADER_BYTES + _DESTINATION.size)
     return Hello(NodeId(destination), noise, mac1, mac2)
 
 
 def decode_answer(packet: Buffer) -> Answer:
     """Decode an ANSWER, or raise `WireError` if it is not 196 bytes long."""
-    data = _whole(packet, ANSWER_BYTES)
+    data = _check_size(packet, ANSWER_BYTES)
     destination, session = _ANSWER.unpack_from(data, HEADER_BYTES)
-    noise, mac1, mac2 = _tail(data, HEADER_BYTES + _ANSWER.size)
+    noise, mac1, mac2 = _split_macs(data, HEADER_BYTES + _ANSWER.size)
     return Answer(NodeId(destination), session, noise, mac1, mac2)
 
 
 def decode_cookie(packet: Buffer) -> Cookie:
     """Decode a COOKIE, or raise `WireError` if it is not 68 bytes long."""
-    return Cookie(*_COOKIE.unpack_from(_whole(packet, COOKIE_BYTES), HEADER_BYTES))
+    return Cookie(*_COOKIE.unpack_from(_check_size(packet, COOKIE_BYTES), HEADER_BYTES))
 
 
 def encode_payload(payload: Payload, grant: KeyGrant | None = None) -> bytes:
@@ -132,12 +132,12 @@ def decode_payload(data: bytes) -> tuple[Payload, KeyGrant | None]:
     )
 
 
-def _whole(packet: Buffer, size: int) -> bytes:
+def _check_size(packet: Buffer, size: int) -> bytes:
     if len(packet) != size:
         raise WireError(f"invalid handshake packet size {len(packet)}: expected {size} bytes")
     return bytes(packet)
 
 
-def _tail(data: bytes, start: int) -> tuple[bytes, bytes, bytes]:
+def _split_macs(data: bytes, start: int) -> tuple[bytes, bytes, bytes]:
     end = len(data) - 2 * MAC_BYTES
     return data[start:end], data[end : end + MAC_BYTES], data[end + MAC_BYTES :]

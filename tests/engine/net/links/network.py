@@ -23,7 +23,7 @@ def joined(packets: Sequence[Buffer]) -> Sequence[Buffer]:
     return packets
 
 
-class LinkedWires(Harness[M]):
+class LinkedNetwork(Harness[M]):
     """A cluster of nodes 1 to n. Set `lose(source, target, link, packet)` to drop packets.
 
     Subclasses provide `make`, `is_formed` and `own_effects`.
@@ -39,7 +39,7 @@ class LinkedWires(Harness[M]):
         self.links = links
         self.mode = mode
         self.limit = limit
-        self.lives: dict[int, int] = {}
+        self.incarnations: dict[int, int] = {}
         self.frames: dict[int, list[tuple[int, bytes]]] = {}
         self.events: dict[int, list[object]] = {}
         """Each node's `PeerGone` and transport-specific effects."""
@@ -63,8 +63,8 @@ class LinkedWires(Harness[M]):
 
     def start(self, number: int) -> None:
         """Start or restart node `number`."""
-        self.lives[number] = self.lives.get(number, 0) + 1
-        self.machines[number] = self.make(number, Random(f"{number}/{self.lives[number]}"))
+        self.incarnations[number] = self.incarnations.get(number, 0) + 1
+        self.machines[number] = self.make(number, Random(f"{number}/{self.incarnations[number]}"))
         self.frames[number] = []
         self.events[number] = []
         self.log_events[number] = []
@@ -91,7 +91,9 @@ class LinkedWires(Harness[M]):
             expected += [(1, b"token")] * (number == 2)
             assert sorted(self.frames[number]) == sorted(expected)
 
-    def hand(self, number: int, packets: Sequence[Buffer], node: int | None, link: int = 0) -> None:
+    def inject(
+        self, number: int, packets: Sequence[Buffer], node: int | None, link: int = 0
+    ) -> None:
         """Deliver packets to node `number` from the address of `node`."""
         machine: Any = self.machines[number]
         who = None if node is None else NodeId(node)
@@ -100,7 +102,7 @@ class LinkedWires(Harness[M]):
 
     def arrive(self, source: int, target: int, what: tuple[int, list[bytes]]) -> None:
         link, packets = what
-        self.hand(target, packets, source, link)
+        self.inject(target, packets, source, link)
 
     def apply(self, number: int, effect: Any) -> None:
         match effect:

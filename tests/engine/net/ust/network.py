@@ -2,7 +2,7 @@
 
 from random import Random
 
-from tests.engine.net.links.wires import LinkedWires
+from tests.engine.net.links.network import LinkedNetwork
 from unisono._base.config.settings import LinkSettings
 from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.crypto.noise import StaticKeys
@@ -31,7 +31,7 @@ def link_settings(count: int, ping_ms: int = 100) -> tuple[LinkSettings, ...]:
     )
 
 
-class Wires(LinkedWires[SecureTransport]):
+class Network(LinkedNetwork[SecureTransport]):
     """A ust cluster, which is formed once every node can send frames to every other."""
 
     own_effects = (PeerExcluded, SessionEstablished, KeyReceived)

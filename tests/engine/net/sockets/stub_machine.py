@@ -8,7 +8,7 @@ from unisono._engine.net.ust.events import SessionEstablished
 ENVELOPE = b"\x55"
 
 
-class StandIn:
+class StubMachine:
     """A stub machine that records its requests and sends over every link in `links`."""
 
     def __init__(self, me, others, links=(0,)):
@@ -64,11 +64,11 @@ class StandIn:
     def status(self, now):
         return {"peers": []}
 
-    def asked(self, kind):
+    def requests_of(self, kind):
         return [request for request in self.requests if isinstance(request, kind)]
 
     def limits(self):
-        return [(request.link, request.bytes) for request in self.asked(PathLimit)]
+        return [(request.link, request.bytes) for request in self.requests_of(PathLimit)]
 
 
 def secure_transport(*ports):

@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from tests.engine.net.links.wires import LinkedWires
+from tests.engine.net.links.network import LinkedNetwork
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, NodeId
 from unisono._engine.net.knet.context import KnetContext
@@ -24,7 +24,7 @@ def link_settings(count: int) -> tuple[LinkSettings, ...]:
     )
 
 
-class Wires(LinkedWires[KnetTransport]):
+class Network(LinkedNetwork[KnetTransport]):
     """A knet cluster, which is formed once all links are up and have found their MTU."""
 
     own_effects = (CryptoDiffers,)
@@ -51,10 +51,11 @@ class Wires(LinkedWires[KnetTransport]):
 
     def is_formed(self) -> bool:
         return all(
-            entry["connected"] and entry["mtu"] > 1_300
-            for number, machine in self.machines.items()
-            for (node, _), entry in machine.link_statistics().items()
-            if node in self.machines and number != node
+            host.links.is_up(link) and host.links.max_payload([link]) > 1_400
+            for machine in self.machines.values()
+            for node, host in machine._hosts.items()
+            if node in self.machines
+            for link in host.links.numbers
         )
 
     def statistics(self, number: int, node: int, link: int = 0) -> dict[str, int]:
