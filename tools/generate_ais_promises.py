@@ -24,13 +24,13 @@ See [client identity](../explanation/ais-identity.md) for the limits of these gu
 def cell(promise: Promise) -> str:
     """Return the table cell that lists a guarantee's tests by directory."""
     references: tuple[int | str, ...] = (*promise.attacks, *promise.tests)
-    return list_tests({name for each in references for name in find_tests(each)})
+    return list_tests({name for reference in references for name in find_tests(reference)})
 
 
 def page() -> str:
     """Return the text of the page."""
     lines = ["| guarantee | mechanism | tests |", "|---|---|---|"]
-    lines += [f"| {each.text} | {each.method} | {cell(each)} |" for each in PROMISES]
+    lines += [f"| {item.text} | {item.method} | {cell(item)} |" for item in PROMISES]
     return HEAD + "\n".join(lines) + "\n"
 
 

@@ -27,7 +27,7 @@ STEPS: Final = 3
 STEP_SECONDS: Final = (0.3, 1.5)
 PAUSE_SECONDS: Final = (0.01, 0.4)
 REST_SECONDS_MAX: Final = 120
-STRANGER: Final = 2_000
+INTRUDER_UID: Final = 2_000
 JOBS: Final = ais.QUEUE._replace(is_persistent=True)
 CALM: Final = {"loss": 0.0, "duplicate": 0.0, "reorder": 0.0, "replay": 0.0, "burst": 0.0}
 
@@ -36,20 +36,20 @@ class Ledger:
     """The results that the clients have observed."""
 
     def __init__(self) -> None:
-        self.certain: Counter[str] = Counter()
+        self.confirmed: Counter[str] = Counter()
         self.sections: dict[bytes, bytes] = {}
         self.sent: set[bytes] = set()
         self.received: list[bytes] = []
-        self.heard: list[tuple[int, int]] = []
+        self.deliveries: list[tuple[int, int]] = []
         """The (subscriber, event ID) pair of each delivery."""
         self.unknown: Counter[str] = Counter()
         """The number of requests with an unknown outcome, by type."""
         self.killed = 0
         """The number of clients that were killed."""
-        self.is_over = False
+        self.is_finished = False
 
 
-class Program:
+class Client:
     """A client process."""
 
     def __init__(self, ledger: Ledger, random: Random, number: int) -> None:
@@ -61,10 +61,10 @@ class Program:
     async def run(self, instance: Process) -> None:
         """Use randomly chosen services until the run ends."""
         steps = (self.count_under_lock, self.create, self.send, self.receive, self.publish)
-        while not self.ledger.is_over:
+        while not self.ledger.is_finished:
             try:
                 async with ais.connect(instance, timeout=10) as session:
-                    while not self.ledger.is_over:
+                    while not self.ledger.is_finished:
                         await self.random.choice(steps)(session)
                         await asyncio.sleep(self.random.uniform(*PAUSE_SECONDS))
             except ClusterError:
@@ -75,31 +75,31 @@ class Program:
         self.count += 1
         return b"%d.%d" % (self.number, self.count)
 
-    async def sure(self, what: str, asking: Awaitable[Any]) -> Any:
+    async def track(self, operation: str, request: Awaitable[Any]) -> Any:
         """Await a request, counting errors that leave its outcome unknown."""
         try:
-            return await asking
+            return await request
         except ClusterError as reason:
-            is_empty = what == "receive" and reason.code is CsError.TIMEOUT
+            is_empty = operation == "receive" and reason.code is CsError.TIMEOUT
             if not isinstance(reason, ais.Refusal) and not is_empty:
-                self.ledger.unknown[what] += 1
+                self.ledger.unknown[operation] += 1
             raise
 
     async def count_under_lock(self, session: ais.Session) -> None:
         async with session.lock("count", timeout=2), session.checkpoint("count") as table:
             value = int(await table.get("value", b"0"))
-            await self.sure("count", table.set("value", b"%d" % (value + 1)))
-            self.ledger.certain["count"] += 1
+            await self.track("count", table.set("value", b"%d" % (value + 1)))
+            self.ledger.confirmed["count"] += 1
 
     async def create(self, session: ais.Session) -> None:
         async with session.checkpoint("table") as table:
             data = self.data()
-            self.ledger.sections[await self.sure("create", table.create(data))] = data
+            self.ledger.sections[await self.track("create", table.create(data))] = data
 
     async def send(self, session: ais.Session) -> None:
         data = self.data()
         try:
-            await self.sure("send", session.send("jobs", data))
+            await self.track("send", session.send("jobs", data))
         except ais.Refusal:
             return  # the queue does not exist yet, or there is no quorum
         else:
@@ -109,8 +109,8 @@ class Program:
         try:
             async with session.queue("jobs", create=JOBS) as jobs:
                 for _ in range(3):
-                    message = await self.sure("receive", jobs.get(timeout=0.2))
-                    assert message.sender.uid != STRANGER
+                    message = await self.track("receive", jobs.get(timeout=0.2))
+                    assert message.sender.uid != INTRUDER_UID
                     self.ledger.received.append(message.data)
         except ClusterError as reason:
             if reason.code not in (CsError.BUSY, CsError.TIMEOUT):
@@ -123,26 +123,26 @@ class Program:
             kept = await news.publish(self.data(), "x", keep=5)
             while (event := await events.next(timeout=3)).ident < kept:
                 if not event.is_lost:
-                    self.ledger.heard.append((number, event.ident))
+                    self.ledger.deliveries.append((number, event.ident))
 
 
-async def trespass(instance: Process, ledger: Ledger) -> None:
+async def intrude(instance: Process, ledger: Ledger) -> None:
     """Keep trying to open the workload's objects as another user, which must always fail."""
-    while not ledger.is_over:
+    while not ledger.is_finished:
         try:
             async with ais.connect(instance, timeout=5) as session:
-                for opening in (
+                for target in (
                     session.checkpoint("table", create=None),
                     session.channel("news", create=False),
                     session.queue("jobs", create=None),
                     session.lock("count"),
                 ):
                     try:
-                        await (opening.acquire if isinstance(opening, ais.Lock) else opening.open)()
+                        await (target.acquire if isinstance(target, ais.Lock) else target.open)()
                     except ais.Refusal as reason:
-                        ledger.certain[reason.code.name] += 1
+                        ledger.confirmed[reason.code.name] += 1
                     else:
-                        ledger.certain["trespassed"] += not isinstance(opening, ais.Lock)
+                        ledger.confirmed["trespassed"] += not isinstance(target, ais.Lock)
         except ClusterError:
             pass
         await asyncio.sleep(1)
@@ -157,18 +157,18 @@ class FaultyRun:
         self.ledger = Ledger()
         self.processes: list[Process] = []
 
-    def start_program(self, node: int) -> None:
+    def start_client(self, node: int) -> None:
         """Spawn another client on `node`."""
-        program = Program(self.ledger, self.random, len(self.processes) + 1)
-        self.processes.append(self.cluster.spawn(node, program.run))
+        client = Client(self.ledger, self.random, len(self.processes) + 1)
+        self.processes.append(self.cluster.spawn(node, client.run))
 
     # -- Faults ------------------------------------------------------------------------------------
 
-    async def break_something(self) -> None:
+    async def inject_fault(self) -> None:
         """Inject a random fault and repair it after a random time."""
         cluster, random = self.cluster, self.random
         node = random.choice(cluster.nodes)
-        others = [each for each in cluster.nodes if each != node]
+        others = [item for item in cluster.nodes if item != node]
         seconds = random.uniform(*STEP_SECONDS)
 
         async def restart(stop: Callable[[int], None], start: Callable[[int], None]) -> None:
@@ -197,7 +197,7 @@ class FaultyRun:
         else:
             self.ledger.killed += 1
             await restart(cluster.power_off, cluster.start)
-            self.start_program(node)
+            self.start_client(node)
         cluster.set_clock(random.choice(cluster.nodes), random.uniform(-3600, 3600))
         await asyncio.sleep(seconds)
         cluster.heal()
@@ -206,27 +206,27 @@ class FaultyRun:
     async def run(self) -> None:
         """Start the clients, inject the faults, let the cluster settle and check the results."""
         for node in self.cluster.nodes:
-            self.start_program(node)
-        self.processes.append(self.cluster.spawn(2, trespass, self.ledger, uid=STRANGER))
+            self.start_client(node)
+        self.processes.append(self.cluster.spawn(2, intrude, self.ledger, uid=INTRUDER_UID))
         await asyncio.sleep(0.5)
         for _ in range(STEPS):
-            await self.break_something()
+            await self.inject_fault()
         for node in self.cluster.nodes:
             self.cluster.start_ais(node)
         await asyncio.sleep(2)
-        self.ledger.is_over = True
+        self.ledger.is_finished = True
         async with asyncio.timeout(REST_SECONDS_MAX):
             for process in self.processes:
                 await process.wait()
-            await self.judge()
+            await self.verify()
 
-    async def judge(self) -> None:
+    async def verify(self) -> None:
         """Check that every acknowledged result is present and that nothing is duplicated."""
         ledger = self.ledger
         async with ais.connect(self.cluster.process(1), timeout=60) as session:
             async with session.checkpoint("count") as table:
-                value, certain = int(await table.get("value", b"0")), ledger.certain["count"]
-                assert certain <= value <= certain + ledger.unknown["count"] + ledger.killed
+                value, confirmed = int(await table.get("value", b"0")), ledger.confirmed["count"]
+                assert confirmed <= value <= confirmed + ledger.unknown["count"] + ledger.killed
             async with session.checkpoint("table") as table:
                 found = {key: data async for key, data in table.items()}
             assert ledger.sections.items() <= found.items()
@@ -242,12 +242,12 @@ class FaultyRun:
             missing = ledger.sent - received.keys()
             assert len(missing) <= ledger.unknown["receive"] + ledger.killed
             assert len(received.keys() - ledger.sent) <= ledger.unknown["send"] + ledger.killed
-        assert set(Counter(ledger.heard).values()) <= {1}
-        assert not ledger.certain["trespassed"]
+        assert set(Counter(ledger.deliveries).values()) <= {1}
+        assert not ledger.confirmed["trespassed"]
 
 
 def run_with_faults(seed: int) -> Ledger:
     """Run and check one seed, and return its ledger."""
-    made = FaultyRun(seed)
-    made.cluster.run(made.run())
-    return made.ledger
+    faulty_run = FaultyRun(seed)
+    faulty_run.cluster.run(faulty_run.run())
+    return faulty_run.ledger

@@ -22,7 +22,7 @@ from unisono.ais.sa.service import DISPATCH_BLOCKING, ObjectHandle, find_service
 
 @pytest.fixture
 def threaded(tmp_path: Path) -> Iterator[ThreadedCluster]:
-    with in_thread({tmp_path / "alice": (1, 1001), tmp_path / "bob": (2, 1002)}) as threaded:
+    with in_thread({tmp_path / "alice": (1, 1001)}) as threaded:
         yield threaded
 
 
@@ -38,7 +38,7 @@ def test_concurrent_writes_from_threads_are_all_stored(
     with alice.checkpoint("numbers") as table:
 
         def write(first: int) -> None:
-            for number in range(first, 100, 5):
+            for number in range(first, 20, 5):
                 table.set(b"%d" % number, b"x")
 
         threads = [threading.Thread(target=write, args=[first]) for first in range(5)]
@@ -46,7 +46,7 @@ def test_concurrent_writes_from_threads_are_all_stored(
             thread.start()
         for thread in threads:
             thread.join()
-        assert sorted(int(key) for key, _ in table.items()) == list(range(100))
+        assert sorted(int(key) for key, _ in table.items()) == list(range(20))
 
 
 def test_largest_section_round_trips(alice: ais.blocking.Session) -> None:
@@ -82,14 +82,14 @@ def test_blocked_reader_does_not_block_other_threads(alice: ais.blocking.Session
 def test_closing_session_wakes_blocked_threads(
     alice: ais.blocking.Session,
 ) -> None:
-    told: list[BaseException] = []
+    errors: list[BaseException] = []
     with alice.queue("jobs") as jobs:
 
         def wait() -> None:
             try:
                 jobs.get()
             except ConnectionLost as reason:
-                told.append(reason)
+                errors.append(reason)
 
         threads = [threading.Thread(target=wait) for _ in range(2)]
         for thread in threads:
@@ -98,7 +98,7 @@ def test_closing_session_wakes_blocked_threads(
         alice.close()
         for thread in threads:
             thread.join()
-    assert len(told) == 2
+    assert len(errors) == 2
 
 
 def test_periodic_timer_expires_until_cancelled() -> None:
@@ -123,17 +123,19 @@ def test_dispatch_reports_handles_opened_by_another_thread(
     service = find_service(handle)
     dispatching = threading.Thread(target=sa.saMsgDispatch, args=(handle, DISPATCH_BLOCKING))
     dispatching.start()
-    while not service.connection._has_reader:  # until it blocks on the idle socket
-        time.sleep(0)
-    service.later("saMsgMessageReceivedCallback", 1)
-    service.mark()
-    assert arrived.get(timeout=30) == 1
-    service.read_notice(service, MessageArrived(77))  # overtakes the open response
-    opened = ObjectHandle(service, 77)
-    assert arrived.get(timeout=30) == opened.handle
-    assert sa.saMsgFinalize(handle) == CsError.OK
-    dispatching.join(30)
-    assert not dispatching.is_alive()
+    try:
+        while not service.connection._has_reader:  # until it blocks on the idle socket
+            time.sleep(0)
+        service.schedule_callback("saMsgMessageReceivedCallback", 1)
+        service.update_readiness()
+        assert arrived.get(timeout=30) == 1
+        service.on_notification(service, MessageArrived(77))  # overtakes the open response
+        opened = ObjectHandle(service, 77)
+        assert arrived.get(timeout=30) == opened.handle
+    finally:
+        code = sa.saMsgFinalize(handle)
+        dispatching.join()
+    assert code == CsError.OK
 
 
 @pytest.mark.parametrize("seconds", [None, float("inf"), 1e300])

@@ -64,7 +64,7 @@ def test_client_rejects_daemon_run_by_another_user(
 def test_connection_stays_with_parent_after_fork(tmp_path: Path) -> None:
     with in_thread({tmp_path / "alice": (1, 1001)}):
         argv = [sys.executable, "-c", FORKING, tmp_path / "alice"]
-        answer = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
+        answer = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=100)
     lines = ["The AIS session belongs to the parent process: connect again after fork()", "1 True"]
     assert (answer.stdout.splitlines(), answer.stderr) == (lines, "")
 
@@ -91,15 +91,20 @@ async def test_each_request_times_out_at_its_own_deadline() -> None:
     ours, daemon = socket.socketpair()
     ours.setblocking(False)
     connection = Connection(ours)
-    ended = []
 
     async def wait(number: int, seconds: float) -> None:
+        deadline = now() + seconds
         with pytest.raises(ClusterError) as caught:
-            await connection.wait_for_response(number, now() + seconds)
+            await connection.wait_for_response(number, deadline)
         assert caught.value.code is CsError.TIMEOUT
-        ended.append(number)
+        assert now() > deadline - 0.001  # the loop's timers may be slightly early
 
     with daemon:
-        await asyncio.gather(wait(1, 0.03), wait(2, 0.01), wait(3, 0.02), wait(4, 0))
-        connection.close()
-    assert ended == [4, 2, 3, 1]
+        distant = asyncio.create_task(wait(1, 3600))
+        try:
+            await asyncio.gather(wait(2, 0.01), wait(3, 0.005), wait(4, 0))
+            assert not distant.done()
+        finally:
+            distant.cancel()
+            await asyncio.wait([distant])
+            connection.close()

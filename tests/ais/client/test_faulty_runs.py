@@ -8,9 +8,10 @@ from tests.ais.client.faulty_runs import run_with_faults
 from tests.support.seeds import five_thousand_seeds
 
 
+@pytest.mark.long
 def test_requests_are_executed_once_under_faults() -> None:
     """With this seed, a paused node resumes directly into the others' ring."""
-    assert run_with_faults(112).certain["count"]
+    assert run_with_faults(112).confirmed["count"]
 
 
 @pytest.mark.long

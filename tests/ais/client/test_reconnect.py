@@ -34,7 +34,7 @@ def test_redelivered_retained_events_are_deduplicated() -> None:
 
 def sections(cluster: AisCluster) -> list[bytes]:
     (found,) = cluster.state.collections[Kind.CHECKPOINT].objects.values()
-    return [each.data for each in found.sections.values()]
+    return [section.data for section in found.sections.values()]
 
 
 @simulated
@@ -198,7 +198,7 @@ async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> Non
             cluster.restart_ais(1, 2)
             await task
 
-        with pytest.raises(ConnectionLost, match="nobody knows whether"):
+        with pytest.raises(ConnectionLost, match="outcome is unknown"):
             await lose(table.create(b"?"))
         await lose(table.keys())
         await table.set("a", b"1")

@@ -1,7 +1,8 @@
 """Numbered scenarios for the standard's functions in `unisono.ais.sa`.
 
-The test names carry the scenario numbers. The scenarios run in virtual time here, and with real
-daemons in `test_scenarios_with_daemons`.
+The test names carry the scenario numbers. Here each scenario has a simulated cluster of its own.
+`test_scenario_batches` runs most of them in one cluster for `make test`, and all of them with real
+daemons.
 """
 
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from unisono.ais._wire.objects import END
 from unisono.ais.sa.service import DISPATCH_ALL
 from unisono.testing import Cluster
 
+pytestmark = pytest.mark.long
 READ, WRITE, CREATE = 1, 2, 4
 ALL_REPLICAS, ACTIVE_REPLICA, COLLOCATED = 1, 2, 8
 TRIES_MAX = 30
@@ -38,7 +40,7 @@ class Node:
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.number = number
-        self.told: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self.opened: list[tuple[str, int]] = []
 
     def start(self, service: str, *callbacks: str) -> int:
@@ -50,7 +52,7 @@ class Node:
         return int(handle)
 
     def callback(self, name: str) -> Callable[..., None]:
-        return lambda *arguments: self.told.append((name, *arguments))
+        return lambda *arguments: self.calls.append((name, *arguments))
 
     def wait(self, service: str, handle: int, count: int = 1) -> list[tuple[Any, ...]]:
         """Dispatch until `count` callbacks have been called, and return their arguments."""
@@ -60,11 +62,11 @@ class Node:
             assert error == Error.OK
             return int(descriptor)
 
-        while len(self.told) < count:
+        while len(self.calls) < count:
             self.world.until_readable(find)
             assert getattr(sa, f"sa{service}Dispatch")(handle, DISPATCH_ALL) == Error.OK
-        told, self.told = self.told, []
-        return told
+        calls, self.calls = self.calls, []
+        return calls
 
     def stop(self) -> None:
         for service, handle in self.opened:
@@ -74,7 +76,7 @@ class Node:
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """A simulated cluster. `test_scenarios_with_daemons` substitutes `Daemons`."""
+    """A simulated cluster. `test_scenario_batches` substitutes `Daemons`."""
     simulated = Simulated(Cluster(3, ais=QUOTAS))
     with simulated.running():
         yield simulated
@@ -129,7 +131,7 @@ def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> Non
     world.kill(2)
     ((_, view, members, error),) = one.wait("Clm", clm)
     assert (members, error) == (2, Error.OK)
-    assert [(each.node.node, each.node.is_member, each.change) for each in view.nodes] == [
+    assert [(node.node.node, node.node.is_member, node.change) for node in view.nodes] == [
         (1, True, Change.NO_CHANGE),
         (3, True, Change.NO_CHANGE),
         (2, False, Change.LEFT),
@@ -137,9 +139,9 @@ def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> Non
     world.kill(3)
     one.wait("Clm", clm)
     world.start(2, 3)
-    told = changed.wait("Clm", other, 3)
-    assert [[each.node.node for each in view.nodes] for _, view, _, _ in told][:2] == [[2], [3]]
-    joined = [(each.node.node, each.change) for each in told[2][1].nodes]
+    calls = changed.wait("Clm", other, 3)
+    assert [[node.node.node for node in view.nodes] for _, view, _, _ in calls][:2] == [[2], [3]]
+    joined = [(node.node.node, node.change) for node in calls[2][1].nodes]
     assert joined == [(2, Change.JOINED), (3, Change.JOINED)]
     changed.stop()
 
@@ -168,7 +170,7 @@ def open_checkpoint(
     return int(handle)
 
 
-def is_there(node: Node, name: str = "c") -> bool:
+def checkpoint_exists(node: Node, name: str = "c") -> bool:
     """Return True if the checkpoint can be opened, retrying during membership changes."""
     ckpt = node.start("Ckpt")
     for _ in range(TRIES_MAX):
@@ -233,8 +235,8 @@ def test_ckpt_4_retention_starts_when_node_dies(
     world.kill(1)
     world.sleep(world.rejoin + 11)
     for node in (two, three):
-        assert not is_there(node)
-        assert is_there(node, "kept")
+        assert not checkpoint_exists(node)
+        assert checkpoint_exists(node, "kept")
 
 
 def test_ckpt_5_reopening_cancels_retention(one: Node, two: Node, world: World) -> None:
@@ -246,7 +248,7 @@ def test_ckpt_5_reopening_cancels_retention(one: Node, two: Node, world: World) 
     assert sa.saCkptCheckpointStatusGet(again)[0] == Error.OK
     assert sa.saCkptCheckpointClose(again) == Error.OK
     world.sleep(7)
-    assert not is_there(one)
+    assert not checkpoint_exists(one)
 
 
 def test_ckpt_6_unlinked_checkpoint_is_separate_from_new_one(one: Node, two: Node) -> None:
@@ -393,8 +395,8 @@ def publish(
     return int(number)
 
 
-def data_of(told: list[tuple[Any, ...]]) -> list[bytes]:
-    return [sa.saEvtEventDataGet(event)[1] for _, _, event, _ in told]
+def data_of(calls: list[tuple[Any, ...]]) -> list[bytes]:
+    return [sa.saEvtEventDataGet(event)[1] for _, _, event, _ in calls]
 
 
 def passes(filters: list[tuple[int, bytes]], patterns: tuple[bytes, ...]) -> bool:
@@ -426,9 +428,9 @@ def test_evt_1_2_filters_compare_all_bytes(one: Node, two: Node) -> None:
         publish(sender, *patterns, data=b"%d" % at)
         expected += [(number, b"%d" % at) for number in wanted if passes(wanted[number], patterns)]
     publish(sender, b"end", data=b"end")
-    told = one.wait("Evt", evt, len(expected) + len(wanted))
-    found = [(subscription, sa.saEvtEventDataGet(event)[1]) for _, subscription, event, _ in told]
-    assert sorted(each for each in found if each[1] != b"end") == sorted(expected)
+    calls = one.wait("Evt", evt, len(expected) + len(wanted))
+    found = [(subscription, sa.saEvtEventDataGet(event)[1]) for _, subscription, event, _ in calls]
+    assert sorted(item for item in found if item[1] != b"end") == sorted(expected)
     assert len(expected) > 30
 
 
@@ -442,9 +444,9 @@ def test_evt_3_event_is_delivered_once_per_handle(one: Node) -> None:
     assert sa.saEvtEventSubscribe(first, ALL, 2) == Error.EXIST
     for data in (b"1", b"2"):
         publish(first, b"a", data=data)
-    told = one.wait("Evt", evt, 4)
-    assert data_of(told) == [b"1", b"1", b"2", b"2"]
-    assert sorted(subscription for _, subscription, _, _ in told) == [1, 1, 10, 10]
+    calls = one.wait("Evt", evt, 4)
+    assert data_of(calls) == [b"1", b"1", b"2", b"2"]
+    assert sorted(subscription for _, subscription, _, _ in calls) == [1, 1, 10, 10]
 
 
 def test_evt_4_overflow_keeps_high_priority_events(
@@ -457,13 +459,13 @@ def test_evt_4_overflow_keeps_high_priority_events(
         publish(channel, b"a", data=b"%d" % number)
     for number in range(5):
         publish(channel, b"a", data=b"!%d" % number, priority=0)
-    told = one.wait("Evt", evt)
-    events = [sa.saEvtEventAttributesGet(event) for _, _, event, _ in told]
-    lost = [each for each in events if each[6] == LOST]
-    assert [each[1] for each in lost] == [(LOST_PATTERN,)]
-    data = data_of(told)
-    assert [each for each in data if each[:1] == b"!"] == [b"!%d" % each for each in range(5)]
-    others = [int(each) for each in data if each.isdigit()]
+    calls = one.wait("Evt", evt)
+    events = [sa.saEvtEventAttributesGet(event) for _, _, event, _ in calls]
+    lost = [event for event in events if event[6] == LOST]
+    assert [dropped[1] for dropped in lost] == [(LOST_PATTERN,)]
+    data = data_of(calls)
+    assert [item for item in data if item[:1] == b"!"] == [b"!%d" % index for index in range(5)]
+    others = [int(item) for item in data if item.isdigit()]
     assert others == sorted(others)
 
 
@@ -597,24 +599,24 @@ def test_msg_3_12_closed_queue_is_kept_for_retention(one: Node, world: World) ->
     world.sleep(6)
     assert sa.saMsgQueueOpen(msg, name, None, 0, LONG) == (Error.NOT_EXIST, None)
     assert sa.saMsgMessageSendAsync(msg, 8, name, message(b"a")) == Error.OK
-    told = one.wait("Msg", msg)
-    assert told == [("saMsgMessageDeliveredCallback", 8, Error.NOT_EXIST)]
+    calls = one.wait("Msg", msg)
+    assert calls == [("saMsgMessageDeliveredCallback", 8, Error.NOT_EXIST)]
 
 
 def test_msg_4_6_11_group_distributes_messages_and_notifies_trackers(one: Node, two: Node) -> None:
     name = one.world.name
     msg = one.start("Msg")
-    queues = {each: open_queue(one, each)[1] for each in "abc"}
+    queues = {item: open_queue(one, item)[1] for item in "abc"}
     assert sa.saMsgQueueGroupCreate(msg, name("g"), GroupPolicy.ROUND_ROBIN) == Error.OK
     assert sa.saMsgQueueGroupCreate(msg, name("g"), GroupPolicy.ROUND_ROBIN) == Error.EXIST
     there = two.start("Msg", "saMsgQueueGroupTrackCallback")
     for flags in (2, 4):  # the second call replaces the first
         assert sa.saMsgQueueGroupTrack(there, name("g"), flags) == (Error.OK, None)
-    for each in queues:
-        assert sa.saMsgQueueGroupInsert(msg, name("g"), name(each)) == Error.OK
+    for queue in queues:
+        assert sa.saMsgQueueGroupInsert(msg, name("g"), name(queue)) == Error.OK
     assert sa.saMsgQueueGroupRemove(msg, name("g"), name("b")) == Error.OK
-    told = two.wait("Msg", there, 4)
-    changes = [(members[0], size) for _, _, members, size, _ in told]
+    calls = two.wait("Msg", there, 4)
+    changes = [(members[0], size) for _, _, members, size, _ in calls]
     added, removed = GroupChange.ADDED, GroupChange.REMOVED
     assert changes == [
         ((name("a").encode(), added), 1),
@@ -626,11 +628,13 @@ def test_msg_4_6_11_group_distributes_messages_and_notifies_trackers(one: Node, 
     assert sa.saMsgQueueGroupTrackStop(there, name("g")) == Error.NOT_EXIST
     for _ in range(6):
         assert sa.saMsgMessageSend(msg, name("g"), message(b"x"), LONG) == Error.OK
-    used = {each: sa.saMsgQueueStatusGet(msg, name(each))[1].areas[3].messages for each in queues}
+    used = {
+        queue: sa.saMsgQueueStatusGet(msg, name(queue))[1].areas[3].messages for queue in queues
+    }
     assert used == {"a": 3, "b": 0, "c": 3}
     assert sa.saMsgQueueGroupCreate(msg, name("all"), GroupPolicy.BROADCAST) == Error.OK
-    for each in queues:
-        assert sa.saMsgQueueGroupInsert(msg, name("all"), name(each)) == Error.OK
+    for queue in queues:
+        assert sa.saMsgQueueGroupInsert(msg, name("all"), name(queue)) == Error.OK
     assert sa.saMsgMessageSend(msg, name("a"), message(bytes(97)), LONG) == Error.OK  # fill it
     assert sa.saMsgMessageSend(msg, name("all"), message(b"y"), LONG) == Error.OK
     asked = sa.saMsgMessageSendReceive(msg, name("all"), message(b"y"), LONG, 10)
@@ -642,8 +646,8 @@ def test_msg_5_group_prefers_local_readers(one: Node, two: Node) -> None:
     msg, local = open_queue(one, "local", END)
     _, remote = open_queue(two, "remote")
     assert sa.saMsgQueueGroupCreate(msg, name("g"), GroupPolicy.LOCAL_ROUND_ROBIN) == Error.OK
-    for each in ("local", "remote"):
-        assert sa.saMsgQueueGroupInsert(msg, name("g"), name(each)) == Error.OK
+    for item in ("local", "remote"):
+        assert sa.saMsgQueueGroupInsert(msg, name("g"), name(item)) == Error.OK
     for data in (b"1", b"2"):
         assert sa.saMsgMessageSend(msg, name("g"), message(data), LONG) == Error.OK
     assert [get(local), get(local), get(remote)] == [b"1", b"2", Error.TIMEOUT]

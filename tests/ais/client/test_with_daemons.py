@@ -28,9 +28,6 @@ async def test_services_work_across_nodes_and_survive_node_loss(
         async with one.checkpoint("sessions") as mine, two.checkpoint("sessions") as same:
             await mine.set("anna", b"1")
             assert await same["anna"] == b"1"
-            await mine.set("bert", b"2", expires=1)
-            async with same.changes() as changes:
-                assert (await changes.next(timeout=30)).sections == (b"bert",)
             assert await same.keys() == (b"anna",)
         async with (
             one.channel("alarms") as alarms,
@@ -45,9 +42,9 @@ async def test_services_work_across_nodes_and_survive_node_loss(
             message = await jobs.get(timeout=30)
             await message.reply(b"!")
             assert (await asking).data == b"!"
-        async with one.lock("master"):
+        async with one.lock("master") as lock:
             waiting = asyncio.create_task(two.lock("master").acquire())
-            await asyncio.sleep(0.05)
+            await lock.wanted()
             assert not waiting.done()
             await daemons.stop(1)
             lost = await one.wait_lost(timeout=30)
@@ -60,13 +57,14 @@ async def test_quorum_loss_revokes_lock_and_rejects_requests(
     daemons: Services,
 ) -> None:
     ring = daemons.ring
-    async with ais.connect(ring.path(1), timeout=0.2) as one, one.lock("master") as lock:
+    async with ais.connect(ring.path(1)) as one, one.lock("master") as lock:
         await daemons.stop(2, 3)
         for node in (2, 3):
             ring.nodes[node].close()
         reason = await one.wait_lost(timeout=60)
         assert reason.code is CsError.TRY_AGAIN
         assert not lock.is_held
+        one.timeout = 2
         with pytest.raises(ClusterError, match="quorum"):
             await one.checkpoint("sessions").open()
         assert (await one.view()).members

@@ -111,19 +111,19 @@ class _Worker:
 
     def __init__(self) -> None:
         self.requests: SimpleQueue[Callable[[], Awaitable[Any]] | None] = SimpleQueue()
-        self.answers: SimpleQueue[tuple[Any, BaseException | None]] = SimpleQueue()
+        self.results: SimpleQueue[tuple[Any, BaseException | None]] = SimpleQueue()
 
     async def serve(self, start: Callable[[], None] = lambda: None) -> None:
         """Run the thread's coroutines, blocking the loop while the thread itself runs."""
         start()
-        while (make := self.requests.get(timeout=TURN_SECONDS_MAX)) is not None:
+        while (create_awaitable := self.requests.get(timeout=TURN_SECONDS_MAX)) is not None:
             try:
-                self.answers.put((await make(), None))
+                self.results.put((await create_awaitable(), None))
             except asyncio.CancelledError as reason:
-                self.answers.put((None, RuntimeError("the cluster has ended")))
+                self.results.put((None, RuntimeError("the cluster has ended")))
                 raise reason
             except BaseException as reason:  # noqa: BLE001  it belongs to the thread
-                self.answers.put((None, reason))
+                self.results.put((None, reason))
 
 
 class _Connection:
@@ -188,7 +188,7 @@ class Simulated(World):
                 self.cluster.run(first.serve())
             except BaseException as reason:  # noqa: BLE001  raised below
                 failures.append(reason)
-                first.answers.put((None, reason))
+                first.results.put((None, reason))
 
         thread = threading.Thread(target=run, name="cluster")
         thread.start()
@@ -206,11 +206,11 @@ class Simulated(World):
         if failures:
             raise failures[0]
 
-    def call(self, make: Callable[[], Awaitable[Any]]) -> Any:
+    def call(self, create_awaitable: Callable[[], Awaitable[Any]]) -> Any:
         """Run a coroutine on the loop and wait for it in virtual time."""
         worker = self._workers[threading.get_ident()]
-        worker.requests.put(make)
-        value, reason = worker.answers.get(timeout=TURN_SECONDS_MAX)
+        worker.requests.put(create_awaitable)
+        value, reason = worker.results.get(timeout=TURN_SECONDS_MAX)
         if reason is not None:
             raise reason
         return value
@@ -323,9 +323,9 @@ class Daemons(World):
             self._loop = asyncio.get_running_loop()
             async with services_on(self._directory, len(NODES)) as self._services:
                 await self._services.start(*NODES, sections=QUOTAS)
-                members = [each._members for each in self._services.services.values()]
+                members = [item._members for item in self._services.services.values()]
                 await self._services.until(
-                    lambda: all(each._membership._published for each in members)
+                    lambda: all(member._membership._published for member in members)
                 )
                 ended.append(asyncio.Event())
                 ready.set()

@@ -19,26 +19,26 @@ async def services_on(directory: Path, size: int) -> AsyncIterator[Services]:
     for number in range(1, size + 1):
         ring.make(number, quorum=quorum).start()
     await ring.until_agreed(*range(1, size + 1))
-    made = Services(ring)
+    created = Services(ring)
     try:
-        yield made
+        yield created
     finally:
-        await made.close()
+        await created.close()
         ring.close()
 
 
 @pytest.fixture
 async def services(tmp_path: Path) -> AsyncIterator[Services]:
     """A one-node ring."""
-    async with services_on(tmp_path, 1) as made:
-        yield made
+    async with services_on(tmp_path, 1) as created:
+        yield created
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Services]:
     """A three-node ring."""
-    async with services_on(tmp_path, 3) as made:
-        yield made
+    async with services_on(tmp_path, 3) as created:
+        yield created
 
 
 @pytest.fixture
@@ -51,5 +51,5 @@ def public_directory() -> Iterator[Path]:
 @pytest.fixture
 async def pair(public_directory: Path) -> AsyncIterator[Services]:
     """A two-node ring whose sockets are accessible to other users."""
-    async with services_on(public_directory, 2) as made:
-        yield made
+    async with services_on(public_directory, 2) as created:
+        yield created

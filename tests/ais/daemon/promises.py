@@ -108,9 +108,9 @@ def find_tests(reference: int | str) -> list[str]:
     folder, name = wanted.split(": ")
     pattern = re.compile(rf"def ({re.escape(name.removesuffix('...'))}\w*)\(")
     found = {
-        f"{folder}: {each}"
+        f"{folder}: {item}"
         for path in sorted((TESTS / folder).glob("test_*.py"))
-        for each in pattern.findall(path.read_text())
+        for item in pattern.findall(path.read_text())
     }
     if not found:
         raise LookupError(f"no test matches {wanted}")

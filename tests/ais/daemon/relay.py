@@ -11,7 +11,7 @@ from contextlib import suppress
 
 path, real, effective, gid, groups = sys.argv[1], *map(int, sys.argv[2:5]), sys.argv[5]
 if os.geteuid() == 0 and real >= 0:
-    os.setgroups([int(each) for each in groups.split()])
+    os.setgroups([int(item) for item in groups.split()])
     os.setresgid(gid, gid, gid)
     os.setresuid(real, effective, effective)
 with socket.socket(fileno=0) as test, socket.socket(socket.AF_UNIX) as daemon:

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -49,7 +50,7 @@ class RawClient:
         self.reader = FrameReader()
         self.frames: list[Frame] = []
         self.responses: dict[int, Response] = {}
-        self.notices: list[Any] = []
+        self.notifications: list[Any] = []
         self.goodbye: Goodbye | None = None
         self.sequence = 0
 
@@ -58,7 +59,8 @@ class RawClient:
         """Connect and send HELLO, or the bytes in `hello` instead."""
         client = cls(socket.socket(socket.AF_UNIX))
         await asyncio.get_running_loop().sock_connect(client.stream, str(path))
-        await client.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
+        with suppress(ConnectionError):  # already rejected; the GOODBYE can still be read
+            await client.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
         return client
 
     def close(self) -> None:
@@ -79,7 +81,7 @@ class RawClient:
                 case FrameKind.RESULT:
                     self.responses[frame.sequence] = body
                 case FrameKind.NOTICE:
-                    self.notices.append(body)
+                    self.notifications.append(body)
                 case FrameKind.GOODBYE:
                     self.goodbye = body
                 case _:
@@ -128,7 +130,7 @@ class Users:
     group = user
 
     def name(self, number: int) -> str:
-        return next((name for name, each in self.numbers.items() if each == number), "")
+        return next((name for name, item in self.numbers.items() if item == number), "")
 
 
 class Services:
@@ -138,7 +140,7 @@ class Services:
         self.ring = ring
         self.services: dict[int, AisService] = {}
         self.tasks: dict[int, asyncio.Task[None]] = {}
-        self.programs: list[RawClient] = []
+        self.clients: list[RawClient] = []
         self.processes: list[asyncio.subprocess.Process] = []
         self.lines: list[str] = []
         self.create_service: Callable[..., AisService] = AisService
@@ -167,11 +169,11 @@ class Services:
         text = FILE.format(f"instance: {self.ring.path(node)}\n {keys}", sections)
         settings, _ = load(text, "x", users or SystemResolver())
         host = Host(Names(users.name, users.name)) if users else None
-        service = self.create_service(settings, [SECRET], self.path(node), self._tell, host)
+        service = self.create_service(settings, [SECRET], self.path(node), self._log, host)
         self.services[node] = service
         self.tasks[node] = asyncio.create_task(service.serve())
 
-    def _tell(self, _level: int, subsystem: str, text: str) -> None:
+    def _log(self, _level: int, subsystem: str, text: str) -> None:
         self.lines.append(f"{subsystem}: {text}")
 
     async def until(self, condition: Callable[[], Any]) -> None:
@@ -179,14 +181,14 @@ class Services:
             while not condition():
                 ended = [task for task in self.tasks.values() if task.done()]
                 assert not ended, (ended, self.lines)
-                await asyncio.sleep(0.001)
+                await asyncio.sleep(0.002)
 
     def path(self, node: int) -> Path:
         return self.ring.path(node) / "ais.sock"
 
     async def connect(self, node: int, hello: bytes | None = None) -> RawClient:
         client = await RawClient.connect(self.path(node), hello)
-        self.programs.append(client)
+        self.clients.append(client)
         return client
 
     async def connect_as(
@@ -206,7 +208,7 @@ class Services:
             process = await asyncio.create_subprocess_exec(*argv, stdin=theirs)
         self.processes.append(process)
         client = RawClient(ours)
-        self.programs.append(client)
+        self.clients.append(client)
         await client.send(encode_frame(FrameKind.HELLO, Hello()))
         return client
 
@@ -222,7 +224,7 @@ class Services:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def close(self) -> None:
-        for client in self.programs:
+        for client in self.clients:
             client.close()
         for process in self.processes:
             await process.wait()
@@ -236,7 +238,7 @@ class Services:
 
         await self.until(lambda: len(orders()) == 1)
         digests = [self.state(node).digests() for node in self.tasks]
-        assert all(each == digests[0] for each in digests)
+        assert all(digest == digests[0] for digest in digests)
         assert not any(line.startswith("AIS: Internal error") for line in self.lines), self.lines
 
     def state(self, node: int) -> State:

@@ -27,7 +27,7 @@ from unisono.ais._wire.stream import FrameKind, Hello, encode_frame
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
-KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 QUEUE = msg.QueueAttributes((1000,) * 4, retention=END)
 OPEN_TO_ALL = (Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.READ, everybody=True))
 
@@ -43,8 +43,8 @@ class Victim:
 
     async def open(self) -> None:
         for name, request in {
-            "checkpoint": OpenCheckpoint(b"x", 7, KEPT),
-            "readable": OpenCheckpoint(b"readable", 7, KEPT, OPEN_TO_ALL),
+            "checkpoint": OpenCheckpoint(b"x", 7, ATTRIBUTES),
+            "readable": OpenCheckpoint(b"readable", 7, ATTRIBUTES, OPEN_TO_ALL),
             "channel": evt.OpenChannel(b"x", 7),
             "queue": msg.OpenQueue(b"x", 1, QUEUE),
             "resource": lck.OpenResource(b"x", True),
@@ -80,10 +80,15 @@ async def victim(pair: Services) -> AsyncIterator[Victim]:
 Attack = Callable[[Victim], Any]
 DENIED: list[tuple[str, str, Attack, CsError]] = [
     ("at_02", "checkpoint", lambda _: OpenCheckpoint(b"x", 1), CsError.ACCESS),
-    ("at_02", "checkpoint", lambda _: OpenCheckpoint(b"x", 7, KEPT), CsError.ACCESS),
+    ("at_02", "checkpoint", lambda _: OpenCheckpoint(b"x", 7, ATTRIBUTES), CsError.ACCESS),
     ("at_07", "checkpoint", lambda _: Unlink(Kind.CHECKPOINT, b"x"), CsError.ACCESS),
     ("at_07", "", lambda v: ckpt.SetRetention(v.handles["checkpoint"], 0), CsError.BAD_HANDLE),
-    ("at_08", "checkpoint", lambda _: OpenCheckpoint(b"user/1001/x", 7, KEPT), CsError.ACCESS),
+    (
+        "at_08",
+        "checkpoint",
+        lambda _: OpenCheckpoint(b"user/1001/x", 7, ATTRIBUTES),
+        CsError.ACCESS,
+    ),
     ("at_11", "channel", lambda _: evt.OpenChannel(b"x", 1), CsError.ACCESS),
     ("at_11", "", lambda v: evt.Publish(v.handles["channel"], ()), CsError.BAD_HANDLE),
     ("at_14", "channel", lambda _: evt.OpenChannel(b"x", 2), CsError.ACCESS),
@@ -96,7 +101,7 @@ DENIED: list[tuple[str, str, Attack, CsError]] = [
     ("at_26", "resource", lambda _: lck.OpenResource(b"x"), CsError.ACCESS),
     ("at_26", "", lambda v: lck.Unlock(v.lock), CsError.BAD_HANDLE),
     ("at_28", "", lambda v: lck.Purge(v.handles["resource"]), CsError.BAD_HANDLE),
-    ("at_34", "checkpoint", lambda _: OpenCheckpoint(b"system/x", 7, KEPT), CsError.ACCESS),
+    ("at_34", "checkpoint", lambda _: OpenCheckpoint(b"system/x", 7, ATTRIBUTES), CsError.ACCESS),
     ("set_policy", "queue", lambda _: SetPolicy(Kind.QUEUE, b"x", OPEN_TO_ALL), CsError.ACCESS),
 ]
 
@@ -106,9 +111,9 @@ async def test_access_to_foreign_objects_is_denied_and_audited(
 ) -> None:
     """Covers AT-02, 07, 08, 11, 14, 16, 20, 21, 22, 24, 26, 28 and 34, from both nodes."""
     for bob in victim.bobs:
-        for name, kind, make, code in DENIED:
+        for name, kind, build_request, code in DENIED:
             before = len(victim.services.audit("res=deny", f"uid={BOB}"))
-            assert await bob.ask(make(victim)) == code, name
+            assert await bob.ask(build_request(victim)) == code, name
             if kind:
                 await victim.services.until(
                     lambda before=before, kind=kind: (
@@ -156,8 +161,8 @@ async def test_at_12_claimed_name_does_not_replace_verified_sender(
     await ann.ask(evt.Subscribe(handle, 1, everything, (Entry(0, everybody=True),)))
     sender = (await bob.ask(evt.OpenChannel(b"open", 1))).handle
     await bob.ask(evt.Publish(sender, (b"p",), b"data", claim=b"root"))
-    await ann.until(lambda: ann.notices)
-    event = ann.notices.pop().event
+    await ann.until(lambda: ann.notifications)
+    event = ann.notifications.pop().event
     assert (event.sender.uid, event.sender.node, event.claim) == (BOB, 2, b"root")
 
 
@@ -172,8 +177,8 @@ async def test_at_17_unwanted_events_do_not_fill_subscriber_queue(victim: Victim
         await bob.until(lambda last=numbers[-1]: last in bob.responses)
         await bob.send(encode_frame(FrameKind.CONFIRMED, sequence=bob.sequence))
     await ann.ask(evt.Publish(handle, (b"p",), b"hers"))
-    await ann.until(lambda: ann.notices)
-    assert [notice.event.data for notice in ann.notices] == [b"hers"]
+    await ann.until(lambda: ann.notifications)
+    assert [notice.event.data for notice in ann.notifications] == [b"hers"]
 
 
 # -- Admission -------------------------------------------------------------------------------------
@@ -187,7 +192,7 @@ async def test_at_01_unadmitted_user_is_rejected_before_handshake(
     await bob.until_end()
     assert bob.goodbye
     assert (bob.goodbye.code, bob.frames) == (CsError.ACCESS, [])
-    assert (await ann.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    assert (await ann.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     assert pair.audit("op=connect", "res=deny", f"uid={BOB}")
 
 
@@ -199,7 +204,7 @@ async def test_at_30_setuid_client_is_rejected(victim: Victim) -> None:
     assert victim.services.audit("op=protocol", "res=deny", f"uid={ANN}")
 
 
-PASSER = """
+PASS_DESCRIPTOR = """
 import array, os, socket, sys
 with socket.socket(fileno=0) as test, socket.socket(socket.AF_UNIX) as daemon:
     os.setgid(100); os.setuid(1001)
@@ -214,7 +219,7 @@ async def test_at_32_passed_connection_is_closed(victim: Victim) -> None:
     path = str(victim.services.path(1))
     with theirs:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-IS", "-c", PASSER, path, stdin=theirs
+            sys.executable, "-IS", "-c", PASS_DESCRIPTOR, path, stdin=theirs
         )
     with ours:
         ours.setblocking(False)
@@ -224,7 +229,7 @@ async def test_at_32_passed_connection_is_closed(victim: Victim) -> None:
         asyncio.get_running_loop().remove_reader(ours)
         _, (stream,), _, _ = socket.recv_fds(ours, 1, 1)
         thief = RawClient(socket.socket(fileno=stream))
-        victim.services.programs.append(thief)
+        victim.services.clients.append(thief)
         await thief.send(encode_frame(FrameKind.REQUEST, Unlink(Kind.CHECKPOINT, b"x"), 1))
         await thief.until_end()
     assert thief.goodbye
@@ -233,7 +238,7 @@ async def test_at_32_passed_connection_is_closed(victim: Victim) -> None:
     await process.wait()
 
 
-HEIR = """
+INHERIT_DESCRIPTOR = """
 import os, socket, sys, time
 daemon = socket.socket(socket.AF_UNIX)
 os.setgid(100); os.setuid(1001)
@@ -256,10 +261,16 @@ async def test_at_33_child_cannot_use_connection_of_exited_parent(
     ours, theirs = socket.socketpair()
     hello = encode_frame(FrameKind.HELLO, Hello()).hex()
     client = RawClient(ours)
-    victim.services.programs.append(client)
+    victim.services.clients.append(client)
     with theirs:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-IS", "-c", HEIR, str(victim.services.path(1)), hello, stdin=theirs
+            sys.executable,
+            "-IS",
+            "-c",
+            INHERIT_DESCRIPTOR,
+            str(victim.services.path(1)),
+            hello,
+            stdin=theirs,
         )
     await process.wait()
     await client.until_end()
@@ -267,7 +278,7 @@ async def test_at_33_child_cannot_use_connection_of_exited_parent(
     assert client.goodbye.code == CsError.ACCESS
 
 
-LIAR = """
+FORGE_CREDENTIALS = """
 import array, os, socket, struct, sys
 with socket.socket(socket.AF_UNIX) as daemon:
     os.setgid(100); os.setuid(1002)
@@ -285,7 +296,7 @@ async def test_at_31_kernel_rejects_forged_credentials(
     victim: Victim,
 ) -> None:
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-IS", "-c", LIAR, str(victim.services.path(1)), stdout=PIPE
+        sys.executable, "-IS", "-c", FORGE_CREDENTIALS, str(victim.services.path(1)), stdout=PIPE
     )
     assert (await process.communicate())[0] == b"refused\n" * 2
 
@@ -296,8 +307,8 @@ async def test_at_41_replicas_recheck_permissions(victim: Victim) -> None:
     assert state is not None
     assert state.replica is not None
     connections = state.state.connections
-    await victim.services.until(lambda: any(each.node == 2 for each in connections))
-    bob = next(each for each in connections if each.node == 2)
+    await victim.services.until(lambda: any(connection.node == 2 for connection in connections))
+    bob = next(connection for connection in connections if connection.node == 2)
     body = encode_message(Unlink(Kind.CHECKPOINT, b"x"))
     operation = Operation(OperationType.REQUEST, bob, 0, 1000, body=body)
     await state.replica.commit(*pack([encode_operation(operation)]))
@@ -316,7 +327,7 @@ async def test_at_34_user_namespace_root_gains_no_privileges(
     root = await victim.services.connect_as(
         1, -1, start=(*bob, unshare, "--user", "--map-root-user")
     )
-    assert await root.ask(OpenCheckpoint(b"system/x", 7, KEPT)) == CsError.ACCESS
+    assert await root.ask(OpenCheckpoint(b"system/x", 7, ATTRIBUTES)) == CsError.ACCESS
     assert await root.ask(Unlink(Kind.CHECKPOINT, b"x", as_admin=True)) == CsError.ACCESS
     await victim.services.until(
         lambda: victim.services.audit("res=deny", f"uid={BOB}", "op=create", "flags=2")

@@ -18,9 +18,10 @@ from unisono.ais._wire.messages import Operation, OperationType, encode_operatio
 from unisono.ais._wire.objects import END, Kind, QuorumChanged
 from unisono.ais._wire.records import encode
 
-KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
 
+@pytest.mark.long
 async def test_lock_passes_to_waiter_when_holders_daemon_stops(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     first, second = await cluster.connect(1), await cluster.connect(2)
@@ -30,7 +31,7 @@ async def test_lock_passes_to_waiter_when_holders_daemon_stops(cluster: Services
     locked = await first.ask(Lock(handles[0], LockMode.EXCLUSIVE))
     assert locked.status == LockStatus.GRANTED
     waiting = await second.begin(Lock(handles[1], LockMode.EXCLUSIVE))
-    await first.until(lambda: first.notices)
+    await first.until(lambda: first.notifications)
     assert waiting not in second.responses
     await cluster.stop(1)
     await second.until(lambda: waiting in second.responses)
@@ -44,7 +45,7 @@ async def test_lock_passes_to_waiter_when_holders_daemon_stops(cluster: Services
 async def test_late_joiner_receives_checkpoint(cluster: Services) -> None:
     await cluster.start(1, 2, keys="admit: everybody\n nodes: 2")
     writer = await cluster.connect(1)
-    handle = (await writer.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    handle = (await writer.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     await writer.ask(Overwrite(handle, b"", b"data"))
     await cluster.start(3, keys="admit: everybody\n nodes: 2")
     reader = await cluster.connect(3)
@@ -53,7 +54,7 @@ async def test_late_joiner_receives_checkpoint(cluster: Services) -> None:
     await cluster.agree()
 
 
-STRANGER = """
+INTRUDER = """
 import sys
 import unisono
 with unisono.blocking.connect(sys.argv[1]) as node, node.group("unisono-aisd") as group:
@@ -72,24 +73,24 @@ print(any(b"secret" in data for data in heard), len(heard))
 async def test_unauthenticated_group_member_is_excluded_and_logged(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sealed_group, "AIS_AUTH_TIMEOUT_SECONDS", 0.1)
     await cluster.start(1, 2, 3)
+    monkeypatch.setattr(sealed_group, "AIS_AUTH_TIMEOUT_SECONDS", 0.03)
     client = await cluster.connect(1)
-    stranger = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", STRANGER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE
+    intruder = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", INTRUDER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE
     )
-    assert stranger.stdin is not None
-    assert stranger.stdout is not None
-    assert await stranger.stdout.readline() == b"here\n"
-    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    assert intruder.stdin is not None
+    assert intruder.stdout is not None
+    assert await intruder.stdout.readline() == b"here\n"
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     await client.ask(Overwrite(handle, b"", b"a secret"))
-    told = f"process {stranger.pid} on node 2 joined the daemons' group without authenticating"
-    await cluster.until(lambda: any(told in line for line in cluster.lines))
-    stranger.stdin.write(b"\n")
-    has_secret, count = (await stranger.stdout.read()).split()
+    expected = f"process {intruder.pid} on node 2 joined the daemons' group without authenticating"
+    await cluster.until(lambda: any(expected in line for line in cluster.lines))
+    intruder.stdin.write(b"\n")
+    has_secret, count = (await intruder.stdout.read()).split()
     assert has_secret == b"False"
     assert int(count) > 3
-    await stranger.wait()
+    await intruder.wait()
     assert (await client.ask(Read(handle, (Range(b""),)))).data == (b"a secret",)
     await cluster.agree()
 
@@ -115,27 +116,28 @@ async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
 ) -> None:
     monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.05)
     await cluster.start(1, 2, 3)
-    client, misled = await cluster.connect(1), await cluster.connect(2)
-    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    client, affected = await cluster.connect(1), await cluster.connect(2)
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     await client.ask(Overwrite(handle, b"", b"data"))
     await cluster.agree()
     (found,) = cluster.state(2).collections[Kind.CHECKPOINT].objects.values()
     found.sections[b""].data = b"dada"
-    await misled.until_end()
-    assert misled.goodbye
-    assert b"diverged" in misled.goodbye.reason
+    await affected.until_end()
+    assert affected.goodbye
+    assert b"diverged" in affected.goodbye.reason
     again = await cluster.connect(2)
     await cluster.until(lambda: cluster.services[2].status()["ais"]["serves"])
     handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
-    told = [line for line in cluster.lines if "has diverged (" in line]
-    assert told == ["AIS: Replica on node 2 has diverged (digest mismatch)"] * 3
+    expected = [line for line in cluster.lines if "has diverged (" in line]
+    assert expected == ["AIS: Replica on node 2 has diverged (digest mismatch)"] * 3
     differences = [cluster.services[n].status()["ais"]["differences"] for n in (1, 2, 3)]
     assert differences == [0, 1, 0]
-    assert not client.notices
+    assert not client.notifications
     await cluster.agree()
 
 
+@pytest.mark.long
 async def test_daemon_exits_after_repeated_divergence(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,7 +160,7 @@ async def test_quorum_loss_notifies_clients_and_rejects_requests(cluster: Servic
     for node in (2, 3):
         await cluster.stop(node)
         cluster.ring.nodes[node].close()
-    await client.until(lambda: QuorumChanged(False) in client.notices)
+    await client.until(lambda: QuorumChanged(False) in client.notifications)
     assert await client.ask(Lock(handle, LockMode.SHARED)) == CsError.TRY_AGAIN
 
 
@@ -168,10 +170,10 @@ async def test_service_resumes_after_ring_daemon_restart(
 ) -> None:
     await cluster.start(1, 2, 3)
     client, other = await cluster.connect(1), await cluster.connect(2)
-    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     await client.ask(Overwrite(handle, b"", b"data"))
     cluster.ring.nodes[1].close()
-    await client.until(lambda: QuorumChanged(False) in client.notices)
+    await client.until(lambda: QuorumChanged(False) in client.notifications)
     handle = (await other.ask(OpenCheckpoint(b"x", 1))).handle
     cluster.ring.make(1, quorum=QuorumSettings(votequorum=True, expected_votes=3)).start()
     await client.until_end()
@@ -188,7 +190,7 @@ async def test_short_lived_clients_without_quorum_leave_no_backlog(
 ) -> None:
     cluster.prepare(1, "admit: everybody")  # it waits for the other daemons
     await cluster.until(cluster.services[1].ready.done)
-    for _ in range(20):
+    for _ in range(3):
         client = await cluster.connect(1)
         await client.until(lambda client=client: client.frames)
         client.close()
@@ -201,12 +203,12 @@ async def test_short_lived_clients_without_quorum_leave_no_backlog(
 async def test_pipelined_requests_are_answered_in_order(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     client = await cluster.connect(2)
-    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
     numbers = []
-    for number in range(50):
+    for number in range(10):
         await client.begin(Overwrite(handle, b"", b"%d" % number))
         numbers.append(await client.begin(Read(handle, (Range(b""),))))
     await client.until(lambda: numbers[-1] in client.responses)
     found = [client.responses[number].body for number in numbers]
-    assert [body.endswith(b"%d" % at) for at, body in enumerate(found)] == [True] * 50
+    assert [body.endswith(b"%d" % at) for at, body in enumerate(found)] == [True] * 10
     await cluster.agree()

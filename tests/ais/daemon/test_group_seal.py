@@ -9,10 +9,8 @@ ANN, BOB = (1, 100), (2, 100)
 TODAY, TOMORROW = b"today", b"tomorrow"
 
 
-def seal(
-    principal: tuple[int, int], secret: bytes = b"secret", salt: bytes = b"s" * 16
-) -> GroupSeal:
-    return GroupSeal([secret, b"previous"], b"purpose", principal, salt)
+def seal(process: tuple[int, int], secret: bytes = b"secret", salt: bytes = b"s" * 16) -> GroupSeal:
+    return GroupSeal([secret, b"previous"], b"purpose", process, salt)
 
 
 def test_sealed_message_opens_exactly_once() -> None:
@@ -65,9 +63,9 @@ def test_members_interoperate_during_key_rotation() -> None:
     old, new = b"old", b"new"
     for ann_has, bob_has in ([old], [old, new]), ([old, new], [new, old]), ([new, old], [new]):
         ann, bob = GroupSeal(ann_has, b"", ANN, bytes(16)), GroupSeal(bob_has, b"", BOB, bytes(16))
-        for sender, principal, receiver in ((ann, ANN, bob), (bob, BOB, ann)):
-            receiver.admit(sender.prove(b"", TODAY), principal, TODAY)
-            assert receiver.open(sender.seal(b"data"), principal) == b"data"
+        for sender, process, receiver in ((ann, ANN, bob), (bob, BOB, ann)):
+            receiver.admit(sender.prove(b"", TODAY), process, TODAY)
+            assert receiver.open(sender.seal(b"data"), process) == b"data"
 
 
 def test_restarted_process_uses_new_key() -> None:

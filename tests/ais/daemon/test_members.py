@@ -10,14 +10,14 @@ from unisono.ais._wire.clm import Track, TrackCluster
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import encode_message
 
-PROGRAM = ConnectionId(1, 1, 1)
+CLIENT = ConnectionId(1, 1, 1)
 
 
 async def test_rejoined_node_reports_its_new_boot_time() -> None:
     at_once.set(True)
-    told: list[Any] = []
-    members = Members(1, dict, told.append)
-    members.ask(PROGRAM, encode_message(TrackCluster(Track.CHANGES_ONLY)))
+    notifications: list[Any] = []
+    members = Members(1, dict, notifications.append)
+    members.ask(CLIENT, encode_message(TrackCluster(Track.CHANGES_ONLY)))
 
     async def form(number: int, *nodes: int) -> None:
         members.watch(Ring(RingId(NodeId(1), RingSeq(number)), tuple(map(NodeId, nodes))))
@@ -30,6 +30,8 @@ async def test_rejoined_node_reports_its_new_boot_time() -> None:
     await form(8, 1)
     await form(12, 1, 2)
     members.learn(2, 21)
-    seen = [[(each.node.node, each.node.booted) for each in view.value.nodes] for view in told]
+    seen = [
+        [(node.node.node, node.node.booted) for node in view.value.nodes] for view in notifications
+    ]
     assert seen == [[(1, 10), (2, 20)], [(2, 20)], [(2, 21)]]
     await members.close()

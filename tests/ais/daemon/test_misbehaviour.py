@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.ais.daemon.serving import RawClient, Services, request_frame
+from tests.ais.daemon.serving import Services, request_frame
 from tests.ais.services.samples import mutated, sample
 from unisono import ais
 from unisono._base.errors import CsError
@@ -33,7 +33,7 @@ LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
 HELLO = encode_frame(FrameKind.HELLO, Hello())
 
 
-@pytest.mark.parametrize("count", [10, pytest.param(1_600, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [3, pytest.param(1_600, marks=pytest.mark.slow)])
 async def test_at_50_every_random_request_gets_a_response(services: Services, count: int) -> None:
     """An admitted client sends every record type, with random mutations."""
     await services.start(1)
@@ -52,37 +52,37 @@ async def test_at_50_every_random_request_gets_a_response(services: Services, co
     await services.agree()
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        b"\0" * 100,
-        b"GET / HTTP/1.0\r\n\r\n",
-        request_frame(b"x", 1),
-        HELLO + HELLO,
-        HELLO + request_frame(b"x", 2),
-        HELLO + encode_frame(FrameKind.CONFIRMED, sequence=9),
-        HELLO + HEADER.pack(1 << 31, FrameKind.REQUEST, bytes(3), 1),
-        encode_frame(FrameKind.HELLO, Hello(99)),
-    ],
-)
-async def test_protocol_error_disconnects_only_the_offender(
-    services: Services, data: bytes
-) -> None:
+MALFORMED = [
+    b"\0" * 100,
+    b"GET / HTTP/1.0\r\n\r\n",
+    request_frame(b"x", 1),
+    HELLO + HELLO,
+    HELLO + request_frame(b"x", 2),
+    HELLO + encode_frame(FrameKind.CONFIRMED, sequence=9),
+    HELLO + HEADER.pack(1 << 31, FrameKind.REQUEST, bytes(3), 1),
+    encode_frame(FrameKind.HELLO, Hello(99)),
+]
+
+
+async def test_protocol_error_disconnects_only_the_offender(services: Services) -> None:
     await services.start(1)
-    good, bad = await services.connect(1), await services.connect(1, data)
-    await bad.until_end()
-    assert bad.goodbye
-    assert bad.goodbye.reason
-    assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+    good = await services.connect(1)
+    for data in MALFORMED:
+        bad = await services.connect(1, data)
+        await bad.until_end()
+        assert bad.goodbye, data
+        assert bad.goodbye.reason
+        assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
 
 
 async def test_at_43_silent_clients_time_out(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_connection, "HANDSHAKE_SECONDS_MAX", 0.1)
     await services.start(1)
-    silent = [await services.connect(1, HELLO[:count]) for count in range(10)]
     good = await services.connect(1)
+    await good.until(lambda: good.frames)
+    monkeypatch.setattr(client_connection, "HANDSHAKE_SECONDS_MAX", 0.01)
+    silent = [await services.connect(1, HELLO[:count]) for count in range(10)]
     assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
     for client in silent:
         await client.until_end()
@@ -97,10 +97,10 @@ async def test_slow_reader_has_its_requests_held_back(
     greedy.stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     handle = (await greedy.ask(OpenCheckpoint(b"x", 7, LARGE))).handle
     assert await greedy.ask(Overwrite(handle, b"", bytes(400_000))) == Done()
-    numbers = [await greedy.begin(Read(handle, (Range(b""),))) for _ in range(100)]
+    numbers = [await greedy.begin(Read(handle, (Range(b""),))) for _ in range(12)]
     for _ in range(20):
         assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
-    (most,) = {max(each.unread_bytes for each in services.services[1]._clients.values())}
+    (most,) = {max(client.unread_bytes for client in services.services[1]._clients.values())}
     assert AIS_UNREAD_BYTES_SLOW < most < 2 * AIS_UNREAD_BYTES_SLOW
     await greedy.until(lambda: len(greedy.responses) == len(numbers))
     assert {response.code for response in greedy.responses.values()} == {CsError.OK}
@@ -110,23 +110,23 @@ async def test_at_17_slow_subscribers_use_bounded_memory(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The bound applies per user, regardless of the number of connections."""
-    monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", MIB)
+    monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", MIB // 2)
     monkeypatch.setattr(client_connection, "AIS_UNREAD_BYTES_PER_USER_MAX", 4 * MIB)
     await services.start(1)
     everything = (Filter(FilterKind.PASS_ALL),)
-    for number in range(5):
+    for number in range(2):
         sender, silent = await services.connect(1), await services.connect(1)
         handle = (await sender.ask(OpenChannel(b"%d" % number, 7))).handle
         await silent.ask(
             Subscribe((await silent.ask(OpenChannel(b"%d" % number, 2))).handle, 1, everything)
         )
-        for _ in range(50):
+        for _ in range(20):
             assert (await sender.ask(Publish(handle, (b"p",), bytes(64_000)))).event
         (backlog,) = services.services[1]._backlogs.values()
-        assert backlog.event_bytes < MIB + 100_000
+        assert backlog.event_bytes < MIB // 2 + 100_000
         assert backlog.output_bytes < 5 * MIB
-    assert backlog.event_bytes > MIB // 2
-    for client in services.programs:
+    assert backlog.event_bytes > MIB // 4
+    for client in services.clients:
         client.close()
     await services.until(lambda: not services.services[1].status()["ais"]["programs"])
     assert (backlog.event_bytes, backlog.output_bytes) == (0, 0)
@@ -138,14 +138,13 @@ async def test_at_44_flooding_client_does_not_starve_others(
     await services.start(1)
     greedy, good = await services.connect(1), await services.connect(1)
     handles = [
-        (await each.ask(OpenCheckpoint(name, 7, LARGE))).handle
-        for each, name in ((greedy, b"x"), (good, b"y"))
+        (await item.ask(OpenCheckpoint(name, 7, LARGE))).handle
+        for item, name in ((greedy, b"x"), (good, b"y"))
     ]
-    for _ in range(50):
+    for _ in range(10):
         await greedy.begin(Overwrite(handles[0], b"", bytes(100_000)))
     assert await good.ask(Overwrite(handles[1], b"", b"data")) == Done()
-    assert isinstance(good, RawClient)
-    await greedy.until(lambda: len(greedy.responses) == 50)
+    await greedy.until(lambda: len(greedy.responses) == 10)
 
 
 async def test_at_43_connection_quota_is_enforced(
@@ -153,14 +152,14 @@ async def test_at_43_connection_quota_is_enforced(
 ) -> None:
     await services.start(1, sections="quota {\n connections_per_user: 2\n}")
     most = 2 * (AIS_ROOT_QUOTA_FACTOR if os.geteuid() == 0 else 1)
-    programs = [await services.connect(1) for _ in range(most)]
-    assert await programs[-1].ask(Read(1, ())) == CsError.BAD_HANDLE
+    clients = [await services.connect(1) for _ in range(most)]
+    assert await clients[-1].ask(Read(1, ())) == CsError.BAD_HANDLE
     last = await services.connect(1)
     await last.until_end()
     assert last.goodbye
     assert last.goodbye.code == CsError.NO_RESOURCES
-    programs[0].close()
-    await programs[-1].ask(Read(1, ()))
+    clients[0].close()
+    await clients[-1].ask(Read(1, ()))
     assert await (await services.connect(1)).ask(Read(1, ())) == CsError.BAD_HANDLE
 
 

@@ -28,12 +28,12 @@ from unisono.ais._wire.records import encode
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
 PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
-KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
 
-async def keep(client: RawClient, name: bytes = b"x", *policy: Entry) -> int:
+async def create_checkpoint(client: RawClient, name: bytes = b"x", *policy: Entry) -> int:
     """Create a checkpoint with known data and return its handle."""
-    handle: int = (await client.ask(OpenCheckpoint(name, 7, KEPT, policy))).handle
+    handle: int = (await client.ask(OpenCheckpoint(name, 7, ATTRIBUTES, policy))).handle
     assert await client.ask(Overwrite(handle, b"", b"hers")) == Done()
     return handle
 
@@ -58,12 +58,12 @@ async def test_at_27_orphan_lock_needs_permission_and_can_be_purged(
     flags = lck.LockFlag.ORPHAN | lck.LockFlag.NO_QUEUE
     await bob.ask(lck.Lock(handle, lck.LockMode.EXCLUSIVE, flags))
     bob.close()
-    await pair.until(lambda: all(each.node == 1 for each in pair.state(1).connections))
+    await pair.until(lambda: all(connection.node == 1 for connection in pair.state(1).connections))
     refused = await ann.ask(lck.Lock(open_, lck.LockMode.EXCLUSIVE, flags))
     assert refused.status == lck.LockStatus.ORPHANED
     assert await ann.ask(lck.Purge(open_)) == Done(1)
-    for each in (open_, closed):
-        granted = await ann.ask(lck.Lock(each, lck.LockMode.EXCLUSIVE, flags))
+    for item in (open_, closed):
+        granted = await ann.ask(lck.Lock(item, lck.LockMode.EXCLUSIVE, flags))
         assert granted.status == lck.LockStatus.GRANTED
     await pair.agree()
     assert pair.audit("kind=resource", "res=deny", f"uid={BOB}")
@@ -139,7 +139,7 @@ async def test_at_36_roots_of_different_containers_are_distinct(
         )
 
     victim = await enter(1, ANN)
-    handle = await keep(victim)
+    handle = await create_checkpoint(victim)
     for node in (1, 2):
         attacker = await enter(node, BOB)
         assert await attacker.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
@@ -160,14 +160,14 @@ async def test_at_37_user_names_distinguish_equal_uids(
 ) -> None:
     await pair.start(1, 2, sections="node {\n users: names\n}", users=USERS)
     ann = await pair.connect_as(1, ANN)
-    handle = await keep(ann)
+    handle = await create_checkpoint(ann)
     bob, also_ann = await pair.connect_as(2, ANN), await pair.connect_as(2, BOB)
     assert await bob.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
-    assert await bob.ask(OpenCheckpoint(b"user/1001/x", 7, KEPT)) == CsError.ACCESS
+    assert await bob.ask(OpenCheckpoint(b"user/1001/x", 7, ATTRIBUTES)) == CsError.ACCESS
     assert (await also_ann.ask(OpenCheckpoint(b"x", 1))).handle
-    assert (await also_ann.ask(OpenCheckpoint(b"user/ann/x", 7, KEPT))).handle
+    assert (await also_ann.ask(OpenCheckpoint(b"user/ann/x", 7, ATTRIBUTES))).handle
     nobody = await pair.connect_as(1, 1234)  # has no name on node 1
-    assert await nobody.ask(OpenCheckpoint(b"y", 7, KEPT)) == CsError.ACCESS
+    assert await nobody.ask(OpenCheckpoint(b"y", 7, ATTRIBUTES)) == CsError.ACCESS
     await check(pair, ann, handle)
     assert pair.audit("op=access", "res=deny", "user=bob")
     assert pair.audit("op=create", "res=deny", "uid=1234")
@@ -181,12 +181,12 @@ async def test_at_37_differing_uids_in_configuration_are_logged(
     await pair.until(lambda: any("have a different ID" in line for line in pair.lines))
 
 
-async def say(services: Services, node: int, *operations: Operation) -> None:
+async def forge(services: Services, node: int, *operations: Operation) -> None:
     """Make a node's daemon replicate forged operations."""
     state = services.services[node]._state
     assert state is not None
     assert state.replica is not None
-    await state.replica.commit(*pack([encode_operation(each) for each in operations]))
+    await state.replica.commit(*pack([encode_operation(operation) for operation in operations]))
 
 
 async def test_at_40_root_on_untrusted_node_is_anonymous(
@@ -194,18 +194,18 @@ async def test_at_40_root_on_untrusted_node_is_anonymous(
 ) -> None:
     await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: squash\n}")
     ann = await pair.connect_as(1, ANN)
-    handle = await keep(ann)
+    handle = await create_checkpoint(ann)
     client = ConnectionId(2, END, 1)
     for_node = Entry(Right.OPEN | Right.READ, node=2)
-    await keep(ann, b"shared", Entry(ALL_RIGHTS, is_owner=True), for_node)
+    await create_checkpoint(ann, b"shared", Entry(ALL_RIGHTS, is_owner=True), for_node)
     requests: list[Any] = [
         Unlink(Kind.CHECKPOINT, b"x", as_admin=True),
-        OpenCheckpoint(b"system/x", 7, KEPT),
+        OpenCheckpoint(b"system/x", 7, ATTRIBUTES),
         OpenCheckpoint(b"x", 1),
     ]
     root = encode(Principal, Principal(2, 0, 0))
     permissive = encode(Settings, Settings(is_permissive=True, version=99))
-    await say(
+    await forge(
         pair, 2,
         Operation(OperationType.SETTINGS, client, 1, body=permissive),
         Operation(OperationType.CONNECT, client, 1, body=root),
@@ -219,8 +219,8 @@ async def test_at_40_root_on_untrusted_node_is_anonymous(
     assert [response.code for response in responses.values()] == [CsError.ACCESS] * 3
     await pair.until(lambda: len(pair.audit("res=deny", "user=node:2", "flags=8")) == 8)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
-    somebody = await pair.connect_as(2, BOB)
-    assert (await somebody.ask(OpenCheckpoint(b"shared", 1))).handle
+    anonymous = await pair.connect_as(2, BOB)
+    assert (await anonymous.ask(OpenCheckpoint(b"shared", 1))).handle
     await check(pair, ann, handle)
 
 
@@ -229,12 +229,12 @@ async def test_forged_membership_is_rejected(
 ) -> None:
     await pair.start(1, 2)
     ann = await pair.connect_as(1, ANN)
-    handle = await keep(ann)
+    handle = await create_checkpoint(ann)
     state = pair.services[2]._state
     assert state is not None
     assert state.replica is not None
     alone = encode(Members, Members((2,), state.replica.round_name))
-    await say(pair, 2, Operation(OperationType.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
+    await forge(pair, 2, Operation(OperationType.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
     await check(pair, ann, handle)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
 
@@ -242,7 +242,7 @@ async def test_forged_membership_is_rejected(
 async def test_clients_of_denied_node_are_disconnected(pair: Services) -> None:
     await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: deny\n}")
     ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
-    handle = await keep(ann)
+    handle = await create_checkpoint(ann)
     await bob.until_end()
     assert bob.goodbye
     assert b"node.trust" in bob.goodbye.reason

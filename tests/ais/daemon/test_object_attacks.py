@@ -32,7 +32,7 @@ from unisono.ais._wire.stream import FrameKind, encode_frame
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
-KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 QUEUE = msg.QueueAttributes((1000,) * 4, retention=END)
 OWNER = Entry(ALL_RIGHTS, is_owner=True)
 EVERYBODY = Entry(0, everybody=True)
@@ -40,7 +40,7 @@ EVERYTHING = (evt.Filter(evt.FilterKind.PASS_ALL),)
 SECOND = 1_000_000_000
 
 
-class People:
+class Participants:
     """Ann on node 1, and Bob on both nodes."""
 
     def __init__(self, services: Services, ann: RawClient, bobs: list[RawClient]) -> None:
@@ -50,12 +50,12 @@ class People:
 
 
 @pytest.fixture
-async def people(pair: Services) -> AsyncIterator[People]:
+async def participants(pair: Services) -> AsyncIterator[Participants]:
     await pair.start(1, 2, sections="namespace {\n prefix: secret/\n hidden: yes\n}")
     ann = await pair.connect_as(1, ANN)
-    handle = (await ann.ask(OpenCheckpoint(b"hers", 7, KEPT))).handle
+    handle = (await ann.ask(OpenCheckpoint(b"hers", 7, ATTRIBUTES))).handle
     await ann.ask(Overwrite(handle, b"", b"data"))
-    yield People(pair, ann, [await pair.connect_as(node, BOB) for node in (1, 2)])
+    yield Participants(pair, ann, [await pair.connect_as(node, BOB) for node in (1, 2)])
     assert (await ann.ask(Read(handle, (Range(b""),)))).data == (b"data",)
     assert not ann.goodbye
     await pair.agree()
@@ -68,19 +68,19 @@ async def ask_raw(client: RawClient, message: bytes) -> CsError:
     return CsError(client.responses.pop(sequence).code)
 
 
-async def test_malformed_or_out_of_range_requests_are_rejected(people: People) -> None:
+async def test_malformed_or_out_of_range_requests_are_rejected(participants: Participants) -> None:
     """Covers AT-06, 10, 18 and 25."""
-    for number, bob in enumerate(people.bobs):
-        own = (await bob.ask(OpenCheckpoint(b"his%d" % number, 7, KEPT))).handle
+    for number, bob in enumerate(participants.bobs):
+        own = (await bob.ask(OpenCheckpoint(b"his%d" % number, 7, ATTRIBUTES))).handle
         channel = (await bob.ask(evt.OpenChannel(b"his%d" % number, 7))).handle
         subscribe = encode_message(evt.Subscribe(channel, 1, EVERYTHING))
         for request in (
             ckpt.Write(own, (Part(b"", 1_000, b"x"),)),
             ckpt.Write(own, (Part(b"", END, b"x"),)),
             ckpt.Write(own, (Part(b"", -1, b"x"),)),
-            OpenCheckpoint(b"", 7, KEPT),
-            OpenCheckpoint(bytes(5), 7, KEPT),
-            OpenCheckpoint(b"x" * 257, 7, KEPT),
+            OpenCheckpoint(b"", 7, ATTRIBUTES),
+            OpenCheckpoint(bytes(5), 7, ATTRIBUTES),
+            OpenCheckpoint(b"x" * 257, 7, ATTRIBUTES),
             msg.Send(b"hers", priority=4),
         ):
             assert await bob.ask(request) == CsError.INVALID_PARAM, request
@@ -90,20 +90,22 @@ async def test_malformed_or_out_of_range_requests_are_rejected(people: People) -
 
 
 async def test_object_names_cannot_forge_audit_lines(
-    people: People,
+    participants: Participants,
 ) -> None:
     """Covers AT-10."""
     name = b"x\nais-audit ver=1 seq=9 res=allow uid=0 \xff"
-    assert (await people.bobs[0].ask(OpenCheckpoint(name, 7, KEPT))).handle
-    await people.services.until(lambda: people.services.audit("op=create", f"uid={BOB}"))
-    lines = people.services.audit("op=create", f"uid={BOB}")
+    assert (await participants.bobs[0].ask(OpenCheckpoint(name, 7, ATTRIBUTES))).handle
+    await participants.services.until(
+        lambda: participants.services.audit("op=create", f"uid={BOB}")
+    )
+    lines = participants.services.audit("op=create", f"uid={BOB}")
     assert not any("\n" in line or " uid=0" in line for line in lines)
 
 
-async def test_hidden_names_look_nonexistent(people: People) -> None:
+async def test_hidden_names_look_nonexistent(participants: Participants) -> None:
     """Covers AT-09."""
-    assert (await people.ann.ask(OpenCheckpoint(b"secret/there", 7, KEPT))).handle
-    for bob in people.bobs:
+    assert (await participants.ann.ask(OpenCheckpoint(b"secret/there", 7, ATTRIBUTES))).handle
+    for bob in participants.bobs:
         responses = []
         for name in (b"secret/there", b"secret/where"):
             sequence = await bob.begin(OpenCheckpoint(name, 1))
@@ -113,39 +115,45 @@ async def test_hidden_names_look_nonexistent(people: People) -> None:
         assert responses == [(CsError.NOT_EXIST, b"checkpoint '' does not exist")] * 2
 
 
-async def test_narrowed_policy_stops_event_delivery(people: People) -> None:
+async def test_narrowed_policy_stops_event_delivery(participants: Participants) -> None:
     """Covers AT-15."""
-    ann = people.ann
+    ann = participants.ann
     shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE, everybody=True))
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
     handles = []
-    for bob in people.bobs:
+    for bob in participants.bobs:
         handles.append((await bob.ask(evt.OpenChannel(b"news", 2))).handle)
         await bob.ask(evt.Subscribe(handles[-1], 1, EVERYTHING, (EVERYBODY,)))
     await ann.ask(evt.Publish(channel, (b"p",), b"for all"))
     assert await ann.ask(SetPolicy(Kind.CHANNEL, b"news", (OWNER,))) == Done()
     await ann.ask(evt.Publish(channel, (b"p",), b"secret", retention=END // 4))
-    for bob, handle in zip(people.bobs, handles, strict=True):
-        await bob.until(lambda bob=bob: any(isinstance(each, Closed) for each in bob.notices))
+    for bob, handle in zip(participants.bobs, handles, strict=True):
+        await bob.until(
+            lambda bob=bob: any(isinstance(notice, Closed) for notice in bob.notifications)
+        )
         assert await bob.ask(evt.Subscribe(handle, 2, EVERYTHING)) == CsError.BAD_HANDLE
         assert await bob.ask(evt.OpenChannel(b"news", 2)) == CsError.ACCESS
-        events = [each.event.data for each in bob.notices if isinstance(each, evt.EventDelivered)]
+        events = [
+            notice.event.data
+            for notice in bob.notifications
+            if isinstance(notice, evt.EventDelivered)
+        ]
         assert b"secret" not in events
 
 
 async def test_only_publisher_can_clear_retained_event(
-    people: People,
+    participants: Participants,
 ) -> None:
     """Covers AT-16 and 19."""
-    ann = people.ann
+    ann = participants.ann
     shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE | Right.SEND, everybody=True))
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
     ident = (await ann.ask(evt.Publish(channel, (b"p",), b"hers", retention=1_000 * SECOND))).event
-    for bob in people.bobs:
+    for bob in participants.bobs:
         handle = (await bob.ask(evt.OpenChannel(b"news", 3))).handle
         assert await bob.ask(evt.ClearRetention(handle, ident)) == CsError.ACCESS
         assert await bob.ask(evt.ClearRetention(handle, ident + 1)) == CsError.NOT_EXIST
-    greedy = people.bobs[0]
+    greedy = participants.bobs[0]
     for _ in range(AIS_HANDLES_PER_CONNECTION_MAX // 100 + 1):
         numbers = [await greedy.begin(evt.OpenChannel(b"news", 2)) for _ in range(100)]
         await greedy.until(lambda numbers=numbers: numbers[-1] in greedy.responses)
@@ -154,15 +162,15 @@ async def test_only_publisher_can_clear_retained_event(
     assert set(codes) == {CsError.OK, CsError.NO_RESOURCES}
     assert codes.count(CsError.OK) < AIS_HANDLES_PER_CONNECTION_MAX
     await ann.ask(evt.Subscribe(channel, 1, EVERYTHING))
-    await ann.until(lambda: ann.notices)
-    assert ann.notices[0].event.data == b"hers"
+    await ann.until(lambda: ann.notifications)
+    assert ann.notifications[0].event.data == b"hers"
 
 
 async def test_duplicate_or_foreign_reply_is_rejected(
-    people: People,
+    participants: Participants,
 ) -> None:
     """Covers AT-22 and 23."""
-    ann, (bob, other) = people.ann, people.bobs
+    ann, (bob, other) = participants.ann, participants.bobs
     queue = (await bob.ask(msg.OpenQueue(b"jobs", 1, QUEUE, EVERYBODY_SENDS))).handle
     question = await ann.begin(msg.Send(b"jobs", b"who?", reply_bytes_max=10))
     received = await bob.ask(msg.Get(queue))
@@ -183,7 +191,7 @@ async def test_denial_hidden_in_flood_is_still_audited(
     ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
     names: list[Any] = [b"dull", b"secret"]
     for name in names:
-        await ann.ask(OpenCheckpoint(name, 7, KEPT))
+        await ann.ask(OpenCheckpoint(name, 7, ATTRIBUTES))
     for _ in range(2 * AIS_AUDIT_LINES_MAX):
         await bob.begin(OpenCheckpoint(b"dull", 1))
     assert await bob.ask(OpenCheckpoint(b"secret", 1)) == CsError.ACCESS
@@ -196,7 +204,7 @@ async def test_denial_hidden_in_flood_is_still_audited(
     await pair.agree()
 
 
-async def harass(services: Services, node: int, seed: int, count: int) -> int:
+async def send_random_requests(services: Services, node: int, seed: int, count: int) -> int:
     """Send random, mutated requests as Bob, and return the number of connections used."""
     random = Random(seed)
     connections = 0
@@ -215,12 +223,16 @@ async def harass(services: Services, node: int, seed: int, count: int) -> int:
 
 
 @pytest.mark.parametrize("count", [400, pytest.param(20_000, marks=pytest.mark.slow)])
-async def test_victim_is_unaffected_by_random_requests(people: People, count: int) -> None:
+async def test_victim_is_unaffected_by_random_requests(
+    participants: Participants, count: int
+) -> None:
     """Covers AT-50, with attackers on both nodes concurrently."""
-    ann, services = people.ann, people.services
+    ann, services = participants.ann, participants.services
     lock = (await ann.ask(lck.OpenResource(b"hers", True))).handle
-    table = (await ann.ask(OpenCheckpoint(b"count", 7, KEPT))).handle
-    attacks = [asyncio.create_task(harass(services, node, node, count)) for node in (1, 2)]
+    table = (await ann.ask(OpenCheckpoint(b"count", 7, ATTRIBUTES))).handle
+    attacks = [
+        asyncio.create_task(send_random_requests(services, node, node, count)) for node in (1, 2)
+    ]
     steps = 0
     while not all(attack.done() for attack in attacks):
         locked = await ann.ask(lck.Lock(lock, lck.LockMode.EXCLUSIVE))

@@ -122,12 +122,12 @@ class Cluster:
 
 @pytest.fixture
 def cluster(public_directory: Path) -> Iterator[Cluster]:
-    made = Cluster(public_directory)
+    created = Cluster(public_directory)
     try:
-        made.start()
-        yield made
+        created.start()
+        yield created
     finally:
-        made.stop()
+        created.stop()
 
 
 def test_users_are_isolated_across_nodes(cluster: Cluster) -> None:

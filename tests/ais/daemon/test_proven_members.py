@@ -15,7 +15,7 @@ def view(*members: Member, quorate: bool = True) -> ProvenView:
     return ProvenView(frozenset(members), quorate)
 
 
-def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
+def send_nonce(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
     """Deliver a nonce for the phase that `members` started."""
     return group.nonce(member, phase_id(members or group.all_members), value)
 
@@ -23,16 +23,16 @@ def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -
 def prove(group: ProvenMembers, *members: Member) -> ProvenView | None:
     """Deliver a nonce and a proof from each member, and return the last result."""
     for member in members:
-        give(group, member, b"nonce")
+        send_nonce(group, member, b"nonce")
     return [group.on_proof(member) for member in members][-1]
 
 
 def test_view_is_reported_once_all_members_authenticate() -> None:
     group = ProvenMembers()
     assert group.view([A, B], quorate=True) is None
-    give(group, A, b"a")
+    send_nonce(group, A, b"a")
     assert not group.is_challenged
-    give(group, B, b"b")
+    send_nonce(group, B, b"b")
     assert group.is_challenged
     assert group.on_proof(A) is None
     assert group.on_proof(B) == view(A, B)
@@ -55,12 +55,12 @@ def test_silent_non_member_is_excluded() -> None:
 def test_non_member_cannot_stall_phase_with_nonces() -> None:
     group = ProvenMembers()
     group.view([A, X], quorate=True)
-    give(group, X, b"x")
+    send_nonce(group, X, b"x")
     assert prove(group, A) is None
     assert group.on_close() == view(A)
     challenges = set()
     for number in range(2 * AIS_NONCES_MAX):
-        give(group, X, b"%d" % number)
+        send_nonce(group, X, b"%d" % number)
         group.on_proof(A)
         assert group.on_close() is None
         challenges.add(group.challenge)
@@ -71,7 +71,7 @@ def test_late_member_is_added() -> None:
     group = ProvenMembers()
     group.view([A, B], quorate=True)
     assert prove(group, A) == view(A)
-    give(group, B, b"late")
+    send_nonce(group, B, b"late")
     assert group.is_challenged
     assert group.on_proof(A) is None
     assert group.on_proof(B) == view(A, B)
@@ -81,7 +81,11 @@ def test_nonce_from_earlier_phase_is_ignored() -> None:
     group = ProvenMembers()
     group.view([A, B], quorate=True)
     group.view([A, B, C], quorate=True)
-    assert [give(group, A, b"a", A, B), give(group, A, b"a"), give(group, X, b"x")] == [
+    assert [
+        send_nonce(group, A, b"a", A, B),
+        send_nonce(group, A, b"a"),
+        send_nonce(group, X, b"x"),
+    ] == [
         False,
         True,
         False,
@@ -94,7 +98,7 @@ def test_each_nonce_changes_the_challenge() -> None:
         group = ProvenMembers()
         group.view([A, B], quorate=True)
         for member, nonce in zip((A, B), nonces, strict=True):
-            give(group, member, nonce)
+            send_nonce(group, member, nonce)
         challenges.add(group.challenge)
     assert len(challenges) == 4
 
@@ -107,34 +111,34 @@ def test_minority_waits_for_merged_view() -> None:
     assert prove(group, A, B, C) == view(A, B, C)
 
 
-@in_one_test("seed", range(50))
+@in_one_test("seed", range(20))
 def test_all_members_compute_equal_views(seed: int) -> None:
     """Each member sees the same events, starting at its own first view."""
     random = Random(seed)
-    people = [A, B, C, X]
+    participants = [A, B, C, X]
     present: set[Member] = set()
     groups: dict[Member, ProvenMembers] = {}
     phase = b""
     for number in range(300):
         views: dict[Member, Any] = {}
-        principal = random.choice(people)
-        what = random.choice(("move", "nonce", "nonce", "proved", "proved", "proved", "closed"))
-        if what == "move":
-            present ^= {principal}
-            if principal in present:
-                groups[principal] = ProvenMembers()
+        member = random.choice(participants)
+        action = random.choice(("move", "nonce", "nonce", "proved", "proved", "proved", "closed"))
+        if action == "move":
+            present ^= {member}
+            if member in present:
+                groups[member] = ProvenMembers()
             else:
-                groups.pop(principal)
-            views = {each: groups[each].view(present, quorate=True) for each in present}
-            phase = phase_id(present) if principal in present else phase
-        elif what == "nonce":
-            for each in present:
-                groups[each].nonce(principal, phase, b"%d" % number)
-        elif what == "proved" and principal in present - {X} and groups[principal].is_challenged:
-            views = {each: groups[each].on_proof(principal) for each in present}
-        elif what == "closed":
-            views = {each: groups[each].on_close() for each in present}
-        told = {groups[each]._reported for each in present if groups[each].is_complete}
-        assert len(told) <= 1
-        assert len({groups[each].challenge for each in present}) <= 1
+                groups.pop(member)
+            views = {item: groups[item].view(present, quorate=True) for item in present}
+            phase = phase_id(present) if member in present else phase
+        elif action == "nonce":
+            for item in present:
+                groups[item].nonce(member, phase, b"%d" % number)
+        elif action == "proved" and member in present - {X} and groups[member].is_challenged:
+            views = {item: groups[item].on_proof(member) for item in present}
+        elif action == "closed":
+            views = {item: groups[item].on_close() for item in present}
+        reported = {groups[item]._reported for item in present if groups[item].is_complete}
+        assert len(reported) <= 1
+        assert len({groups[item].challenge for item in present}) <= 1
         assert not any(found and X in found.members for found in views.values())

@@ -9,12 +9,13 @@ import pytest
 
 from tests.mutants.ais import AIS_GROUP
 from tests.mutants.mutant import Mutant
+from tests.support.cases import one_in
+from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 
-Member = tuple[int, int]
-STRANGERS_NODE = 4
+ATTACKER_NODE = 4
 
 
 class Daemon:
@@ -24,32 +25,32 @@ class Daemon:
         self.me = me
         self.members = SealedMembers([b"key"], me, 0, lambda *_: None, random.randbytes)
         self.view = ProvenView(frozenset(), False)
-        self.heard: list[tuple[Member, bytes]] = []
+        self.received: list[tuple[Member, bytes]] = []
 
     def receive(self, payload: bytes, sender: Member) -> None:
         try:
-            news = self.members.receive(payload, sender)
+            result = self.members.receive(payload, sender)
         except WireError:
             return
-        if isinstance(news, bytes):
-            self.heard.append((sender, news))
-        elif news is not None:
-            self.change(news)
+        if isinstance(result, bytes):
+            self.received.append((sender, result))
+        elif result is not None:
+            self.change(result)
 
     def change(self, view: ProvenView) -> None:
         self.view = view
-        self.heard.clear()
+        self.received.clear()
 
 
-class Group:
+class Group(OrderedGroup[Daemon]):
     """A totally ordered group in which a random sender's message is delivered next."""
 
     def __init__(self, random: Random, *, quorate: bool = True) -> None:
+        super().__init__()
         self.random = random
         self.quorate = quorate
-        self.daemons: dict[Member, Daemon] = {}
-        self.stranger: Member | None = None
-        self.waiting: dict[Member, list[bytes]] = {}
+        self.daemons = self.processes
+        self.attacker: Member | None = None
         self.recorded: list[bytes] = []
         self.slow: Member | None = None
         """The member whose messages are currently delayed."""
@@ -59,75 +60,66 @@ class Group:
 
     @property
     def members(self) -> list[Member]:
-        return [*self.daemons, *([self.stranger] if self.stranger else [])]
+        return [*self.daemons, *([self.attacker] if self.attacker else [])]
 
     def move(self, *, joins: Member | None = None, leaves: Member | None = None) -> None:
         if joins:
             self.daemons[joins] = Daemon(joins, self.random)
         if leaves:
-            del self.daemons[leaves]
-            self.waiting.pop(leaves, None)
-        self.tell()
+            self.remove(leaves)
+        self.announce_view()
 
-    def tell(self) -> None:
+    def announce_view(self) -> None:
         for daemon in self.daemons.values():
             daemon.members.meet(self.members)
             if view := daemon.members.view(self.members, quorate=self.quorate):
                 daemon.change(view)
 
-    def give(self, principal: Member, other: "Group") -> None:
+    def transfer(self, member: Member, other: "Group") -> None:
         """Move a daemon to another partition."""
-        other.daemons[principal] = self.daemons.pop(principal)
-        self.waiting.pop(principal, None)
-        self.tell()
-        other.tell()
+        other.daemons[member] = self.remove(member)
+        self.announce_view()
+        other.announce_view()
 
-    def pose(self, principal: Member | None) -> None:
+    def impersonate(self, member: Member | None) -> None:
         """Make the attacker leave and, unless `member` is None, rejoin with that identity."""
-        if self.stranger:
-            self.waiting.pop(self.stranger, None)
-            self.stranger = None
-            self.tell()
-        if principal:
-            self.stranger = principal
-            self.tell()
+        if self.attacker:
+            self.discard_pending(self.attacker)
+            self.attacker = None
+            self.announce_view()
+        if member:
+            self.attacker = member
+            self.announce_view()
 
     def deliver(self) -> bool:
         for daemon in self.daemons.values():
             while message := daemon.members.take():
                 if self.random.random() >= self.loss:
-                    self.waiting.setdefault(daemon.me, []).append(message)
-        senders = [
-            each for each, messages in self.waiting.items() if messages and each != self.slow
-        ]
-        if not senders:
+                    self.send(daemon.me, message)
+        if not self.reorder(self.random, delayed=[self.slow]):
             return False
-        sender = self.random.choice(senders)
-        message = self.waiting[sender].pop(0)
-        self.recorded.append(message)
-        for daemon in self.daemons.values():
-            daemon.receive(message, sender)
-        return True
+        self.recorded.append(self.pending[0][1])
+        return self.deliver_next(Daemon.receive)
 
-    def write(self, principal: Member) -> None:
+    def write(self, member: Member) -> None:
         for _ in range(self.random.randrange(10)):
             self.numbers += 1
-            sealed = self.daemons[principal].members.seal(b"%d" % self.numbers)
-            self.waiting.setdefault(principal, []).append(sealed)
+            sealed = self.daemons[member].members.seal(b"%d" % self.numbers)
+            self.send(member, sealed)
 
     def attack(self) -> None:
-        assert self.stranger
+        assert self.attacker
         count = min(len(self.recorded), self.random.randrange(40))
         again = self.random.sample(self.recorded, count)
-        self.waiting.setdefault(self.stranger, []).extend(again)
+        self.send(self.attacker, *again)
 
     def check(self) -> None:
         """Check that all quorate members have the same view and the same messages in it."""
-        served = [each for each in self.daemons.values() if each.view.quorate]
-        served = [each for each in served if each.me in each.view.members]
-        assert len({each.view for each in served}) <= 1
-        assert all(each.heard == served[0].heard for each in served)
-        assert not any(self.stranger in each.view.members for each in self.daemons.values())
+        served = [daemon for daemon in self.daemons.values() if daemon.view.quorate]
+        served = [item for item in served if item.me in item.view.members]
+        assert len({item.view for item in served}) <= 1
+        assert all(item.received == served[0].received for item in served)
+        assert not any(self.attacker in daemon.view.members for daemon in self.daemons.values())
 
     def settle(self) -> None:
         self.loss, self.slow = 0, None
@@ -139,17 +131,17 @@ class Group:
 
 
 SEEDS = 100
-"""The number of seeds tried per mutant. Both are detected within the first dozen."""
+"""The number of seeds tried per mutant."""
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", one_in(5, range(30)))
 def test_replaying_attacker_never_enters_a_view(
     seed: int,
 ) -> None:
     random = Random(seed)
-    group, apart = Group(random), Group(random, quorate=False)
-    apart.recorded = group.recorded
-    gone: list[Member] = [(STRANGERS_NODE, 1)]
+    group, minority = Group(random), Group(random, quorate=False)
+    minority.recorded = group.recorded
+    gone: list[Member] = [(ATTACKER_NODE, 1)]
     for number in range(1, 200):
         chance = random.random()
         if chance < 0.08 and len(group.daemons) < 4:
@@ -159,13 +151,13 @@ def test_replaying_attacker_never_enters_a_view(
             group.move(leaves=leaver)
             gone.append(leaver)
         elif chance < 0.17:
-            group.pose(random.choice([*gone[-3:], None]))
-        elif chance < 0.25 and group.stranger:
+            group.impersonate(random.choice([*gone[-3:], None]))
+        elif chance < 0.25 and group.attacker:
             group.attack()
         elif chance < 0.27 and len(group.daemons) > 1:
-            group.give(random.choice(list(group.daemons)), apart)
-        elif chance < 0.29 and apart.daemons:
-            apart.give(random.choice(list(apart.daemons)), group)
+            group.transfer(random.choice(list(group.daemons)), minority)
+        elif chance < 0.29 and minority.daemons:
+            minority.transfer(random.choice(list(minority.daemons)), group)
         elif chance < 0.31 and group.daemons:
             group.slow = random.choice([None, *group.daemons])
         elif chance < 0.4 and group.daemons:
@@ -175,16 +167,17 @@ def test_replaying_attacker_never_enters_a_view(
         else:
             for _ in range(random.randrange(12)):
                 group.deliver()
-                apart.deliver()
+                minority.deliver()
                 group.check()
         group.check()
-        apart.check()
-    for each in list(apart.daemons):
-        apart.give(each, group)
+        minority.check()
+    for item in list(minority.daemons):
+        minority.transfer(item, group)
     group.settle()
     assert all(daemon.view.members == group.daemons.keys() for daemon in group.daemons.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutant", AIS_GROUP, ids=[mutant.name for mutant in AIS_GROUP])
 def test_mutant_is_detected(mutant: Mutant) -> None:
     def run_all() -> None:

@@ -51,7 +51,9 @@ async def test_requests_are_answered_across_time_slices(
     handle = (await client.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))).handle
     requests = [Overwrite(handle, b"", b"data"), Read(handle, (Range(b""),)), GetNode(7)] * 20
     first = client.sequence + 1
-    frames = (encode_frame(FrameKind.REQUEST, each, at) for at, each in enumerate(requests, first))
+    frames = (
+        encode_frame(FrameKind.REQUEST, request, at) for at, request in enumerate(requests, first)
+    )
     await client.send(b"".join(frames))
     client.sequence += len(requests)
     assert (await client.ask(Read(handle, (Range(b""),)))).data == (b"data",)

@@ -20,12 +20,12 @@ from unisono.ais._wire.messages import decode_message, encode_message
 from unisono.ais._wire.objects import END, Closed, Notification, Output, Reply, Settings
 from unisono.testing import Cluster, Process
 
-KEPT = CheckpointAttributes(1, 9, END, 1, 9, 0)
-AGAIN_SECONDS = 0.2
+ATTRIBUTES = CheckpointAttributes(1, 9, END, 1, 9, 0)
+RETRY_SECONDS = 0.2
 PAUSE_SECONDS = 0.5
 
 
-class Ended(Exception):
+class Disconnected(Exception):
     """The daemon closed the connection or rejected a request."""
 
 
@@ -33,7 +33,7 @@ class Counter:
     """A daemon and a client that repeatedly increments a counter under a lock."""
 
     def __init__(self) -> None:
-        self.certain = 0
+        self.committed = 0
         self.tried = 0
         self.lines: list[str] = []
         self.connection = ConnectionId(0, 0, 0)
@@ -47,7 +47,7 @@ class Counter:
         elif isinstance(output, Notification) and isinstance(output.value, Closed):
             if output.connection == self.connection and not output.value.handle:
                 for response in self.responses.values():
-                    response.set_exception(Ended())
+                    response.set_exception(Disconnected())
                 self.responses.clear()
 
     async def ask(self, request: Any) -> Any:
@@ -58,20 +58,20 @@ class Counter:
         self.shared.request(self.connection, sequence, encode_message(request))
         response = await future
         if response.code != CsError.OK:
-            raise Ended(response)
+            raise Disconnected(response)
         return decode_message(response.body)
 
     async def serve(self, instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
             self.shared = SharedState(
-                node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.tell(text)
+                node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.log(text)
             )
-            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, self.tell, "/nowhere")
+            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, self.log, "/nowhere")
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.shared.run(sealed, "ais"))
                 tasks.create_task(self.count())
 
-    def tell(self, text: str) -> None:
+    def log(self, text: str) -> None:
         self.lines.append(text)
 
     async def count(self) -> None:
@@ -83,19 +83,19 @@ class Counter:
             self.shared.connect(self.connection, Principal(node, 1001, 100))
             try:
                 await self.count_once_connected()
-            except Ended:
-                await asyncio.sleep(AGAIN_SECONDS)
+            except Disconnected:
+                await asyncio.sleep(RETRY_SECONDS)
             self.shared.disconnect(self.connection)
 
     async def count_once_connected(self) -> None:
         resource = (await self.ask(OpenResource(b"counter", True))).handle
-        table = (await self.ask(OpenCheckpoint(b"counter", 7, KEPT))).handle
+        table = (await self.ask(OpenCheckpoint(b"counter", 7, ATTRIBUTES))).handle
         while True:
             lock = (await self.ask(Lock(resource, LockMode.EXCLUSIVE))).lock
             (value,) = (await self.ask(Read(table, (Range(b""),)))).data
             self.tried += 1
             await self.ask(Overwrite(table, b"", b"%d" % (int(value or b"0") + 1)))
-            self.certain += 1
+            self.committed += 1
             await self.ask(Unlock(lock))
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -127,20 +127,20 @@ def run(seed: int, *cuts: float) -> None:
             cluster.spawn(node, counter.serve)
         for seconds in cuts:
             await asyncio.sleep(random.uniform(0.5, 2))
-            lonely = random.choice(cluster.nodes)
-            cluster.partition([lonely], [node for node in cluster.nodes if node != lonely])
+            isolated = random.choice(cluster.nodes)
+            cluster.partition([isolated], [node for node in cluster.nodes if node != isolated])
             await asyncio.sleep(seconds)
             cluster.heal()
-        before = [counter.certain for counter in counters.values()]
+        before = [counter.committed for counter in counters.values()]
         async with asyncio.timeout(120):
             while any(
-                counter.certain <= count
+                counter.committed <= count
                 for counter, count in zip(counters.values(), before, strict=True)
             ):
                 await asyncio.sleep(0.1)
-        certain = sum(counter.certain for counter in counters.values())
+        committed = sum(counter.committed for counter in counters.values())
         tried = sum(counter.tried for counter in counters.values())
-        assert certain <= value_of(counters[1]) <= tried
+        assert committed <= value_of(counters[1]) <= tried
         lines = [line for counter in counters.values() for line in counter.lines]
         assert any("no quorum" in line for line in lines)
         assert not any("error" in line for line in lines)
@@ -183,20 +183,20 @@ class Words:
 def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
     """The attacker records the sealed messages without the key and resends them."""
     cluster = Cluster(3, seed=1)
-    heard: list[bytes] = []
+    recorded: list[bytes] = []
 
     async def listen(instance: Process) -> None:
         async with unisono.connect(instance) as node, node.group("ais") as group:
             async for event in group:
                 if isinstance(event, unisono.Message) and event.sender == victim:
-                    heard.append(event.data)
+                    recorded.append(event.data)
 
-    async def pose(instance: Process) -> None:
+    async def impersonate(instance: Process) -> None:
         async with unisono.connect(instance) as node, node.group("ais") as group:
             assert group.me == victim
             async for event in group:
                 if isinstance(event, unisono.View) and event.joined:
-                    for message in heard:
+                    for message in recorded:
                         await group.send(message)
 
     async def until(condition: Callable[[], bool]) -> None:
@@ -217,12 +217,12 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
         daemons[2].kill()
         daemons[3].kill()
         cluster._pids[victim.node_id] = itertools.count(victim.pid)
-        cluster.spawn(2, pose)
+        cluster.spawn(2, impersonate)
         late = Words()
         cluster.spawn(3, late.replicate, b"late")
         await until(lambda: b"late" in states[1].words)
         assert late.words == states[1].words
-        assert heard
+        assert recorded
         assert not any(victim in view for view in late.views)
 
     victim = unisono.Member(NodeId(0), Pid(0))
@@ -234,7 +234,7 @@ def test_rejoining_attackers_do_not_block_new_daemons() -> None:
     cluster = Cluster(3, seed=1)
     states = {node: Words() for node in cluster.nodes}
 
-    async def annoy(instance: Process) -> None:
+    async def rejoin_forever(instance: Process) -> None:
         async with unisono.connect(instance) as node:
             while True:
                 async with node.group("ais"):
@@ -253,7 +253,7 @@ def test_rejoining_attackers_do_not_block_new_daemons() -> None:
         await until(lambda: all(len(state.words) == 3 for state in states.values()))
         daemons[2].kill()
         for _ in range(2):
-            cluster.spawn(2, annoy)
+            cluster.spawn(2, rejoin_forever)
             await asyncio.sleep(0.2)
         late = Words()
         cluster.spawn(3, late.replicate, b"late")

@@ -22,10 +22,10 @@ from unisono.ais._wire.messages import (
 from unisono.ais._wire.objects import AuditRecord, Notification, Reply, Response, Settings
 from unisono.ais._wire.records import encode
 
-BEGIN = 1_000_000 * SECOND
+START_TIME = 1_000_000 * SECOND
 
 
-class Program:
+class Client:
     """A client connection."""
 
     def __init__(self, cluster: "Cluster", ident: ConnectionId, principal: Principal) -> None:
@@ -34,21 +34,21 @@ class Program:
         self.principal = principal
         self.sequence = 0
         self.responses: dict[int, Response] = {}
-        self.notices: list[Any] = []
-        cluster.programs[ident] = self
+        self.notifications: list[Any] = []
+        cluster.clients[ident] = self
         cluster.order(OperationType.CONNECT, encode(Principal, principal), ident)
 
     def send(self, request: Any) -> int:
         """Submit a request and return its sequence number."""
         self.sequence += 1
         data = request if isinstance(request, bytes) else encode_message(request)
-        foretold = self.cluster.dry_run(self.ident, data)
-        if foretold and self.ident not in self.cluster.states[0].context.connections:
-            self.responses[self.sequence] = foretold  # rejected by the local daemon
+        predicted = self.cluster.dry_run(self.ident, data)
+        if predicted and self.ident not in self.cluster.states[0].context.connections:
+            self.responses[self.sequence] = predicted  # rejected by the local daemon
             return self.sequence
         self.cluster.order(OperationType.REQUEST, data, self.ident, self.sequence)
-        if foretold is not None:
-            assert self.responses[self.sequence] == foretold, request
+        if predicted is not None:
+            assert self.responses[self.sequence] == predicted, request
         return self.sequence
 
     def response(self, sequence: int) -> Any:
@@ -70,10 +70,10 @@ class Program:
         assert not isinstance(opened, CsError), self.responses[self.sequence]
         return int(opened.handle)
 
-    def told(self) -> list[Any]:
+    def take_notifications(self) -> list[Any]:
         """Return and clear the notifications received so far."""
-        notices, self.notices = self.notices, []
-        return notices
+        notifications, self.notifications = self.notifications, []
+        return notifications
 
     def exit(self) -> None:
         """Disconnect from the cluster."""
@@ -84,9 +84,9 @@ class Cluster:
     """A cluster with clients on any number of nodes, represented by two replicas."""
 
     def __init__(self, settings: Settings | None = None) -> None:
-        self.now = BEGIN
+        self.now = START_TIME
         self.states = [State(), State()]
-        self.programs: dict[ConnectionId, Program] = {}
+        self.clients: dict[ConnectionId, Client] = {}
         self.audit: list[AuditRecord] = []
         self.numbers = iter(range(1, 1 << 30))
         if settings:
@@ -111,9 +111,9 @@ class Cluster:
         for output in outputs:
             match output:
                 case Reply(connection, number, response):
-                    self.programs[connection].responses[number] = response
+                    self.clients[connection].responses[number] = response
                 case Notification(connection, value):
-                    self.programs[connection].notices.append(value)
+                    self.clients[connection].notifications.append(value)
                 case AuditRecord():
                     self.audit.append(output)
 
@@ -126,10 +126,10 @@ class Cluster:
         state.drain()
         return response
 
-    def connect(self, node: int = 1, uid: int = 1001, gid: int = 0, **more: Any) -> Program:
+    def connect(self, node: int = 1, uid: int = 1001, gid: int = 0, **more: Any) -> Client:
         """Connect a new client. Its group ID defaults to its user ID."""
         principal = Principal(node, uid, gid or uid, **more)
-        return Program(self, ConnectionId(node, 1, next(self.numbers)), principal)
+        return Client(self, ConnectionId(node, 1, next(self.numbers)), principal)
 
     def wait(self, seconds: float) -> None:
         """Advance the time, sending a TICK at each deadline."""
@@ -142,13 +142,13 @@ class Cluster:
 
     def lose(self, *gone: int) -> None:
         """Remove nodes from the membership."""
-        nodes = sorted({ident.node for ident in self.programs}.difference(gone))
+        nodes = sorted({ident.node for ident in self.clients}.difference(gone))
         origin = ConnectionId(nodes[0], 1, 0)
         self.order(OperationType.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
 
     def restart(self, node: int) -> None:
         """Announce a new incarnation of the node's daemon."""
-        nodes = tuple(sorted({ident.node for ident in self.programs}))
+        nodes = tuple(sorted({ident.node for ident in self.clients}))
         self.order(OperationType.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
 
     def join(self) -> None:

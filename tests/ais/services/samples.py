@@ -32,11 +32,13 @@ def sample(kind: Any, random: Random, /, **fields: Any) -> Any:
         return random.choice(NUMBERS)
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, UnionType):
-        inner = next(each for each in arguments if each is not NoneType)
+        inner = next(argument for argument in arguments if argument is not NoneType)
         return sample(inner, random, **fields) if random.random() < 0.5 else None
     count = random.choice((0, 0, 1, 2, 3))
     if origin is dict:
-        pairs = [[sample(each, random, **fields) for each in arguments] for _ in range(count)]
+        pairs = [
+            [sample(argument, random, **fields) for argument in arguments] for _ in range(count)
+        ]
         return dict(pairs)
     if origin in (tuple, list):
         return origin(sample(arguments[0], random, **fields) for _ in range(count))

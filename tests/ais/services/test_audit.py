@@ -49,7 +49,9 @@ def test_flood_of_own_denials_does_not_hide_others() -> None:
     log = AuditLog(1)
     secret = denied(name=b"secret")._replace(ident=7)
     own = denied()._replace(is_own=True)
-    for number in range(2 * AIS_AUDIT_OBJECTS_MAX):  # a user can create objects at will
+    for number in range(
+        AIS_AUDIT_LINES_MAX + AIS_AUDIT_OBJECTS_MAX + 10
+    ):  # a user can create objects at will
         list(log.write(own._replace(ident=1_000 + number), SECOND))
     list(log.write(secret, SECOND))
     list(log.write(own, SECOND))
@@ -60,7 +62,7 @@ def test_flood_of_own_denials_does_not_hide_others() -> None:
 
 def test_suppression_counters_are_bounded() -> None:
     log = AuditLog(1)
-    for number in range(2 * AIS_AUDIT_OBJECTS_MAX):
+    for number in range(AIS_AUDIT_LINES_MAX + AIS_AUDIT_OBJECTS_MAX + 10):
         list(log.write(denied()._replace(ident=1 + number), SECOND))
     assert len(list(log.flush())) == AIS_AUDIT_OBJECTS_MAX + 1
 

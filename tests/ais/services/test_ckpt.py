@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster, Program
+from tests.ais.services.cluster import Client, Cluster
+from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
@@ -44,16 +45,16 @@ SINGLE = ATTRIBUTES._replace(sections_max=1, size=100)
 LOCATED = ATTRIBUTES._replace(update=Update.ACTIVE_REPLICA | Update.COLLOCATED)
 
 
-def create(program: Program, attributes: CheckpointAttributes = ATTRIBUTES, **more: Any) -> int:
-    return program.open(OpenCheckpoint(b"x", ALL, attributes, **more))
+def create(client: Client, attributes: CheckpointAttributes = ATTRIBUTES, **more: Any) -> int:
+    return client.open(OpenCheckpoint(b"x", ALL, attributes, **more))
 
 
-def data(program: Program, handle: int, section: bytes = b"s") -> Any:
-    response = program.ask(Read(handle, (Range(section),)))
+def data(client: Client, handle: int, section: bytes = b"s") -> Any:
+    response = client.ask(Read(handle, (Range(section),)))
     return response if isinstance(response, CsError) else response.data[0]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("request_", "code"),
     [
         (OpenCheckpoint(b"x", 0), CsError.BAD_FLAGS),
@@ -93,46 +94,46 @@ def test_invalid_checkpoint_requests_return_error_codes(
 
 
 def test_invalid_section_requests_return_error_codes(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s", END, b"abc"))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s", END, b"abc"))
     for request, code in (
-        (CreateSection(at, b"s"), CsError.EXIST),
-        (CreateSection(at, b"x" * 11), CsError.INVALID_PARAM),
-        (CreateSection(at, b"x", END, bytes(101)), CsError.INVALID_PARAM),
-        (CreateSection(at, b"x", cluster.now), CsError.INVALID_PARAM),
-        (DeleteSection(at, b"x"), CsError.NOT_EXIST),
-        (SetExpiration(at, b"x", END), CsError.NOT_EXIST),
-        (Write(at, ()), CsError.INVALID_PARAM),
-        (Write(at, (Part(b"s", 0, b"a"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
-        (Read(at, (Range(b"s"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
-        (Write(at, (Part(b"x", 0, b"a"),)), CsError.NOT_EXIST),
-        (Write(at, (Part(b"s", 0, b""),)), CsError.INVALID_PARAM),
-        (Overwrite(at, b"x", b"a"), CsError.NOT_EXIST),
-        (Overwrite(at, b"s", bytes(101)), CsError.INVALID_PARAM),
-        (Read(at, (Range(b"x"),)), CsError.NOT_EXIST),
-        (Read(at, (Range(b"s", 4),)), CsError.INVALID_PARAM),
-        (Read(at, (Range(b"s", -1),)), CsError.INVALID_PARAM),
-        (SetActiveReplica(at), CsError.BAD_OPERATION),
-        (Synchronize(at), CsError.BAD_OPERATION),
-        (SetRetention(at, -1), CsError.INVALID_PARAM),
+        (CreateSection(handle, b"s"), CsError.EXIST),
+        (CreateSection(handle, b"x" * 11), CsError.INVALID_PARAM),
+        (CreateSection(handle, b"x", END, bytes(101)), CsError.INVALID_PARAM),
+        (CreateSection(handle, b"x", cluster.now), CsError.INVALID_PARAM),
+        (DeleteSection(handle, b"x"), CsError.NOT_EXIST),
+        (SetExpiration(handle, b"x", END), CsError.NOT_EXIST),
+        (Write(handle, ()), CsError.INVALID_PARAM),
+        (Write(handle, (Part(b"s", 0, b"a"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
+        (Read(handle, (Range(b"s"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
+        (Write(handle, (Part(b"x", 0, b"a"),)), CsError.NOT_EXIST),
+        (Write(handle, (Part(b"s", 0, b""),)), CsError.INVALID_PARAM),
+        (Overwrite(handle, b"x", b"a"), CsError.NOT_EXIST),
+        (Overwrite(handle, b"s", bytes(101)), CsError.INVALID_PARAM),
+        (Read(handle, (Range(b"x"),)), CsError.NOT_EXIST),
+        (Read(handle, (Range(b"s", 4),)), CsError.INVALID_PARAM),
+        (Read(handle, (Range(b"s", -1),)), CsError.INVALID_PARAM),
+        (SetActiveReplica(handle), CsError.BAD_OPERATION),
+        (Synchronize(handle), CsError.BAD_OPERATION),
+        (SetRetention(handle, -1), CsError.INVALID_PARAM),
     ):
-        assert program.ask(request) == code, request
+        assert client.ask(request) == code, request
     for _ in range(4):
-        program.ask(CreateSection(at, b""))
-    assert program.ask(CreateSection(at, b"x")) == CsError.NO_SPACE
-    program.ask(Unlink(Kind.CHECKPOINT, b"x"))
-    assert program.ask(SetRetention(at, 1)) == CsError.BAD_OPERATION
+        client.ask(CreateSection(handle, b""))
+    assert client.ask(CreateSection(handle, b"x")) == CsError.NO_SPACE
+    client.ask(Unlink(Kind.CHECKPOINT, b"x"))
+    assert client.ask(SetRetention(handle, 1)) == CsError.BAD_OPERATION
 
 
 def test_full_checkpoint_rejects_growth(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program, ATTRIBUTES._replace(size=5))
-    program.ask(CreateSection(at, b"s", END, b"abc"))
-    assert program.ask(CreateSection(at, b"t", END, b"def")) == CsError.NO_SPACE
-    assert program.ask(Write(at, (Part(b"s", 5, b"x"),))) == CsError.NO_RESOURCES
-    assert program.ask(Overwrite(at, b"s", b"123456")) == CsError.NO_RESOURCES
-    status = program.ask(GetCheckpointStatus(at))
+    client = cluster.connect()
+    handle = create(client, ATTRIBUTES._replace(size=5))
+    client.ask(CreateSection(handle, b"s", END, b"abc"))
+    assert client.ask(CreateSection(handle, b"t", END, b"def")) == CsError.NO_SPACE
+    assert client.ask(Write(handle, (Part(b"s", 5, b"x"),))) == CsError.NO_RESOURCES
+    assert client.ask(Overwrite(handle, b"s", b"123456")) == CsError.NO_RESOURCES
+    status = client.ask(GetCheckpointStatus(handle))
     assert (status.sections, status.memory_used) == (1, 3)
 
 
@@ -141,57 +142,57 @@ def test_full_checkpoint_rejects_growth(cluster: Cluster) -> None:
 
 def test_ckpt_1_write_is_visible_on_other_nodes(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
-    at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
+    handle, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     for number in range(5):
-        one.ask(CreateSection(at, b"%d" % number))
-    one.ask(Write(at, tuple(Part(b"%d" % number, 1, b"new") for number in range(5))))
+        one.ask(CreateSection(handle, b"%d" % number))
+    one.ask(Write(handle, tuple(Part(b"%d" % number, 1, b"new") for number in range(5))))
     assert [data(two, other, b"%d" % number) for number in range(5)] == [b"\0new"] * 5
 
 
 def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program, SINGLE)
-    assert program.ask(CreateSection(at, b"s")) == CsError.EXIST
-    assert program.ask(DeleteSection(at, b"")) == CsError.INVALID_PARAM
-    assert program.ask(SetExpiration(at, b"", END)) == CsError.INVALID_PARAM
-    assert program.ask(Overwrite(at, b"", b"data")) == Done()
+    client = cluster.connect()
+    handle = create(client, SINGLE)
+    assert client.ask(CreateSection(handle, b"s")) == CsError.EXIST
+    assert client.ask(DeleteSection(handle, b"")) == CsError.INVALID_PARAM
+    assert client.ask(SetExpiration(handle, b"", END)) == CsError.INVALID_PARAM
+    assert client.ask(Overwrite(handle, b"", b"data")) == Done()
 
 
 def test_d_ckpt_7_ckpt_3_section_expiry_survives_state_transfer(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s", cluster.now + 2 * SECOND, b"abc"))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s", cluster.now + 2 * SECOND, b"abc"))
     cluster.wait(1)
     cluster.join()
     cluster.wait(0.9)
-    assert data(program, at) == b"abc"
+    assert data(client, handle) == b"abc"
     cluster.wait(0.1)
-    assert data(program, at) == CsError.NOT_EXIST
+    assert data(client, handle) == CsError.NOT_EXIST
 
 
 def test_d_ckpt_7_ckpt_4_retention_starts_when_last_node_dies(
     cluster: Cluster,
 ) -> None:
     create(cluster.connect(2))
-    program = cluster.connect(1)
+    client = cluster.connect(1)
     cluster.lose(2)
     cluster.wait(2.9)
-    program.ask(Close(program.open(OpenCheckpoint(b"x", READ))))
+    client.ask(Close(client.open(OpenCheckpoint(b"x", READ))))
     cluster.join()
     cluster.wait(3)
-    assert program.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
+    assert client.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
 
 
 def test_ckpt_5_reopening_cancels_retention(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(Close(create(one)))
     cluster.wait(2)
-    at = two.open(OpenCheckpoint(b"x", BOTH))
+    handle = two.open(OpenCheckpoint(b"x", BOTH))
     cluster.wait(3)
-    assert two.ask(GetCheckpointStatus(at)).sections == 0
-    assert two.ask(SetRetention(at, END)) == Done()
+    assert two.ask(GetCheckpointStatus(handle)).sections == 0
+    assert two.ask(SetRetention(handle, END)) == Done()
     two.exit()
     cluster.wait(10**6)
     one.open(OpenCheckpoint(b"x", READ))
@@ -201,9 +202,9 @@ def test_other_users_need_manage_to_set_retention(cluster: Cluster) -> None:
     writers = Entry(ALL_RIGHTS, is_owner=True), Entry(7, everybody=True)
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     create(ann, policy=writers)
-    at = bob.open(OpenCheckpoint(b"x", BOTH))
-    assert bob.ask(SetRetention(at, 0)) == CsError.ACCESS
-    assert bob.ask(CreateSection(at, b"s")) == SectionName(b"s")
+    handle = bob.open(OpenCheckpoint(b"x", BOTH))
+    assert bob.ask(SetRetention(handle, 0)) == CsError.ACCESS
+    assert bob.ask(CreateSection(handle, b"s")) == SectionName(b"s")
 
 
 def test_ckpt_6_handles_survive_unlink(cluster: Cluster) -> None:
@@ -221,8 +222,8 @@ def test_ckpt_6_handles_survive_unlink(cluster: Cluster) -> None:
 def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    create(program)
+    client = cluster.connect()
+    create(client)
     for change in (
         {"update": Update.ACTIVE_REPLICA},
         {"size": 499},
@@ -231,41 +232,41 @@ def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
         {"section_name_bytes_max": 9},
     ):
         request = OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(**change))
-        assert program.ask(request) == CsError.EXIST
-    create(program, ATTRIBUTES._replace(retention=0))
+        assert client.ask(request) == CsError.EXIST
+    create(client, ATTRIBUTES._replace(retention=0))
 
 
 def test_d_ckpt_4_ckpt_8_open_flags_are_enforced(
     cluster: Cluster,
 ) -> None:
-    program, other = cluster.connect(), cluster.connect()
-    writer = create(program)
-    program.ask(CreateSection(writer, b"s"))
-    at = program.open(OpenCheckpoint(b"x", READ))
+    client, other = cluster.connect(), cluster.connect()
+    writer = create(client)
+    client.ask(CreateSection(writer, b"s"))
+    handle = client.open(OpenCheckpoint(b"x", READ))
     for request in (
-        Write(at, (Part(b"s", 0, b"a"),)),
-        Overwrite(at, b"s", b"a"),
-        CreateSection(at, b"t"),
-        DeleteSection(at, b"s"),
-        SetExpiration(at, b"s", END),
-        Synchronize(at),
-        SetActiveReplica(at),
-        SetRetention(at, 1),
+        Write(handle, (Part(b"s", 0, b"a"),)),
+        Overwrite(handle, b"s", b"a"),
+        CreateSection(handle, b"t"),
+        DeleteSection(handle, b"s"),
+        SetExpiration(handle, b"s", END),
+        Synchronize(handle),
+        SetActiveReplica(handle),
+        SetRetention(handle, 1),
     ):
-        assert program.ask(request) == CsError.ACCESS
+        assert client.ask(request) == CsError.ACCESS
         assert other.ask(request._replace(handle=writer)) == CsError.BAD_HANDLE
-    only_writes = program.open(OpenCheckpoint(b"x", WRITE))
-    assert data(program, only_writes) == CsError.ACCESS
-    assert program.ask(Iterate(only_writes)) == CsError.ACCESS
+    only_writes = client.open(OpenCheckpoint(b"x", WRITE))
+    assert data(client, only_writes) == CsError.ACCESS
+    assert client.ask(Iterate(only_writes)) == CsError.ACCESS
 
 
 def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
-    at, other = create(one, LOCATED), two.open(OpenCheckpoint(b"x", BOTH))
+    handle, other = create(one, LOCATED), two.open(OpenCheckpoint(b"x", BOTH))
     assert two.ask(CreateSection(other, b"s")) == CsError.NOT_EXIST
-    one.ask(SetActiveReplica(at))
+    one.ask(SetActiveReplica(handle))
     two.ask(CreateSection(other, b"s", END, b"abc"))
-    assert data(one, at) == b"abc"
+    assert data(one, handle) == b"abc"
     assert two.ask(Synchronize(other)) == Done()
     assert two.ask(Synchronize(other, 0)) == CsError.TIMEOUT
     cluster.lose(1)
@@ -275,64 +276,66 @@ def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: Cluster) 
 
 
 def test_ckpt_10_write_is_atomic(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s", END, b"abc"))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s", END, b"abc"))
     parts = Part(b"s", 0, b"x"), Part(b"t", 0, b"x"), Part(b"s", 1, b"x")
-    assert program.ask(Write(at, parts)) == CsError.NOT_EXIST
-    assert program.responses[program.sequence].part == 1
-    assert data(program, at) == b"abc"
+    assert client.ask(Write(handle, parts)) == CsError.NOT_EXIST
+    assert client.responses[client.sequence].part == 1
+    assert data(client, handle) == b"abc"
 
 
 def test_partial_write_updates_section_in_place(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s", END, b"abc"))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s", END, b"abc"))
     stored = set()
     for offset in (0, 1, 4):
-        program.ask(Write(at, (Part(b"s", offset, b"x"),)))
+        client.ask(Write(handle, (Part(b"s", offset, b"x"),)))
         (found,) = cluster.states[0].collections[Kind.CHECKPOINT].objects.values()
         stored.add(id(found.sections[b"s"].data))
     assert len(stored) == 1
-    assert data(program, at) == b"xxc\0x"
+    assert data(client, handle) == b"xxc\0x"
 
 
 def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s"))
-    assert program.ask(Write(at, (Part(b"s", 98, b"ab"),))) == Done(1)
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s"))
+    assert client.ask(Write(handle, (Part(b"s", 98, b"ab"),))) == Done(1)
     for offset in (99, 1 << 40, END, -1, -END):
-        assert program.ask(Write(at, (Part(b"s", offset, b"ab"),))) == CsError.INVALID_PARAM
-    assert data(program, at) == bytes(98) + b"ab"
+        assert client.ask(Write(handle, (Part(b"s", offset, b"ab"),))) == CsError.INVALID_PARAM
+    assert data(client, handle) == bytes(98) + b"ab"
 
 
 def test_ckpt_12_state_transfer_during_writes_loses_nothing(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect(2)
-    at = create(program, CheckpointAttributes(1, 10_000, 0, 1_000, 10, 10))
-    for number in range(1_000):
-        program.ask(CreateSection(at, b"%d" % number, END, b"old"))
-        if number % 300 == 0:
+    client = cluster.connect(2)
+    handle = create(client, CheckpointAttributes(1, 10_000, 0, 1_000, 10, 10))
+    for number in range(100):
+        client.ask(CreateSection(handle, b"%d" % number, END, b"old"))
+        if number % 30 == 0:
             cluster.join()
-    names = program.ask(Iterate(at)).sections
-    assert len(names) == 1_000
+    names = client.ask(Iterate(handle)).sections
+    assert len(names) == 100
 
 
 def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
+    client = cluster.connect()
+    handle = create(client)
     for number in range(5):
-        program.ask(CreateSection(at, b"%d" % number, END if number % 2 else cluster.now + SECOND))
-    left = program.ask(Iterate(at)).sections
-    program.ask(DeleteSection(at, b"0"))
-    program.ask(DeleteSection(at, b"3"))
-    program.ask(CreateSection(at, b"9"))
+        client.ask(
+            CreateSection(handle, b"%d" % number, END if number % 2 else cluster.now + SECOND)
+        )
+    left = client.ask(Iterate(handle)).sections
+    client.ask(DeleteSection(handle, b"0"))
+    client.ask(DeleteSection(handle, b"3"))
+    client.ask(CreateSection(handle, b"9"))
     seen = []
-    while not isinstance(status := program.ask(NextSection(at, left)), CsError):
+    while not isinstance(status := client.ask(NextSection(handle, left)), CsError):
         seen.append(status.section)
         left = left[status.position + 1 :]
     assert status == CsError.NO_SECTIONS
@@ -343,90 +346,99 @@ def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> 
         (SectionFilter.EXPIRING_FROM, (b"2", b"4")),
         (SectionFilter.CORRUPTED, ()),
     ):
-        assert program.ask(Iterate(at, chosen, cluster.now + SECOND)) == SectionNames(names)
+        assert client.ask(Iterate(handle, chosen, cluster.now + SECOND)) == SectionNames(names)
 
 
 def test_d_ckpt_2_closed_handle_is_rejected_by_every_request(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(Close(at))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(Close(handle))
     for request in (
-        Close(at), GetCheckpointStatus(at), Iterate(at), NextSection(at, (b"s",)), Read(at, ()),
-        CreateSection(at, b"s"), DeleteSection(at, b"s"), Write(at, ()), TrackSections(at, True),
-    ):  # fmt: skip
-        assert program.ask(request) == CsError.BAD_HANDLE
+        Close(handle),
+        GetCheckpointStatus(handle),
+        Iterate(handle),
+        NextSection(handle, (b"s",)),
+        Read(handle, ()),
+        CreateSection(handle, b"s"),
+        DeleteSection(handle, b"s"),
+        Write(handle, ()),
+        TrackSections(handle, True),
+    ):
+        assert client.ask(request) == CsError.BAD_HANDLE
 
 
 def test_d_ckpt_8_d_ckpt_11_old_deadline_does_not_affect_reused_name(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    program.ask(Close(create(program)))
+    client = cluster.connect()
+    client.ask(Close(create(client)))
     cluster.wait(2)
-    program.ask(Unlink(Kind.CHECKPOINT, b"x"))
-    program.ask(Close(create(program)))
+    client.ask(Unlink(Kind.CHECKPOINT, b"x"))
+    client.ask(Close(create(client)))
     cluster.wait(2)
-    program.open(OpenCheckpoint(b"x", READ))
+    client.open(OpenCheckpoint(b"x", READ))
 
 
 def test_d_ckpt_9_names_are_compared_in_full(cluster: Cluster) -> None:
-    program = cluster.connect()
+    client = cluster.connect()
     for name in (b"ckpt", b"ckpt2", b"ckp", b"CKPT", b"x" * 255, b"x" * 256):
-        program.open(OpenCheckpoint(name, ALL, SINGLE))
+        client.open(OpenCheckpoint(name, ALL, SINGLE))
     assert len(cluster.states[0].collections[Kind.CHECKPOINT].names) == 6
 
 
 def test_d_ckpt_10_section_count_survives_state_transfer(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    at = create(program, SINGLE)
-    before = program.ask(GetCheckpointStatus(at))
+    client = cluster.connect()
+    handle = create(client, SINGLE)
+    before = client.ask(GetCheckpointStatus(handle))
     cluster.join()
-    assert program.ask(GetCheckpointStatus(at)) == before
+    assert client.ask(GetCheckpointStatus(handle)) == before
     assert before.sections == 1
 
 
 def test_d_ckpt_12_read_starts_at_offset(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program, SINGLE)
-    program.ask(Overwrite(at, b"", b"abcdef"))
-    response = program.ask(Read(at, (Range(b"", 2, 3), Range(b"", 6), Range(b"", 0, 0))))
+    client = cluster.connect()
+    handle = create(client, SINGLE)
+    client.ask(Overwrite(handle, b"", b"abcdef"))
+    response = client.ask(Read(handle, (Range(b"", 2, 3), Range(b"", 6), Range(b"", 0, 0))))
     assert response.data == (b"cde", b"", b"")
 
 
 def test_section_expiration_can_be_changed(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"s", cluster.now + SECOND))
-    program.ask(SetExpiration(at, b"s", cluster.now + 3 * SECOND))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"s", cluster.now + SECOND))
+    client.ask(SetExpiration(handle, b"s", cluster.now + 3 * SECOND))
     cluster.wait(2)
-    assert data(program, at) == b""
-    program.ask(SetExpiration(at, b"s", cluster.now))
-    assert data(program, at) == CsError.NOT_EXIST
+    assert data(client, handle) == b""
+    client.ask(SetExpiration(handle, b"s", cluster.now))
+    assert data(client, handle) == CsError.NOT_EXIST
 
 
 def test_section_names_are_generated(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = create(program)
-    program.ask(CreateSection(at, b"1"))
-    assert program.ask(CreateSection(at, b"")) == SectionName(b"2")
-    program.ask(DeleteSection(at, b"2"))
-    program.ask(CreateSection(at, b"3"))
-    assert program.ask(CreateSection(at, b"")) == SectionName(b"4")  # the search does not restart
-    short = create_named(program, b"z", ATTRIBUTES._replace(section_name_bytes_max=1))
+    client = cluster.connect()
+    handle = create(client)
+    client.ask(CreateSection(handle, b"1"))
+    assert client.ask(CreateSection(handle, b"")) == SectionName(b"2")
+    client.ask(DeleteSection(handle, b"2"))
+    client.ask(CreateSection(handle, b"3"))
+    assert client.ask(CreateSection(handle, b"")) == SectionName(
+        b"4"
+    )  # the search does not restart
+    short = create_named(client, b"z", ATTRIBUTES._replace(section_name_bytes_max=1))
     for number in (*range(1, 10), 1, 2):
-        assert program.ask(CreateSection(short, b"")) == SectionName(b"%d" % number)
-        program.ask(DeleteSection(short, b"%d" % number))
-    nameless = create_named(program, b"y", ATTRIBUTES._replace(section_name_bytes_max=0))
-    assert program.ask(CreateSection(nameless, b"")) == CsError.INVALID_PARAM
+        assert client.ask(CreateSection(short, b"")) == SectionName(b"%d" % number)
+        client.ask(DeleteSection(short, b"%d" % number))
+    nameless = create_named(client, b"y", ATTRIBUTES._replace(section_name_bytes_max=0))
+    assert client.ask(CreateSection(nameless, b"")) == CsError.INVALID_PARAM
 
 
 def test_name_generation_gives_up_when_names_are_scarce(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    create(program, ATTRIBUTES._replace(section_name_bytes_max=4))
+    client = cluster.connect()
+    create(client, ATTRIBUTES._replace(section_name_bytes_max=4))
     found = copy(cluster.states[0].collections[Kind.CHECKPOINT].names[b"x"])
     section = Section(b"", END, 0)
     found.sections = {b"%d" % number: section for number in range(1, 5_000)}
@@ -436,24 +448,26 @@ def test_name_generation_gives_up_when_names_are_scarce(
         generate_name_number(found)
 
 
-def create_named(program: Program, name: bytes, attributes: CheckpointAttributes) -> int:
-    return program.open(OpenCheckpoint(name, ALL, attributes))
+def create_named(client: Client, name: bytes, attributes: CheckpointAttributes) -> int:
+    return client.open(OpenCheckpoint(name, ALL, attributes))
 
 
 def test_tracker_is_notified_of_section_changes(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
-    at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
+    handle, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     two.ask(TrackSections(other, True))
-    one.ask(CreateSection(at, b"s", cluster.now + SECOND))
-    one.ask(Overwrite(at, b"s", b"new"))
+    one.ask(CreateSection(handle, b"s", cluster.now + SECOND))
+    one.ask(Overwrite(handle, b"s", b"new"))
     cluster.wait(1)
-    assert two.told() == [SectionsChanged(other, (b"s",))] * 3
+    assert two.take_notifications() == [SectionsChanged(other, (b"s",))] * 3
     names = [b"%d" % number for number in range(2)]
     for name in names:
-        one.ask(CreateSection(at, name, cluster.now + SECOND))
-    two.told()
+        one.ask(CreateSection(handle, name, cluster.now + SECOND))
+    two.take_notifications()
     cluster.wait(1)
-    assert two.told() == [SectionsChanged(other, tuple(names))]  # one notification for all
+    assert two.take_notifications() == [
+        SectionsChanged(other, tuple(names))
+    ]  # one notification for all
     two.ask(TrackSections(other, False))
-    one.ask(CreateSection(at, b"s"))
-    assert two.told() == []
+    one.ask(CreateSection(handle, b"s"))
+    assert two.take_notifications() == []

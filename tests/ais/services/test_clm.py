@@ -24,14 +24,14 @@ ANN, BOB = ConnectionId(2, 1, 1), ConnectionId(2, 1, 2)
 NO_CHANGE, JOINED, LEFT, RECONFIGURED = Change
 
 
-def described(*nodes: int) -> list[ClusterNode]:
+def configured_nodes(*nodes: int) -> list[ClusterNode]:
     """Return the nodes as the configuration describes them."""
     return [ClusterNode(node, b"node%d" % node, (b"::%d" % node,), False, 0, 0) for node in nodes]
 
 
 def form(membership: Membership, number: int, *nodes: int) -> None:
     """Install a view and report the boot time of each node."""
-    membership.change_view(number, described(*nodes), 0)
+    membership.change_view(number, configured_nodes(*nodes), 0)
     for node in nodes:
         membership.learn(node, 1000 + node)
 
@@ -45,11 +45,11 @@ def membership() -> Membership:
 
 
 def changes(view: ClusterView) -> dict[int, Change]:
-    return {each.node.node: each.change for each in view.nodes}
+    return {node.node.node: node.change for node in view.nodes}
 
 
-def told(membership: Membership) -> list[dict[int, Change]]:
-    return [changes(notice.value) for notice in membership.drain()]
+def drain_changes(membership: Membership) -> list[dict[int, Change]]:
+    return [changes(notification.value) for notification in membership.drain()]
 
 
 def code(membership: Membership, request: TrackCluster | StopTracking | GetNode) -> CsError:
@@ -77,8 +77,8 @@ def test_d_clm_2_clm_3_departure_is_reported_with_full_view(
 ) -> None:
     membership.ask(ANN, TrackCluster(Track.CHANGES))
     form(membership, 12, 1, 2)
-    (notice,) = membership.drain()
-    view = notice.value
+    (notification,) = membership.drain()
+    view = notification.value
     assert changes(view) == {1: NO_CHANGE, 2: NO_CHANGE, 3: LEFT}
     assert (view.number, view.members, view.nodes[2].node.is_member) == (12, 2, False)
 
@@ -88,7 +88,7 @@ def test_d_clm_3_clm_4_simultaneous_joins_share_one_notification() -> None:
     form(membership, 4, 1)
     membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
     form(membership, 8, 1, 2, 3)
-    assert told(membership) == [{2: JOINED, 3: JOINED}]
+    assert drain_changes(membership) == [{2: JOINED, 3: JOINED}]
 
 
 def test_clm_5_invalid_tracking_returns_error_codes(membership: Membership) -> None:
@@ -126,26 +126,26 @@ def test_local_tracker_sees_only_its_own_node(membership: Membership) -> None:
     assert isinstance(view, ClusterView)
     assert changes(view) == {2: NO_CHANGE}
     form(membership, 12, 1, 2)
-    assert told(membership) == []
+    assert drain_changes(membership) == []
     membership.learn(2, 5)
-    assert told(membership) == [{2: RECONFIGURED}]
+    assert drain_changes(membership) == [{2: RECONFIGURED}]
 
 
 def test_view_is_published_without_boot_time_after_timeout(membership: Membership) -> None:
     membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
-    membership.change_view(12, described(1, 2, 3, 4), 5 * SECOND)
-    assert told(membership) == []
+    membership.change_view(12, configured_nodes(1, 2, 3, 4), 5 * SECOND)
+    assert drain_changes(membership) == []
     membership.expire(6 * SECOND - 1)
-    assert (told(membership), membership.deadline()) == ([], 6 * SECOND)
+    assert (drain_changes(membership), membership.deadline()) == ([], 6 * SECOND)
     membership.expire(6 * SECOND)
-    assert (told(membership), membership.deadline()) == ([{4: JOINED}], END)
+    assert (drain_changes(membership), membership.deadline()) == ([{4: JOINED}], END)
     late = membership.ask(ANN, GetNode(4))
     assert isinstance(late, ClusterNode)
     assert late.booted == UNKNOWN_TIME
     membership.learn(4, 7)
     membership.learn(4, 7)
     membership.learn(9, 7)
-    assert told(membership) == [{4: RECONFIGURED}]
+    assert drain_changes(membership) == [{4: RECONFIGURED}]
 
 
 def test_view_numbers_always_increase(membership: Membership) -> None:

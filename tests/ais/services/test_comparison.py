@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from tests.ais.services.cluster import BEGIN, Cluster
+from tests.ais.services.cluster import START_TIME, Cluster
 from unisono.ais._limits import AIS_COMPARED_BYTES
 from unisono.ais._services.comparison import Comparison
 from unisono.ais._services.state import State
@@ -18,24 +18,29 @@ NUMBERS = count(1)
 def filled() -> Cluster:
     """Return a cluster with nine checkpoints, three of which fill one part."""
     cluster = Cluster()
-    program = cluster.connect()
+    client = cluster.connect()
     for number in range(9):
-        handle = program.open(OpenCheckpoint(b"%d" % number, 7, KEPT))
-        program.ask(Overwrite(handle, b"", bytes(AIS_COMPARED_BYTES // 3)))
+        handle = client.open(OpenCheckpoint(b"%d" % number, 7, KEPT))
+        client.ask(Overwrite(handle, b"", bytes(AIS_COMPARED_BYTES // 3)))
     return cluster
 
 
 def compare(part: StatePart, *states: State) -> tuple[list[int], StatePart]:
     """Return the diverged nodes and the next part. The first state is that of node 1."""
-    operation = Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), BEGIN, next(NUMBERS))
+    operation = Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), START_TIME, next(NUMBERS))
     comparisons = {node: Comparison(state) for node, state in enumerate(states, 1)}
-    said = {node: each.measure(operation, part) for node, each in comparisons.items()}
-    found = set()
-    for each in comparisons.values():
-        verdicts = [each.record_digest(node, digest, tuple(said)) for node, digest in said.items()]
+    digests = {
+        node: comparison.measure(operation, part) for node, comparison in comparisons.items()
+    }
+    results = set()
+    for comparison in comparisons.values():
+        verdicts = [
+            comparison.record_digest(node, digest, tuple(digests))
+            for node, digest in digests.items()
+        ]
         assert not any(verdicts[:-1])
-        found.add((tuple(verdicts[-1]), each.next))
-    ((differing, following),) = found
+        results.add((tuple(verdicts[-1]), comparison.next))
+    ((differing, following),) = results
     return list(differing), following
 
 
@@ -54,11 +59,11 @@ def test_dist_9_single_byte_difference_is_detected() -> None:
     wrong = cluster.states[1]
     (*_, last) = wrong.collections[1].objects.values()
     last.sections[b""].data = b"x" + last.sections[b""].data[1:]
-    part, found = StatePart(), []
+    part, results = StatePart(), []
     for _ in range(3):
         differing, part = compare(part, cluster.states[0], wrong, cluster.states[0])
-        found += differing
-    assert found == [2]
+        results += differing
+    assert results == [2]
 
 
 def test_dist_9_higher_node_wins_a_tie() -> None:
@@ -71,7 +76,7 @@ def test_digest_of_earlier_comparison_is_ignored() -> None:
     comparison = Comparison(filled().states[0])
     first, second = (
         comparison.measure(
-            Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), BEGIN, number), StatePart()
+            Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), START_TIME, number), StatePart()
         )
         for number in (1, 2)
     )

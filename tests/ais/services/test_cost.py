@@ -139,13 +139,13 @@ def test_section_write_cost_grows_with_trackers(
     writes = [Overwrite(handle, b"s", b"x"), DeleteSection(handle, b"s")]
     run = encode_run([encode_message(writes[0])])
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
-        assert [weight(cluster, each) for each in writes] == [0, 0]
+        assert [weight(cluster, write) for write in writes] == [0, 0]
         assert not is_costly(cluster.states[0], run)
         ann.ask(TrackSections(ann.open(request), True))
     cluster.join()
     for state in cluster.states:
         assert is_costly(state, run)
-    assert [weight(cluster, each) for each in writes] == [17 * AIS_COMPARISON_BYTES] * 2
+    assert [weight(cluster, write) for write in writes] == [17 * AIS_COMPARISON_BYTES] * 2
 
 
 def test_write_cost_includes_zero_padding(
@@ -166,9 +166,9 @@ def test_write_cost_includes_zero_padding(
 def test_policy_is_evaluated_once_for_equivalent_handles(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    programs = [cluster.connect(pid=number) for number in range(1, 9)]
-    for program in programs:
-        program.open(OpenChannel(b"x", 7))
+    clients = [cluster.connect(pid=number) for number in range(1, 9)]
+    for client in clients:
+        client.open(OpenChannel(b"x", 7))
     decisions = []
 
     def counted(*arguments: Any) -> Decision:
@@ -176,5 +176,5 @@ def test_policy_is_evaluated_once_for_equivalent_handles(
         return decide(*arguments)
 
     monkeypatch.setattr(collection, "decide", counted)
-    programs[0].ask(SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS))
-    assert len(decisions) < len(programs)
+    clients[0].ask(SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS))
+    assert len(decisions) < len(clients)

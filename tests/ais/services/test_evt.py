@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster, Program
+from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import (
@@ -48,51 +48,55 @@ ANYTHING = (Filter(FilterKind.PASS_ALL),)
 ANYBODY = (Entry(0, everybody=True),)
 
 
-def channel(program: Program, name: bytes = b"x", **more: Any) -> int:
-    return program.open(OpenChannel(name, ALL, **more))
+def channel(client: Client, name: bytes = b"x", **more: Any) -> int:
+    return client.open(OpenChannel(name, ALL, **more))
 
 
 def subscriber(
-    program: Program, filters: Iterable[Filter] = ANYTHING, ident: int = 1, name: bytes = b"x"
+    client: Client, filters: Iterable[Filter] = ANYTHING, ident: int = 1, name: bytes = b"x"
 ) -> int:
-    handle = channel(program, name)
-    assert program.ask(Subscribe(handle, ident, tuple(filters))) == Done()
+    handle = channel(client, name)
+    assert client.ask(Subscribe(handle, ident, tuple(filters))) == Done()
     return handle
 
 
-def received(program: Program) -> list[bytes]:
-    return [notice.event.data for notice in program.told() if isinstance(notice, EventDelivered)]
+def received(client: Client) -> list[bytes]:
+    return [
+        notification.event.data
+        for notification in client.take_notifications()
+        if isinstance(notification, EventDelivered)
+    ]
 
 
 def test_invalid_event_requests_return_error_codes(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = channel(program)
-    program.ask(Subscribe(at, 1, ANYTHING))
-    publisher = program.open(OpenChannel(b"x", PUBLISHER))
-    reader = program.open(OpenChannel(b"x", SUBSCRIBER))
+    client = cluster.connect()
+    handle = channel(client)
+    client.ask(Subscribe(handle, 1, ANYTHING))
+    publisher = client.open(OpenChannel(b"x", PUBLISHER))
+    reader = client.open(OpenChannel(b"x", SUBSCRIBER))
     for request, code in (
         (OpenChannel(b"x", 0), CsError.BAD_FLAGS),
         (OpenChannel(b"x", 9), CsError.BAD_FLAGS),
         (OpenChannel(b"y", SUBSCRIBER), CsError.NOT_EXIST),
         (OpenChannel(b"x", SUBSCRIBER, timeout=0), CsError.TIMEOUT),
-        (Publish(at, ()), CsError.INVALID_PARAM),
-        (Publish(at, (b"p",), priority=4), CsError.INVALID_PARAM),
-        (Publish(at, (b"p",), priority=-1), CsError.INVALID_PARAM),
-        (Publish(at, (b"p",), retention=-1), CsError.INVALID_PARAM),
-        (Publish(at, (b"p",), retention=AIS_RETENTION_NS_MAX + 1), CsError.TOO_BIG),
-        (Publish(at, (b"p",), bytes(AIS_EVENT_BYTES_MAX + 1)), CsError.TOO_BIG),
-        (Publish(at, (b"p",) * 11), CsError.INVALID_PARAM),
-        (Publish(at, (b"p",), claim=bytes(256)), CsError.INVALID_PARAM),
+        (Publish(handle, ()), CsError.INVALID_PARAM),
+        (Publish(handle, (b"p",), priority=4), CsError.INVALID_PARAM),
+        (Publish(handle, (b"p",), priority=-1), CsError.INVALID_PARAM),
+        (Publish(handle, (b"p",), retention=-1), CsError.INVALID_PARAM),
+        (Publish(handle, (b"p",), retention=AIS_RETENTION_NS_MAX + 1), CsError.TOO_BIG),
+        (Publish(handle, (b"p",), bytes(AIS_EVENT_BYTES_MAX + 1)), CsError.TOO_BIG),
+        (Publish(handle, (b"p",) * 11), CsError.INVALID_PARAM),
+        (Publish(handle, (b"p",), claim=bytes(256)), CsError.INVALID_PARAM),
         (Publish(reader, (b"p",)), CsError.ACCESS),
         (Subscribe(publisher, 1, ANYTHING), CsError.ACCESS),
-        (Subscribe(at, 1, ANYTHING), CsError.EXIST),
-        (Subscribe(at, 2, ()), CsError.INVALID_PARAM),
-        (Unsubscribe(at, 2), CsError.NOT_EXIST),
-        (ClearRetention(at, 1000), CsError.INVALID_PARAM),
-        (ClearRetention(at, 1001), CsError.NOT_EXIST),
+        (Subscribe(handle, 1, ANYTHING), CsError.EXIST),
+        (Subscribe(handle, 2, ()), CsError.INVALID_PARAM),
+        (Unsubscribe(handle, 2), CsError.NOT_EXIST),
+        (ClearRetention(handle, 1000), CsError.INVALID_PARAM),
+        (ClearRetention(handle, 1001), CsError.NOT_EXIST),
         (Unlink(Kind.CHANNEL, b"y"), CsError.NOT_EXIST),
     ):
-        assert program.ask(request) == code, request
+        assert client.ask(request) == code, request
 
 
 def should_pass(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
@@ -126,12 +130,14 @@ def test_d_evt_6_evt_2_missing_pattern_counts_as_empty() -> None:
 def test_evt_3_event_is_delivered_once_per_handle(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    first, second = subscriber(program), subscriber(program)
-    program.ask(Subscribe(first, 2, ANYTHING))
-    program.ask(Publish(first, (b"p",)))
-    told = program.told()
-    assert [(notice.handle, notice.subscription) for notice in told] == [(first, 1), (second, 1)]
+    client = cluster.connect()
+    first, second = subscriber(client), subscriber(client)
+    client.ask(Subscribe(first, 2, ANYTHING))
+    client.ask(Publish(first, (b"p",)))
+    received_notifications = client.take_notifications()
+    assert [
+        (notification.handle, notification.subscription) for notification in received_notifications
+    ] == [(first, 1), (second, 1)]
 
 
 def delivered(priority: int, data: bytes, handle: int = 1, subscription: int = 1) -> EventDelivered:
@@ -149,14 +155,14 @@ def test_evt_4_overflow_keeps_high_priority_and_reports_loss_once() -> None:
         queue.put(delivered(3, b"%d" % number))
     for number in range(5):
         queue.put(delivered(0, b"%d!" % number))
-    events = [notice.event for notice in drained(queue)]
+    events = [notification.event for notification in drained(queue)]
     assert [event.data for event in events if event.ident != LOST] == [
         b"0!", b"1!", b"2!", b"3!", b"4!", b"0", b"1", b"2", b"3", b"4",
     ]  # fmt: skip
     assert [event.patterns for event in events if event.ident == LOST] == [(LOST_PATTERN,)]
     for number in range(11):
         queue.put(delivered(0, b"%d" % number))
-    assert [notice.event.ident for notice in drained(queue)].count(LOST) == 1
+    assert [notification.event.ident for notification in drained(queue)].count(LOST) == 1
 
 
 def test_overflow_is_reported_to_each_subscription() -> None:
@@ -165,8 +171,8 @@ def test_overflow_is_reported_to_each_subscription() -> None:
         for handle in (1, 2, 3):
             queue.put(delivered(3, b"", handle))
     queue.forget(1)  # including its lost-event marker
-    told = [each.handle for each in drained(queue) if each.event.ident == LOST]
-    assert sorted(told) == [2, 3]
+    received_notifications = [item.handle for item in drained(queue) if item.event.ident == LOST]
+    assert sorted(received_notifications) == [2, 3]
 
 
 def test_subscriptions_count_against_handle_quota() -> None:
@@ -205,20 +211,20 @@ def test_d_evt_9_evt_8_closing_handle_drops_only_its_events() -> None:
     queue.forget(1)
     assert len(queue) == 2
     queue.forget(2, 1)
-    assert [(each.handle, each.subscription) for each in drained(queue)] == [(2, 2)]
+    assert [(item.handle, item.subscription) for item in drained(queue)] == [(2, 2)]
 
 
 def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
-    at = subscriber(one)
-    one.ask(Publish(at, (b"p",), b"kept", retention=10 * SECOND))
+    handle = subscriber(one)
+    one.ask(Publish(handle, (b"p",), b"kept", retention=10 * SECOND))
     assert received(one) == [b"kept"]
     cluster.wait(9)
     cluster.join()
     late = subscriber(two)
     two.ask(Subscribe(late, 2, ANYTHING))
-    one.ask(Unsubscribe(at, 1))
-    one.ask(Subscribe(at, 2, ANYTHING))
+    one.ask(Unsubscribe(handle, 1))
+    one.ask(Subscribe(handle, 2, ANYTHING))
     assert (received(one), received(two)) == ([], [b"kept"])
     cluster.wait(1)
     subscriber(two)
@@ -227,9 +233,9 @@ def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: Cluster) -> No
 
 def test_evt_6_cleared_event_is_not_delivered(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
-    at = channel(one)
-    event = one.ask(Publish(at, (b"p",), retention=10 * SECOND)).event
-    assert one.ask(ClearRetention(at, event)) == Done()
+    handle = channel(one)
+    event = one.ask(Publish(handle, (b"p",), retention=10 * SECOND)).event
+    assert one.ask(ClearRetention(handle, event)) == Done()
     subscriber(two)
     assert received(two) == []
 
@@ -258,17 +264,17 @@ def test_d_evt_11_evt_7_evt_10_unlinked_channel_is_separate_from_new_one(
 def test_d_evt_1_evt_9_retained_event_memory_is_bounded(
     cluster: Cluster,
 ) -> None:
-    program = cluster.connect()
-    at = channel(program)
-    program.ask(Publish(at, (b"p",), retention=SECOND))
+    client = cluster.connect()
+    handle = channel(client)
+    client.ask(Publish(handle, (b"p",), retention=SECOND))
     size = len(list(cluster.states[0].snapshot())[-1])
     for _ in range(50):
-        subscriber(program)
-    assert len(received(program)) == 50
+        subscriber(client)
+    assert len(received(client)) == 50
     for _ in range(200):
-        program.ask(Subscribe(at, 1, ANYTHING))
-        program.ask(Unsubscribe(at, 1))
-    assert len(received(program)) == 1
+        client.ask(Subscribe(handle, 1, ANYTHING))
+        client.ask(Unsubscribe(handle, 1))
+    assert len(received(client)) == 1
     assert len(list(cluster.states[0].snapshot())[-1]) < size + 64 * 1_000
 
 
@@ -277,31 +283,33 @@ def test_d_evt_2_d_evt_3_d_evt_4_false_lengths_are_rejected(
 ) -> None:
     from unisono.ais._wire.messages import encode_message
 
-    program = cluster.connect()
-    at = channel(program)
-    data = encode_message(Subscribe(at, 1, (Filter(FilterKind.EXACT, b"abc"),)))
+    client = cluster.connect()
+    handle = channel(client)
+    data = encode_message(Subscribe(handle, 1, (Filter(FilterKind.EXACT, b"abc"),)))
     for position in range(18, len(data)):
         changed = data[:position] + b"\xff" + data[position + 1 :]
-        assert program.ask(changed) in (CsError.INVALID_PARAM, CsError.EXIST, Done())
-    assert program.ask(data[:-1]) == CsError.INVALID_PARAM
-    assert program.ask(OpenChannel(b"x" * 257, ALL)) == CsError.INVALID_PARAM
+        assert client.ask(changed) in (CsError.INVALID_PARAM, CsError.EXIST, Done())
+    assert client.ask(data[:-1]) == CsError.INVALID_PARAM
+    assert client.ask(OpenChannel(b"x" * 257, ALL)) == CsError.INVALID_PARAM
 
 
 def test_d_evt_5_d_evt_12_event_carries_sender_and_respects_policy(
     cluster: Cluster,
 ) -> None:
     ann, bob = cluster.connect(1, pid=7), cluster.connect(2, uid=1002)
-    at = channel(ann, policy=EVERYBODY_RECEIVES)
+    handle = channel(ann, policy=EVERYBODY_RECEIVES)
     assert bob.ask(OpenChannel(b"x", PUBLISHER)) == CsError.ACCESS
     reader = bob.open(OpenChannel(b"x", SUBSCRIBER))
     bob.ask(Subscribe(reader, 1, ANYTHING))
-    ann.ask(Publish(at, (b"p",), b"not wanted", retention=SECOND))
+    ann.ask(Publish(handle, (b"p",), b"not wanted", retention=SECOND))
     assert received(bob) == []
     bob.ask(Subscribe(reader, 2, ANYTHING, (Entry(0, uid=1001),)))
-    (notice,) = bob.told()
-    assert notice.event.sender == ann.principal._replace(pid=0)
-    assert notice.event.published == cluster.now
-    ann.ask(Publish(at, (b"p",), b"secret", audience=(Entry(0, is_same=True),), retention=SECOND))
+    (notification,) = bob.take_notifications()
+    assert notification.event.sender == ann.principal._replace(pid=0)
+    assert notification.event.published == cluster.now
+    ann.ask(
+        Publish(handle, (b"p",), b"secret", audience=(Entry(0, is_same=True),), retention=SECOND)
+    )
     bob.ask(Subscribe(reader, 3, ANYTHING, ANYBODY))
     assert received(bob) == []
 
@@ -311,30 +319,30 @@ def test_d_evt_8_clearing_foreign_event_needs_manage(
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     policy = Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~128, everybody=True)
-    at, other = channel(ann, policy=policy), channel(bob)
-    mine = ann.ask(Publish(at, (b"p",), retention=SECOND)).event
+    handle, other = channel(ann, policy=policy), channel(bob)
+    mine = ann.ask(Publish(handle, (b"p",), retention=SECOND)).event
     yours = bob.ask(Publish(other, (b"p",), retention=SECOND)).event
     assert bob.ask(ClearRetention(other, mine)) == CsError.ACCESS
     elsewhere = channel(bob, b"y")
     assert bob.ask(ClearRetention(elsewhere, yours)) == CsError.NOT_EXIST
     assert bob.ask(ClearRetention(other, yours)) == Done()
-    assert ann.ask(ClearRetention(at, mine)) == Done()
+    assert ann.ask(ClearRetention(handle, mine)) == Done()
 
 
 def test_retained_event_quota_is_enforced_and_released() -> None:
     limits = list(LIMITS)
     limits[Quota.RETAINED_EVENTS] = Limit(2, 3)
     cluster = Cluster(Settings(limits=tuple(limits)))
-    program = cluster.connect()
-    at = channel(program)
+    client = cluster.connect()
+    handle = channel(client)
     for _ in range(2):
-        program.ask(Publish(at, (b"p",), retention=SECOND))
-    assert program.ask(Publish(at, (b"p",), retention=SECOND)) == CsError.NO_RESOURCES
+        client.ask(Publish(handle, (b"p",), retention=SECOND))
+    assert client.ask(Publish(handle, (b"p",), retention=SECOND)) == CsError.NO_RESOURCES
     cluster.wait(1)
-    program.ask(Publish(at, (b"p",), retention=SECOND))
-    program.ask(Unlink(Kind.CHANNEL, b"x"))
-    program.ask(Publish(at, (b"p",), retention=SECOND))
-    program.exit()
+    client.ask(Publish(handle, (b"p",), retention=SECOND))
+    client.ask(Unlink(Kind.CHANNEL, b"x"))
+    client.ask(Publish(handle, (b"p",), retention=SECOND))
+    client.exit()
     assert (None, Quota.RETAINED_EVENTS, 0) not in cluster.states[0].context.used
     cluster.check()
 
@@ -343,16 +351,18 @@ def test_state_transfer_reports_lost_events(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     subscriber(one)
     handle = subscriber(two)
-    *_, notice = cluster.states[0].catch_up(2)
-    assert isinstance(notice, Notification)
-    assert notice == Notification(two.ident, EventDelivered(handle, 1, notice.value.event))
-    assert notice.value.event.ident == LOST
+    *_, notification = cluster.states[0].catch_up(2)
+    assert isinstance(notification, Notification)
+    assert notification == Notification(
+        two.ident, EventDelivered(handle, 1, notification.value.event)
+    )
+    assert notification.value.event.ident == LOST
 
 
 @pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_HANDLE_MAX])
 def test_subscriptions_per_handle_are_limited(cluster: Cluster, count: int) -> None:
-    program = cluster.connect()
-    at = channel(program)
+    client = cluster.connect()
+    handle = channel(client)
     for ident in range(count):
-        assert program.ask(Subscribe(at, ident, ANYTHING)) == Done()
-    assert program.ask(Subscribe(at, count, ANYTHING)) == CsError.NO_RESOURCES
+        assert client.ask(Subscribe(handle, ident, ANYTHING)) == Done()
+    assert client.ask(Subscribe(handle, count, ANYTHING)) == CsError.NO_RESOURCES

@@ -8,9 +8,16 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster, Program
+from tests.ais.services.cluster import Client, Cluster
 from tests.ais.services.samples import mutated
-from tests.ais.services.test_random import FEW, OPENING, Knowledge, check_limits, check_locks
+from tests.ais.services.test_random import (
+    OPEN_REQUESTS,
+    SMALL_LIMITS,
+    RequestGenerator,
+    check_limits,
+    check_locks,
+)
+from tests.support.cases import in_one_test
 from unisono.ais._services.state import State
 from unisono.ais._wire.messages import encode_message
 from unisono.ais._wire.objects import Settings
@@ -22,41 +29,49 @@ VARIANTS = 5
 """The number of mutations of each request."""
 
 
-def ask(program: Program, known: Knowledge, request: Any, body: bytes) -> None:
-    sequence = program.send(body)
-    assert sequence in program.responses or sequence in pending(program)
-    known.learn(request, program.response(sequence))
+def ask(client: Client, known: RequestGenerator, request: Any, body: bytes) -> None:
+    sequence = client.send(body)
+    assert sequence in client.responses or sequence in pending(client)
+    known.learn(request, client.response(sequence))
 
 
-def pending(program: Program) -> Any:
-    connection = program.cluster.states[0].connections.get(program.ident)
+def pending(client: Client) -> Any:
+    connection = client.cluster.states[0].connections.get(client.ident)
     return connection.pending if connection else ()
 
 
 def attack(kind: Any, seed: str, count: int) -> None:
     """Send `count` mutated requests of one type, determined by `seed`."""
     random = Random(seed)
-    cluster = Cluster(Settings(limits=FEW))
-    programs = {
-        cluster.connect(node, uid): Knowledge(random) for node, uid in ((1, 1001), (2, 1002))
+    cluster = Cluster(Settings(limits=SMALL_LIMITS))
+    clients = {
+        cluster.connect(node, uid): RequestGenerator(random) for node, uid in ((1, 1001), (2, 1002))
     }
-    for program, known in programs.items():
-        for request in OPENING:
-            ask(program, known, request, encode_message(request))
+    for client, known in clients.items():
+        for request in OPEN_REQUESTS:
+            ask(client, known, request, encode_message(request))
     for _ in range(count // VARIANTS):
-        program = random.choice(list(programs))
-        known = programs[program]
-        request = known.request_of(kind, cluster.now, program.sequence)
+        client = random.choice(list(clients))
+        known = clients[client]
+        request = known.request_of(kind, cluster.now, client.sequence)
         message = encode_message(request)
         for _ in range(VARIANTS):
-            ask(program, known, request, mutated(message, random))
+            ask(client, known, request, mutated(message, random))
     cluster.check()
     check_limits(cluster.states[0])
     check_locks(cluster.states[0])
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(100_000, marks=pytest.mark.slow)])
+@in_one_test("kind", KINDS)
+def test_at_50_mutated_requests_keep_replicas_equal_and_within_quota(kind: Any) -> None:
+    attack(kind, kind.__name__, 20)
+
+
+@pytest.mark.parametrize(
+    "count",
+    [pytest.param(100, marks=pytest.mark.long), pytest.param(100_000, marks=pytest.mark.slow)],
+)
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_at_50_mutated_requests_keep_replicas_equal_and_within_quota(kind: Any, count: int) -> None:
+def test_at_50_many_mutated_requests_keep_replicas_equal(kind: Any, count: int) -> None:
     for start in range(0, count, BLOCK):
         attack(kind, f"{kind.__name__} {start}", min(BLOCK, count))

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster, Program
+from tests.ais.services.cluster import Client, Cluster
+from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
@@ -36,46 +37,48 @@ PR, EX = LockMode.SHARED, LockMode.EXCLUSIVE
 NO_QUEUE, ORPHAN = LockFlag.NO_QUEUE, LockFlag.ORPHAN
 
 
-def resource(program: Program, name: bytes = b"x", **more: Any) -> int:
-    return program.open(OpenResource(name, creates=True, **more))
+def resource(client: Client, name: bytes = b"x", **more: Any) -> int:
+    return client.open(OpenResource(name, creates=True, **more))
 
 
-def lock(program: Program, handle: int, mode: LockMode = EX, flags: int = 0, **more: Any) -> int:
+def lock(client: Client, handle: int, mode: LockMode = EX, flags: int = 0, **more: Any) -> int:
     """Acquire a lock that must be granted immediately, and return its ID."""
-    locked = program.ask(Lock(handle, mode, flags, **more))
+    locked = client.ask(Lock(handle, mode, flags, **more))
     assert locked == Locked(locked.lock, LockStatus.GRANTED)
     return int(locked.lock)
 
 
-def status(program: Program, sequence: int) -> Any:
-    response = program.response(sequence)
+def status(client: Client, sequence: int) -> Any:
+    response = client.response(sequence)
     return response.status if isinstance(response, Locked) else response
 
 
 def test_invalid_lock_requests_return_error_codes(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = resource(program)
+    client = cluster.connect()
+    handle = resource(client)
     for request, code in (
         (OpenResource(b"y"), CsError.NOT_EXIST),
         (OpenResource(b"y", True, timeout=0), CsError.TIMEOUT),
-        (Lock(at, EX, 4), CsError.BAD_FLAGS),
-        (Lock(at, EX, timeout=0), CsError.TIMEOUT),
+        (Lock(handle, EX, 4), CsError.BAD_FLAGS),
+        (Lock(handle, EX, timeout=0), CsError.TIMEOUT),
         (Lock(1, EX), CsError.BAD_HANDLE),
         (Purge(1), CsError.BAD_HANDLE),
         (Cancel(1), CsError.NOT_EXIST),
         (Unlink(Kind.RESOURCE, b"x"), CsError.NOT_SUPPORTED),
     ):
-        assert program.ask(request) == code, request
-    assert program.ask(Unlock(lock(program, at), 0)) == CsError.TIMEOUT
+        assert client.ask(request) == code, request
+    assert client.ask(Unlock(lock(client, handle), 0)) == CsError.TIMEOUT
 
 
 def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2, pid=7, groups=(5,))
-    at, other = resource(one), resource(two)
-    held = lock(one, at)
+    handle, other = resource(one), resource(two)
+    held = lock(one, handle)
     assert two.ask(Lock(other, EX, NO_QUEUE)) == Locked(0, LockStatus.NOT_QUEUED)
     waiting = two.send(Lock(other, EX, signal=42))
-    assert one.told() == [LockWanted(held, EX, EX, 42, two.principal._replace(groups=()))]
+    assert one.take_notifications() == [
+        LockWanted(held, EX, EX, 42, two.principal._replace(groups=()))
+    ]
     assert two.response(waiting) is None
     assert one.ask(Unlock(held)) == Done()
     assert status(two, waiting) == LockStatus.GRANTED
@@ -96,13 +99,13 @@ def test_lck_3_orphan_lock_stays_until_purged(cluster: Cluster) -> None:
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(2)
     lock(one, resource(one), EX, ORPHAN)
     one.exit()
-    at = resource(two)
-    assert two.ask(Lock(at, PR, ORPHAN)) == Locked(0, LockStatus.ORPHANED)
-    waiting = two.send(Lock(at, PR))
+    handle = resource(two)
+    assert two.ask(Lock(handle, PR, ORPHAN)) == Locked(0, LockStatus.ORPHANED)
+    waiting = two.send(Lock(handle, PR))
     assert status(two, waiting) is None
     assert three.ask(Purge(resource(three))) == Done(1)
     assert status(two, waiting) == LockStatus.GRANTED
-    assert two.told() == []
+    assert two.take_notifications() == []
 
 
 @pytest.mark.parametrize("mode", [EX, PR])
@@ -121,20 +124,20 @@ def test_ungranted_lock_leaves_no_orphan(cluster: Cluster, mode: LockMode) -> No
     assert survivor.ask(Lock(resource(survivor), EX, ORPHAN)).status == LockStatus.GRANTED
 
 
-@pytest.mark.parametrize("has_heard", [False, True])
+@pytest.mark.parametrize("is_acknowledged", [False, True])
 def test_unacknowledged_orphan_does_not_block_its_own_process(
-    cluster: Cluster, has_heard: bool
+    cluster: Cluster, is_acknowledged: bool
 ) -> None:
     other, process = cluster.connect(2), {"pid": 7, "process": 70}
-    at = resource(other)
+    handle = resource(other)
     before = cluster.connect(**process)
     lock(before, resource(before), EX, ORPHAN)
-    if has_heard:
+    if is_acknowledged:
         resource(before)  # the next request acknowledges the grant
     cluster.restart(1)
-    assert other.ask(Lock(at, EX, ORPHAN)).status == LockStatus.ORPHANED
+    assert other.ask(Lock(handle, EX, ORPHAN)).status == LockStatus.ORPHANED
     again = cluster.connect(**process)
-    expected = LockStatus.ORPHANED if has_heard else LockStatus.GRANTED
+    expected = LockStatus.ORPHANED if is_acknowledged else LockStatus.GRANTED
     assert again.ask(Lock(resource(again), EX, ORPHAN)).status == expected
 
 
@@ -144,34 +147,34 @@ def test_purging_foreign_orphan_needs_manage(cluster: Cluster) -> None:
     lock(ann, resource(ann, policy=everybody), EX, ORPHAN)
     ann.exit()
     assert bob.ask(Purge(resource(bob))) == CsError.ACCESS
-    at = resource(root)
-    assert root.ask(Purge(at)) == CsError.ACCESS
-    assert root.ask(Purge(at, as_admin=True)) == Done(1)
+    handle = resource(root)
+    assert root.ask(Purge(handle)) == CsError.ACCESS
+    assert root.ask(Purge(handle, as_admin=True)) == Done(1)
 
 
 def test_lck_4_relocking_reports_duplicate_or_deadlock(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = resource(program)
-    held = lock(program, at)
-    assert program.ask(Lock(at, EX)) == Locked(0, LockStatus.DUPLICATE_EXCLUSIVE)
-    assert program.ask(Lock(at, PR)) == Locked(0, LockStatus.DEADLOCK)
-    program.ask(Unlock(held))
-    assert lock(program, at, PR) != lock(program, at, PR)
-    assert program.ask(Lock(at, EX)) == Locked(0, LockStatus.DEADLOCK)
+    client = cluster.connect()
+    handle = resource(client)
+    held = lock(client, handle)
+    assert client.ask(Lock(handle, EX)) == Locked(0, LockStatus.DUPLICATE_EXCLUSIVE)
+    assert client.ask(Lock(handle, PR)) == Locked(0, LockStatus.DEADLOCK)
+    client.ask(Unlock(held))
+    assert lock(client, handle, PR) != lock(client, handle, PR)
+    assert client.ask(Lock(handle, EX)) == Locked(0, LockStatus.DEADLOCK)
 
 
 def test_d_lck_6_lck_5_request_that_closes_cycle_is_refused(
     cluster: Cluster,
 ) -> None:
-    programs = [cluster.connect(node) for node in (1, 2, 3)]
+    clients = [cluster.connect(node) for node in (1, 2, 3)]
     names = b"x", b"y", b"z"
-    for program, name in zip(programs, names, strict=True):
-        lock(program, resource(program, name))
+    for client, name in zip(clients, names, strict=True):
+        lock(client, resource(client, name))
     waiting = [
-        program.send(Lock(resource(program, name), EX))
-        for program, name in zip(programs, (b"y", b"z", b"x"), strict=True)
+        client.send(Lock(resource(client, name), EX))
+        for client, name in zip(clients, (b"y", b"z", b"x"), strict=True)
     ]
-    responses = [status(*each) for each in zip(programs, waiting, strict=True)]
+    responses = [status(*item) for item in zip(clients, waiting, strict=True)]
     assert responses == [None, None, LockStatus.DEADLOCK]
 
 
@@ -198,8 +201,8 @@ def test_deadlock_detection_can_be_disabled() -> None:
 
 def test_requests_of_one_connection_are_granted_in_order(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
-    held, at = lock(one, resource(one)), resource(two)
-    first, second = two.send(Lock(at, EX)), two.send(Lock(at, EX))
+    held, handle = lock(one, resource(one)), resource(two)
+    first, second = two.send(Lock(handle, EX)), two.send(Lock(handle, EX))
     one.ask(Unlock(held))
     assert status(two, second) is None
     two.ask(Unlock(two.response(first).lock))
@@ -210,12 +213,12 @@ def test_lck_6_shared_request_queues_behind_exclusive_waiter(
     cluster: Cluster,
 ) -> None:
     one, two, three = (cluster.connect(node) for node in (1, 2, 3))
-    at = resource(one)
-    held = lock(one, at, PR)
+    handle = resource(one)
+    held = lock(one, handle, PR)
     writer = two.send(Lock(resource(two), EX))
     reader = three.send(Lock(resource(three), PR))
     assert status(three, reader) is None
-    again = lock(one, at, PR)  # a holder may overtake the waiters
+    again = lock(one, handle, PR)  # a holder may overtake the waiters
     one.ask(Unlock(held))
     one.ask(Unlock(again))
     assert (status(two, writer), status(three, reader)) == (LockStatus.GRANTED, None)
@@ -223,10 +226,9 @@ def test_lck_6_shared_request_queues_behind_exclusive_waiter(
     assert status(three, reader) == LockStatus.GRANTED
 
 
-@pytest.mark.parametrize("order", list(permutations(("unlock", "time", "cancel", "death"))))
-def test_d_lck_2_lck_7_first_of_racing_events_decides(
-    cluster: Cluster, order: tuple[str, ...]
-) -> None:
+@in_one_test("order", permutations(("unlock", "time", "cancel", "death")))
+def test_d_lck_2_lck_7_first_of_racing_events_decides(order: tuple[str, ...]) -> None:
+    cluster = Cluster()
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(3)
     held = lock(one, resource(one))
     waiting = two.send(Lock(resource(two), EX, timeout=SECOND))
@@ -245,6 +247,7 @@ def test_d_lck_2_lck_7_first_of_racing_events_decides(
     }[order[0]]  # fmt: skip
     assert status(two, waiting) == first
     assert status(three, next_one) == (None if first == LockStatus.GRANTED else LockStatus.GRANTED)
+    cluster.check()
 
 
 def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
@@ -252,8 +255,8 @@ def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
     limits[Quota.LOCKS] = Limit(3, 5)
     cluster = Cluster(Settings(limits=tuple(limits)))
     one, two = cluster.connect(), cluster.connect()
-    at, other = resource(one), resource(two)
-    held = lock(one, at)
+    handle, other = resource(one), resource(two)
+    held = lock(one, handle)
     for _ in range(10):
         two.send(Lock(other, EX, timeout=SECOND))
         cluster.wait(1)
@@ -267,27 +270,27 @@ def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
 
 def test_d_lck_1_d_lck_5_foreign_lock_cannot_be_released(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
-    at = resource(one)
-    held = lock(one, at, EX, ORPHAN)
+    handle = resource(one)
+    held = lock(one, handle, EX, ORPHAN)
     resource(two)
     assert two.ask(Unlock(held)) == CsError.BAD_HANDLE
-    assert two.ask(Lock(at, EX)) == CsError.BAD_HANDLE
+    assert two.ask(Lock(handle, EX)) == CsError.BAD_HANDLE
     assert one.ask(Unlock(held + 100)) == CsError.BAD_HANDLE
-    one.ask(Close(at))
+    one.ask(Close(handle))
     assert one.ask(Unlock(held)) == CsError.BAD_HANDLE
-    at = resource(one)
-    assert one.ask(Purge(at)) == Done(1)
-    held = lock(one, at)
+    handle = resource(one)
+    assert one.ask(Purge(handle)) == Done(1)
+    held = lock(one, handle)
     assert one.ask(Unlock(held)) == Done()
     assert one.ask(Unlock(held)) == CsError.BAD_HANDLE
 
 
 def test_unused_resource_is_deleted(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
-    at, other = resource(one), resource(two)
-    lock(one, at)
+    handle, other = resource(one), resource(two)
+    lock(one, handle)
     waiting = two.send(Lock(other, EX))
     two.ask(Close(other))
     assert two.response(waiting) == CsError.BAD_HANDLE
-    one.ask(Close(at))
+    one.ask(Close(handle))
     assert two.ask(OpenResource(b"x")) == CsError.NOT_EXIST

@@ -1,6 +1,6 @@
 """Tests for the visibility and pagination of object listings."""
 
-from tests.ais.services.cluster import Cluster, Program
+from tests.ais.services.cluster import Client, Cluster
 from unisono.ais._limits import (
     AIS_ENTRY_NAMES_BYTES_MAX,
     AIS_LIST_PAGE_SIZE,
@@ -22,8 +22,8 @@ def test_listing_requires_status_permission(
     ann.open(OpenChannel(b"b", 7))
     bob.open(OpenChannel(b"c", 7))
 
-    def names(program: Program, request: ListObjects) -> list[bytes]:
-        return [each.name for each in program.ask(request).objects]
+    def names(client: Client, request: ListObjects) -> list[bytes]:
+        return [item.name for item in client.ask(request).objects]
 
     wanted = ListObjects(Kind.CHANNEL)
     assert names(ann, wanted) == [b"a", b"b"]
@@ -44,7 +44,7 @@ def test_listing_with_long_policies_is_paginated(cluster: Cluster) -> None:
     parts, last = [], 0
     while last or not parts:
         found = ann.ask(ListObjects(Kind.CHANNEL, last))
-        parts.append([each.name for each in found.objects])
+        parts.append([item.name for item in found.objects])
         last = found.last
     assert [name for part in parts for name in part] == [b"%d" % n for n in range(10, 40)]
     assert len(parts) > 1

@@ -10,7 +10,7 @@ SEEDS = 200
 """The number of seeds to try. Most mutants fail at once; the hardest needs seed 112."""
 
 
-def is_noticed(mutant: Mutant) -> bool:
+def is_detected(mutant: Mutant) -> bool:
     """Return True if any randomised test fails with the mutant in place."""
     with mutant.applied():
         for seed in range(SEEDS):
@@ -29,4 +29,4 @@ def is_noticed(mutant: Mutant) -> bool:
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", AIS, ids=[mutant.name for mutant in AIS])
 def test_mutant_is_detected(mutant: Mutant) -> None:
-    assert is_noticed(mutant)
+    assert is_detected(mutant)

@@ -218,7 +218,7 @@ def test_narrowed_policy_closes_handles(cluster: Cluster) -> None:
         True, b"entry 1 grants READ"
     )
     ann.ask(SetPolicy(Kind.CHECKPOINT, b"x", SAME_CREDENTIALS))
-    (closed,) = bob.told()
+    (closed,) = bob.take_notifications()
     assert isinstance(closed, Closed)
     assert closed.handle == handle
     verdict = ann.ask(CheckAccess(Kind.CHECKPOINT, b"x", bob.principal, Right.READ))
@@ -242,7 +242,7 @@ def test_permissive_mode_only_audits_denials() -> None:
     handle = bob.open(opened())
     assert cluster.audit[-1].is_denied
     cluster.order(OperationType.SETTINGS, encode(Settings, Settings(version=1)))
-    assert [each.handle for each in bob.told()] == [handle]
+    assert [item.handle for item in bob.take_notifications()] == [handle]
     assert bob.ask(Overwrite(handle, b"", b"his")) == CsError.BAD_HANDLE
     ann.open(opened())
     cluster.check()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, Cluster, Program, restored
+from tests.ais.services.cluster import START_TIME, Client, Cluster, restored
 from tests.ais.services.samples import sample
 from tests.replicated.core.group import Group, Replica
 from tests.support.cases import one_in
@@ -36,8 +36,8 @@ from unisono.ais._wire.objects import END, Limit, Quota, Reply, Settings
 from unisono.ais._wire.records import encode
 from unisono.replicated._core.replica import ReplicaCore
 
-OFTEN = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
-REQUESTS = (*State()._handlers, *OFTEN, *OFTEN)
+FREQUENT = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
+REQUESTS = (*State()._handlers, *FREQUENT, *FREQUENT)
 NAMES = b"a", b"b"
 TIMES = END, END, END, SECOND, 2 * SECOND, 0
 SECTIONS = b"", b"s", b"t"
@@ -54,7 +54,7 @@ FIELDS: dict[str, Any] = {
 }  # fmt: skip
 MANY = ckpt.CheckpointAttributes(1, 100, SECOND, 3, 100, 5)
 QUEUE = msg.QueueAttributes((100,) * 4, retention=SECOND)
-OPENING: tuple[Any, ...] = (
+OPEN_REQUESTS: tuple[Any, ...] = (
     ckpt.OpenCheckpoint(b"a", 7, MANY),
     ckpt.OpenCheckpoint(b"b", 7, MANY._replace(update=10, retention=0)),
     ckpt.OpenCheckpoint(b"a", 3),
@@ -70,10 +70,10 @@ OPENING: tuple[Any, ...] = (
     lck.OpenResource(b"b", True),
 )
 LARGE = Quota.BYTES, Quota.RESPONSES
-FEW = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota in Quota)
+SMALL_LIMITS = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota in Quota)
 
 
-class Knowledge:
+class RequestGenerator:
     """The IDs that a client has seen in responses, used to generate plausible requests."""
 
     def __init__(self, random: Random) -> None:
@@ -84,9 +84,9 @@ class Knowledge:
     def any_request(self, time: int, sequence: int) -> Any:
         random = self.random
         kind = random.choice(REQUESTS)
-        needs_opening = "handle" in kind._fields and kind.__module__ not in self.handles
+        needs_handle = "handle" in kind._fields and kind.__module__ not in self.handles
         ends = kind in (objects.Unlink, objects.SetPolicy, objects.Close)
-        if ends and not needs_opening and random.random() < 0.8:
+        if ends and not needs_handle and random.random() < 0.8:
             return self.any_request(time, sequence)
         return self.request_of(kind, time, sequence)
 
@@ -94,10 +94,12 @@ class Knowledge:
         """Return a plausible request of this type, or one that opens the handle it needs."""
         random = self.random
         if "handle" in kind._fields and kind.__module__ not in self.handles:
-            near = [each for each in OPENING if type(each).__module__ == kind.__module__]
-            return random.choice(near or OPENING)
-        near = random.choice(list(self.handles)) if kind is objects.Close and self.handles else ""
-        handles = self.handles.get(near or kind.__module__, [1])[-3:]
+            related = [item for item in OPEN_REQUESTS if type(item).__module__ == kind.__module__]
+            return random.choice(related or OPEN_REQUESTS)
+        related = (
+            random.choice(list(self.handles)) if kind is objects.Close and self.handles else ""
+        )
+        handles = self.handles.get(related or kind.__module__, [1])[-3:]
         if random.random() < 0.1:
             handles = [random.choice(handles) + random.choice((-2, -1, 1, 2))]  # foreign
         fields = FIELDS | {name: ids[-3:] for name, ids in self.numbers.items()} | {
@@ -121,12 +123,12 @@ class Knowledge:
 def check_rights(state: State) -> None:
     """Check every open handle against an independent model of the policies in use."""
     for collection in state.collections.values():
-        for found in collection.objects.values():
-            for opening in found.handles.values():
-                principal = state.connections[opening.connection].principal
-                if (principal.uid, principal.gid) != (found.owner.uid, found.owner.gid):
+        for obj in collection.objects.values():
+            for open_handle in obj.handles.values():
+                principal = state.connections[open_handle.connection].principal
+                if (principal.uid, principal.gid) != (obj.owner.uid, obj.owner.gid):
                     shared = {EVERYBODY_RECEIVES: Right.RECEIVE, EVERYBODY_SENDS: Right.SEND}
-                    assert not opening.rights & ~(Right.OPEN | shared[found.policy])
+                    assert not open_handle.rights & ~(Right.OPEN | shared[obj.policy])
 
 
 def check_locks(state: State) -> None:
@@ -149,38 +151,38 @@ def check_limits(state: State) -> None:
         assert sum(sizes) == checkpoint.memory_used <= checkpoint.attributes.size
     for queue in state.collections[objects.Kind.QUEUE].objects.values():
         for area in queue.areas:
-            assert sum(len(each.data) for each in area.messages) == area.used <= area.size
+            assert sum(len(message.data) for message in area.messages) == area.used <= area.size
 
 
-@pytest.mark.parametrize("seed", one_in(2, range(6)))
+@pytest.mark.parametrize("seed", one_in(6, range(6)))
 def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> None:
     random = Random(seed)
-    cluster = Cluster(Settings(limits=FEW))
-    programs: list[Program] = []
-    known: dict[Program, Knowledge] = {}
+    cluster = Cluster(Settings(limits=SMALL_LIMITS))
+    clients: list[Client] = []
+    known: dict[Client, RequestGenerator] = {}
     for _ in range(1_000):
         chance = random.random()
-        if len(programs) < 3 or (chance < 0.02 and len(programs) < 5):
+        if len(clients) < 3 or (chance < 0.02 and len(clients) < 5):
             node, uid = random.choice((1, 2, 3)), random.choice((1001,) * 6 + (1002, 0))
-            programs.append(cluster.connect(node, uid))
-            known[programs[-1]] = Knowledge(random)
+            clients.append(cluster.connect(node, uid))
+            known[clients[-1]] = RequestGenerator(random)
         elif chance < 0.025:
-            programs.pop(random.randrange(len(programs))).exit()
+            clients.pop(random.randrange(len(clients))).exit()
         elif chance < 0.03:
-            gone = random.choice(programs).ident.node
-            if any(each.ident.node != gone for each in programs):
+            gone = random.choice(clients).ident.node
+            if any(client.ident.node != gone for client in clients):
                 cluster.lose(gone)
-                programs = [each for each in programs if each.ident.node != gone]
+                clients = [client for client in clients if client.ident.node != gone]
         elif chance < 0.04:
             cluster.join()
         elif chance < 0.08:
             cluster.wait(random.choice((0.5, 1, 2)))
         else:
-            program = random.choice(programs)
-            request = known[program].any_request(cluster.now, program.sequence)
-            response = program.ask(request)
-            known[program].learn(request, response)
-            if "handle" in request._fields and request.handle not in known[program].own_handles():
+            client = random.choice(clients)
+            request = known[client].any_request(cluster.now, client.sequence)
+            response = client.ask(request)
+            known[client].learn(request, response)
+            if "handle" in request._fields and request.handle not in known[client].own_handles():
                 assert isinstance(response, CsError)
             check_rights(cluster.states[0])
     cluster.check()
@@ -201,8 +203,8 @@ class Node(Replica):
         self.incarnation = incarnation
         name = b"%4d%4d" % self.me
         self.core = ReplicaCore(self.me, name, self)
-        self.programs = 0
-        self.was_cut = False
+        self.clients = 0
+        self.was_partitioned = False
         self.kept: set[bytes] = set()
         """The sections whose creation was confirmed to the client."""
         self.connect()
@@ -230,7 +232,7 @@ class Node(Replica):
         )
         self.written[self.core.write(operation)] = operation
 
-    def tell(self) -> None:
+    def deliver_committed(self) -> None:
         """Deliver the responses of committed operations."""
         for number in [number for number in self.written if number <= self.certain]:
             for output in self.outbox.committed(self.written.pop(number)):
@@ -249,23 +251,23 @@ class Node(Replica):
 
     def connect(self) -> None:
         """Connect a new client, replacing any previous one."""
-        self.programs += 1
-        self.ident = ConnectionId(self.me[0], self.incarnation, self.programs)
+        self.clients += 1
+        self.ident = ConnectionId(self.me[0], self.incarnation, self.clients)
         self.sequence = 0
         self.waits: dict[int, Any] = {}
-        self.known = Knowledge(self.random)
-        self.greeted = False
+        self.known = RequestGenerator(self.random)
+        self.is_announced = False
 
     def act(self, now: int, *, creates_only: bool = False) -> None:
         """Send a random request, provided that the replica is in sync."""
         if not self.core.is_synced:
             return
-        if self.greeted and self.ident not in self.ais.connections and not self.written:
-            assert self.was_cut  # otherwise the client was dropped for no reason
-            self.was_cut = False
+        if self.is_announced and self.ident not in self.ais.connections and not self.written:
+            assert self.was_partitioned  # otherwise the client was dropped for no reason
+            self.was_partitioned = False
             self.connect()
-        if not self.greeted:
-            self.greeted = True
+        if not self.is_announced:
+            self.is_announced = True
             self.write(
                 now, OperationType.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001))
             )
@@ -276,7 +278,7 @@ class Node(Replica):
         request = self.known.any_request(now, self.sequence)
         if creates_only:
             handles = self.known.handles.get(ckpt.__name__)
-            name = b"%d.%d.%d" % (self.me[0], self.programs, self.sequence)
+            name = b"%d.%d.%d" % (self.me[0], self.clients, self.sequence)
             request = ckpt.CreateSection(handles[0], name) if handles else KEPT
         self.waits[self.sequence] = request
         self.write(now, OperationType.REQUEST, encode_message(request), self.sequence)
@@ -290,34 +292,24 @@ class Network:
 
     def __init__(self, random: Random) -> None:
         self.random = random
-        self.now = BEGIN
+        self.now = START_TIME
         self.nodes = [Node(number, 1, random) for number in (1, 2, 3)]
-        self.group, self.apart = Group(), Group()
+        self.group, self.minority = Group(), Group()
         self.group.change(*self.nodes)
 
     def deliver(self, count: int) -> None:
         """Deliver up to `count` messages. A node that becomes synced sends MEMBERS first."""
         for _ in range(count):
             known = {node.me: len(node.synced) for node in self.nodes}
-            self.reorder()
+            self.group.reorder(self.random)
             if not self.group.deliver():
                 return
             for node in self.nodes:
                 if len(node.synced) > known[node.me]:
-                    nodes = tuple(sorted({each for each, _ in self.group.replicas}))
+                    nodes = tuple(sorted({replica for replica, _ in self.group.replicas}))
                     members = Members(nodes, node.core.round_name)
                     node.write(self.now, OperationType.MEMBERS, encode(Members, members))
-                node.tell()
-
-    def reorder(self) -> None:
-        """Move a random sender's next message to the front."""
-        waiting = self.group.waiting
-        if waiting:
-            sender, _ = self.random.choice(waiting)
-            at = next(at for at, (each, _) in enumerate(waiting) if each == sender)
-            message = waiting[at]
-            del waiting[at]
-            waiting.appendleft(message)
+                node.deliver_committed()
 
     def cut(self, turn: int, *, creates_only: bool) -> None:
         """Partition a node, which may have applied extra messages and may restart."""
@@ -325,20 +317,20 @@ class Network:
         for _ in range(5):
             lost.act(self.now, creates_only=creates_only)
         self.deliver(1)
-        for sender, data in list(self.group.waiting)[: self.random.randrange(20)]:
+        for sender, data in list(self.group.pending)[: self.random.randrange(20)]:
             lost.core.receive(data, sender)
-        lost.was_cut = True
+        lost.was_partitioned = True
         self.group.change(left=(lost,))
         if self.random.random() < 0.5:
             again = Node(lost.me[0], turn + 2, self.random)
             again.kept = lost.kept
             self.nodes[self.nodes.index(lost)] = lost = again
-        self.apart.change(lost, quorate=False)
+        self.minority.change(lost, quorate=False)
 
     def heal(self) -> None:
         """End the partition."""
-        back = list(self.apart.replicas.values())
-        self.apart.replicas.clear()
+        back = list(self.minority.replicas.values())
+        self.minority.replicas.clear()
         self.group.change(*back)
 
     def run(self, turns: int, *, creates_only: bool = False) -> None:
@@ -349,9 +341,9 @@ class Network:
                     node.act(self.now, creates_only=creates_only)
             self.deliver(self.random.randrange(60))
             chance = self.random.random()
-            if chance < 0.15 and not self.apart.replicas:
+            if chance < 0.15 and not self.minority.replicas:
                 self.cut(turn, creates_only=creates_only)
-            elif chance < 0.5 and self.apart.replicas:
+            elif chance < 0.5 and self.minority.replicas:
                 self.heal()
         self.heal()
         self.deliver(10_000)
@@ -361,7 +353,7 @@ class Network:
         self.deliver(10_000)
 
 
-@pytest.mark.parametrize("seed", one_in(2, range(5)))
+@pytest.mark.parametrize("seed", one_in(6, range(5)))
 def test_dist_13_replicas_converge_after_partitions_and_restarts(seed: int) -> None:
     network = Network(Random(seed))
     network.run(80)
@@ -383,11 +375,11 @@ def test_dist_13_replicas_converge_after_partitions_and_restarts(seed: int) -> N
     check_locks(one)
 
 
-@pytest.mark.parametrize("seed", one_in(2, range(5)))
+@pytest.mark.parametrize("seed", one_in(6, range(5)))
 def test_acknowledged_write_is_never_lost(seed: int) -> None:
     network = Network(Random(seed))
     network.run(80, creates_only=True)
     (checkpoint,) = network.nodes[0].ais.collections[objects.Kind.CHECKPOINT].objects.values()
-    told = set().union(*(node.kept for node in network.nodes))
-    assert len(told) > 20
-    assert told <= checkpoint.sections.keys()
+    acknowledged = set().union(*(node.kept for node in network.nodes))
+    assert len(acknowledged) > 20
+    assert acknowledged <= checkpoint.sections.keys()

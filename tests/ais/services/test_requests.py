@@ -35,12 +35,12 @@ def test_users_are_served_round_robin() -> None:
     queue.add(BOB, Operation(OperationType.REQUEST, ME, 0, 77, body=bytes(100)))
     assert queue.size(ANN) == 10 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
     of_three = 3 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
-    assert [each.sequence for each in queue.take(of_three)] == [0, 77, 1]
-    assert [each.sequence for each in queue.take(1)] == [2]
+    assert [item.sequence for item in queue.take(of_three)] == [0, 77, 1]
+    assert [item.sequence for item in queue.take(1)] == [2]
     assert (queue.size(ANN), queue.size(BOB)) == (7 * (100 + AIS_OPERATION_OVERHEAD_BYTES), 0)
     queue.add(BOB, Operation(OperationType.DISCONNECT, ME, 0))
     assert len(queue.drop_requests()) == 7
-    assert [each.input for each in queue.take(1000)] == [OperationType.DISCONNECT]
+    assert [item.input for item in queue.take(1000)] == [OperationType.DISCONNECT]
     assert not queue
 
 
@@ -62,7 +62,7 @@ def test_packed_batches_are_bounded_and_round_trip() -> None:
     operations = [b"a", b"", bytes(AIS_BATCH_BYTES_MAX), b"b", b"c"]
     messages = list(pack(operations))
     assert len(messages) == 3
-    assert [each for message in messages for each in unpack(message)] == operations
+    assert [item for message in messages for item in unpack(message)] == operations
     for end in range(len(messages[-1])):
         assert len(list(unpack(messages[-1][:end]))) <= 2
 
@@ -76,7 +76,7 @@ def test_query_sees_earlier_write() -> None:
     state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
-    assert [each.sequence for each in written] == [1]
+    assert [item.sequence for item in written] == [1]
     assert not requests.need_tick  # its operation must be sent first
     requests.written(written[0])
     assert requests.take_waiting() == [ME]
@@ -85,7 +85,7 @@ def test_query_sees_earlier_write() -> None:
     (reply,) = requests.dry_run([ME])
     assert isinstance(reply, Reply)
     assert (reply.sequence, reply.response.code) == (2, CsError.OK)
-    assert [each.sequence for each in written] == [1, 3]
+    assert [item.sequence for item in written] == [1, 3]
     requests.end(ME)
     assert requests.size(ANN) == 0
 
@@ -97,14 +97,14 @@ def test_clients_of_one_user_share_query_budget(
     state = State(1)
     requests = Requests(state, lambda _: None, lambda connection: True)
     for number, account in enumerate((ANN, ANN, BOB), 1):
-        program = ConnectionId(1, 1, number)
+        client = ConnectionId(1, 1, number)
         principal = encode(Principal, Principal(1, account[1], 100))
-        state.apply(encode_operation(Operation(OperationType.CONNECT, program, 1, body=principal)))
-        requests.begin(program, account)
+        state.apply(encode_operation(Operation(OperationType.CONNECT, client, 1, body=principal)))
+        requests.begin(client, account)
         for sequence in range(1, 5):
-            requests.add(program, sequence, ASK)
+            requests.add(client, sequence, ASK)
     replies = requests.dry_run(requests.take_waiting())
-    assert [(each.connection.number, each.sequence) for each in replies] == [
+    assert [(reply.connection.number, reply.sequence) for reply in replies] == [
         (1, 1), (1, 2), (3, 1), (3, 2),
     ]  # fmt: skip
 

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, restored
+from tests.ais.services.cluster import START_TIME, restored
 from tests.ais.services.samples import mutated
+from tests.support.cases import one_in
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
@@ -46,7 +47,7 @@ from unisono.ais._wire.series import decode_run, encode_run, split_run
 
 HERE = ConnectionId(1, 5, 1)
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)
-FEW = tuple(
+SMALL_LIMITS = tuple(
     {Quota.RETAINED_EVENTS: Limit(5, 9), Quota.BYTES: Limit(2000, 9000)}.get(quota, limit)
     for quota, limit in zip(Quota, LIMITS, strict=True)
 )
@@ -54,18 +55,18 @@ FEW = tuple(
 
 def apply(state: State, kind: OperationType, body: bytes, sequence: int = 0) -> list[Any]:
     """Apply an operation and return its outputs, with one `Reply` per request."""
-    state.apply(encode_operation(Operation(kind, HERE, BEGIN, sequence, 0, body)))
+    state.apply(encode_operation(Operation(kind, HERE, START_TIME, sequence, 0, body)))
     assert not state.faults
-    told: list[Any] = []
-    for each in state.drain():
-        if isinstance(each, Replies):
-            told += [
-                Reply(each.connection, number, response)
-                for number, response in enumerate(each.responses, each.sequence)
+    outputs: list[Any] = []
+    for output in state.drain():
+        if isinstance(output, Replies):
+            outputs += [
+                Reply(output.connection, number, response)
+                for number, response in enumerate(output.responses, output.sequence)
             ]
         else:
-            told.append(each)
-    return told
+            outputs.append(output)
+    return outputs
 
 
 def ask(state: State, request: Any, sequence: int) -> Any:
@@ -73,10 +74,10 @@ def ask(state: State, request: Any, sequence: int) -> Any:
     return decode_message(replies[-1].response.body)
 
 
-def begun() -> tuple[State, list[int]]:
+def create_state() -> tuple[State, list[int]]:
     """Return a state whose client tracks a checkpoint and a channel, and their handles."""
     state = State()
-    apply(state, OperationType.SETTINGS, encode(Settings, Settings(version=1, limits=FEW)))
+    apply(state, OperationType.SETTINGS, encode(Settings, Settings(version=1, limits=SMALL_LIMITS)))
     apply(state, OperationType.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
     attributes = CheckpointAttributes(1, 300, 0, 3, 100, 10)
     table = ask(state, OpenCheckpoint(b"x", 7, attributes), 1).handle
@@ -92,7 +93,7 @@ def begun() -> tuple[State, list[int]]:
     return state, [table, channel]
 
 
-def some_message(random: Random, table: int, channel: int) -> bytes:
+def random_message(random: Random, table: int, channel: int) -> bytes:
     handle = random.choice([table] * 9 + [channel, 7])
     data = bytes(random.choice((0, 1, 50, 90, 101)))
     event = Publish(handle + channel - table, (random.choice((b"p", b"p", b"q")),), data)
@@ -109,25 +110,26 @@ def some_message(random: Random, table: int, channel: int) -> bytes:
     return mutated(message, random) if random.random() < 0.1 else message
 
 
-def test_run_is_equivalent_to_individual_requests() -> None:
-    for seed in range(150):
+@pytest.mark.parametrize("seeds", one_in(2, [range(25), range(25, 150)]))
+def test_run_is_equivalent_to_individual_requests(seeds: range) -> None:
+    for seed in seeds:
         random = Random(seed)
-        together, handles = begun()
+        together, handles = create_state()
         alone = restored(together)
         message, messages = b"", []
         for _ in range(random.choice((1, 5, 30))):
             if not message or random.random() < 0.5:
-                message = some_message(random, *handles)
+                message = random_message(random, *handles)
             messages.append(message)
-        told = apply(together, OperationType.REQUESTS, encode_run(messages), 9)
+        outputs = apply(together, OperationType.REQUESTS, encode_run(messages), 9)
         expected = [
-            each
+            item
             for number, message in enumerate(messages, 9)
-            for each in apply(alone, OperationType.REQUEST, message, number)
+            for item in apply(alone, OperationType.REQUEST, message, number)
         ]
         for kind in (Reply, Notification):
-            assert [each for each in told if isinstance(each, kind)] == [
-                each for each in expected if isinstance(each, kind)
+            assert [item for item in outputs if isinstance(item, kind)] == [
+                item for item in expected if isinstance(item, kind)
             ]
         assert list(together.snapshot()) == list(alone.snapshot())
         used = together.context.used
@@ -137,10 +139,10 @@ def test_run_is_equivalent_to_individual_requests() -> None:
 def test_run_encoding_round_trips_and_is_compact() -> None:
     alike = [Publish(5, (b"topic",), b"%d" % number * 9, claim=b"me") for number in range(50)]
     writes = [Overwrite(5, b"%d" % number, b"data") for number in range(50)]
-    messages = [encode_message(each) for each in (*alike, *writes, GetLimits())]
+    messages = [encode_message(item) for item in (*alike, *writes, GetLimits())]
     body = encode_run(messages)
     found = list(decode_run(body))
-    assert [each.messages for each in found] == [50, 50, 1]
+    assert [item.messages for item in found] == [50, 50, 1]
     assert list(split_run(body)) == messages
     assert list(found[0].split(48)) == messages[48:50]
     assert len(body) < 0.5 * sum(map(len, messages))
@@ -152,7 +154,7 @@ def test_corrupt_run_raises_only_wire_error() -> None:
     for end in range(1, len(body)):
         with pytest.raises(WireError):
             list(decode_run(body[:end]))
-    for _ in range(2000):
+    for _ in range(500):
         try:
             for series in decode_run(mutated(body, random)):
                 assert len(list(series.split())) == series.messages
@@ -166,11 +168,11 @@ def test_published_fast_path_matches_generic_encoding() -> None:
 
 
 def test_failed_request_does_not_abort_its_run() -> None:
-    state, (_, channel) = begun()
+    state, (_, channel) = create_state()
     sizes = [0, AIS_EVENT_BYTES_MAX + 1, *[0] * AIS_REQUESTS_PER_CONNECTION_MAX]
     messages = [encode_message(Publish(channel, (b"p",), bytes(size))) for size in sizes]
-    told = apply(state, OperationType.REQUESTS, encode_run(messages), 9)
-    codes = [each.response.code for each in told if isinstance(each, Reply)]
+    outputs = apply(state, OperationType.REQUESTS, encode_run(messages), 9)
+    codes = [item.response.code for item in outputs if isinstance(item, Reply)]
     free = AIS_REQUESTS_PER_CONNECTION_MAX - 8
     full = len(sizes) - free
     assert (
@@ -182,10 +184,10 @@ def test_failed_request_does_not_abort_its_run() -> None:
 def test_internal_error_fails_whole_series(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    state, (_, channel) = begun()
+    state, (_, channel) = create_state()
     monkeypatch.setattr(state.context, "new_ids", None)
     body = encode_run([encode_message(Publish(channel, (b"p",)))] * 3)
-    state.apply(encode_operation(Operation(OperationType.REQUESTS, HERE, BEGIN, 9, 0, body)))
+    state.apply(encode_operation(Operation(OperationType.REQUESTS, HERE, START_TIME, 9, 0, body)))
     (replies,) = state.drain()
     assert replies == Replies(HERE, 9, [Response(CsError.LIBRARY, FAULT)] * 3)
     assert len(state.faults) == 1

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, Cluster, restored
+from tests.ais.services.cluster import START_TIME, Cluster, restored
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
@@ -73,7 +73,7 @@ def test_rules_and_test_names_match() -> None:
 
 
 def operation(
-    kind: int, body: bytes = b"", time: int = BEGIN, sequence: int = 0, confirmed: int = 0
+    kind: int, body: bytes = b"", time: int = START_TIME, sequence: int = 0, confirmed: int = 0
 ) -> bytes:
     return encode_operation(Operation(kind, HERE, time, sequence, confirmed, body))
 
@@ -86,62 +86,64 @@ def state() -> State:
     return state
 
 
-def asked(state: State, request: object, sequence: int, confirmed: int = 0) -> list[Response]:
+def submit(state: State, request: object, sequence: int, confirmed: int = 0) -> list[Response]:
     state.apply(
-        operation(OperationType.REQUEST, encode_message(request), BEGIN, sequence, confirmed)
+        operation(OperationType.REQUEST, encode_message(request), START_TIME, sequence, confirmed)
     )
     return [output.response for output in state.drain() if isinstance(output, Reply)]
 
 
 def test_dist_4_duplicate_request_is_executed_once(state: State) -> None:
-    opening = OpenCheckpoint(b"x", 7, ATTRIBUTES)
-    first = asked(state, opening, 1)
+    open_request = OpenCheckpoint(b"x", 7, ATTRIBUTES)
+    first = submit(state, open_request, 1)
     assert first[0].code == CsError.OK
-    assert asked(state, opening, 1) == first
-    assert asked(restored(state), opening, 1) == first
+    assert submit(state, open_request, 1) == first
+    assert submit(restored(state), open_request, 1) == first
     assert len(state.connections[HERE].handles) == 1
-    assert asked(state, GetLimits(), 2, confirmed=1) != []
-    assert asked(state, opening, 1) == []
-    resource = int.from_bytes(asked(state, OpenResource(b"x", True), 3)[0].body[2:10], "little")
-    asked(state, Lock(resource, LockMode.EXCLUSIVE), 4)
+    assert submit(state, GetLimits(), 2, confirmed=1) != []
+    assert submit(state, open_request, 1) == []
+    resource = int.from_bytes(submit(state, OpenResource(b"x", True), 3)[0].body[2:10], "little")
+    submit(state, Lock(resource, LockMode.EXCLUSIVE), 4)
     assert state.connections[HERE].pending == {}
 
 
 def test_duplicate_run_is_executed_once(state: State) -> None:
-    opened = asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
+    opened = submit(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     handle = int.from_bytes(opened[0].body[2:10], "little")
     requests = [CreateSection(handle, b"a"), *[Overwrite(handle, b"a", b"1")] * 2, GetLimits()]
     body = encode_run(map(encode_message, requests))
-    state.apply(operation(OperationType.REQUESTS, body, BEGIN, 2))
+    state.apply(operation(OperationType.REQUESTS, body, START_TIME, 2))
     state.drain()
     before, responses = list(state.snapshot()), state.connections[HERE].responses
-    state.apply(operation(OperationType.REQUESTS, body, BEGIN, 2))
+    state.apply(operation(OperationType.REQUESTS, body, START_TIME, 2))
     again = {output.sequence: output.response for output in state.drain()}  # type: ignore[union-attr]  # replies
     assert again == {number: responses[number] for number in range(2, 6)}
     assert list(state.snapshot()) == before
-    state.apply(operation(OperationType.REQUESTS, body[:-1], BEGIN, 2))
+    state.apply(operation(OperationType.REQUESTS, body[:-1], START_TIME, 2))
     assert state.rejected == 1
 
 
 def test_dist_4_outcome_is_available_after_daemon_restart(
     cluster: Cluster,
 ) -> None:
-    program, other = cluster.connect(process=7), cluster.connect(2, process=7)
-    handle = program.open(OpenCheckpoint(b"x", 7, ATTRIBUTES._replace(retention=END)))
-    resource = program.open(OpenResource(b"x", True))
+    client, other = cluster.connect(process=7), cluster.connect(2, process=7)
+    handle = client.open(OpenCheckpoint(b"x", 7, ATTRIBUTES._replace(retention=END)))
+    resource = client.open(OpenResource(b"x", True))
     other.ask(Lock(other.open(OpenResource(b"x", True)), LockMode.EXCLUSIVE))
-    waiting = program.send(Lock(resource, LockMode.EXCLUSIVE))
-    created = program.send(CreateSection(handle, b"", data=b"1"))
+    waiting = client.send(Lock(resource, LockMode.EXCLUSIVE))
+    created = client.send(CreateSection(handle, b"", data=b"1"))
     cluster.restart(1)
     again = cluster.connect(process=7)
-    assert [again.ask(GetOutcome(program.ident, each)) for each in range(waiting, created + 2)] == [
+    assert [
+        again.ask(GetOutcome(client.ident, index)) for index in range(waiting, created + 2)
+    ] == [
         Outcome(RequestState.ABORTED, None),
-        Outcome(RequestState.COMPLETED, program.responses[created]),
+        Outcome(RequestState.COMPLETED, client.responses[created]),
         Outcome(RequestState.NOT_EXECUTED, None),
     ]
-    question = GetOutcome(program.ident, created)
-    for stranger in (cluster.connect(process=8), cluster.connect(2, process=7), other):
-        assert stranger.ask(question) == CsError.NOT_EXIST
+    question = GetOutcome(client.ident, created)
+    for other_process in (cluster.connect(process=8), cluster.connect(2, process=7), other):
+        assert other_process.ask(question) == CsError.NOT_EXIST
     assert again.ask(GetOutcome(other.ident, 1)) == CsError.NOT_EXIST  # that connection is not lost
     cluster.check()
     cluster.wait(AIS_LOST_CONNECTION_TTL_NS / SECOND)
@@ -152,29 +154,29 @@ def test_oldest_lost_connections_are_discarded(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_module, "AIS_LOST_CONNECTIONS_MAX", 2)
-    programs = [cluster.connect(process=number) for number in range(4)]
-    programs.append(cluster.connect(2))
-    for program in programs:
-        program.ask(GetLimits())
+    clients = [cluster.connect(process=number) for number in range(4)]
+    clients.append(cluster.connect(2))
+    for client in clients:
+        client.ask(GetLimits())
     cluster.restart(1)
     assert list(cluster.states[0].context.lost_connections) == [
-        each.ident for each in programs[2:4]
+        client.ident for client in clients[2:4]
     ]
 
 
 def test_dist_4_responses_survive_state_transfer(
     state: State,
 ) -> None:
-    (response,) = asked(state, GetLimits(), 1)
+    (response,) = submit(state, GetLimits(), 1)
     assert restored(state).catch_up(1) == [Reply(HERE, 1, response)]
     assert restored(state).catch_up(2) == []
 
 
 def test_unacknowledged_responses_are_limited(state: State) -> None:
     for sequence in range(1, AIS_REQUESTS_PER_CONNECTION_MAX + 1):
-        assert asked(state, GetLimits(), sequence)[0].code == CsError.OK
-    assert asked(state, GetLimits(), sequence + 1)[0].code == CsError.TRY_AGAIN
-    assert asked(state, GetLimits(), sequence + 2, confirmed=sequence)[0].code == CsError.OK
+        assert submit(state, GetLimits(), sequence)[0].code == CsError.OK
+    assert submit(state, GetLimits(), sequence + 1)[0].code == CsError.TRY_AGAIN
+    assert submit(state, GetLimits(), sequence + 2, confirmed=sequence)[0].code == CsError.OK
 
 
 def test_message_stays_queued_when_response_quota_is_full(
@@ -183,19 +185,19 @@ def test_message_stays_queued_when_response_quota_is_full(
     limits = list(LIMITS)
     limits[Quota.RESPONSES] = Limit(300, 1000)
     state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
-    asked(state, OpenQueue(b"x", 1, QueueAttributes((1000,) * 4)), 1)
+    submit(state, OpenQueue(b"x", 1, QueueAttributes((1000,) * 4)), 1)
     (handle,) = state.connections[HERE].handles
     for sequence in range(2, 6):
-        asked(state, Send(b"x", bytes(100)), sequence, confirmed=sequence - 1)
-    assert asked(state, Get(handle), 6, confirmed=5)[0].code == CsError.OK
-    assert asked(state, Get(handle), 7, confirmed=5)[0].code == CsError.TRY_AGAIN
+        submit(state, Send(b"x", bytes(100)), sequence, confirmed=sequence - 1)
+    assert submit(state, Get(handle), 6, confirmed=5)[0].code == CsError.OK
+    assert submit(state, Get(handle), 7, confirmed=5)[0].code == CsError.TRY_AGAIN
     assert restored(state).context.used == state.context.used
-    assert asked(state, Get(handle), 8, confirmed=7)[0].code == CsError.OK
-    assert asked(state, GetQueueStatus(b"x"), 9, confirmed=8)[0].code == CsError.OK
+    assert submit(state, Get(handle), 8, confirmed=7)[0].code == CsError.OK
+    assert submit(state, GetQueueStatus(b"x"), 9, confirmed=8)[0].code == CsError.OK
 
 
 def test_dist_5_corrupt_snapshot_leaves_state_unchanged(state: State) -> None:
-    asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
+    submit(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     records = list(state.snapshot())
     for broken in (
         [*records[:-1], records[-1][:-1]],
@@ -218,8 +220,8 @@ def test_dist_6_ckpt_14_partitioned_clients_lose_their_connections(
     one.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
     old = restored(cluster.states[0])  # node 2 has no quorum and sends nothing
     cluster.lose(2)
-    at = one.open(OpenCheckpoint(b"x", 3))
-    one.ask(CreateSection(at, b"s", END, b"new"))
+    handle = one.open(OpenCheckpoint(b"x", 3))
+    one.ask(CreateSection(handle, b"s", END, b"new"))
     old.restore(cluster.states[0].snapshot())
     assert two.ident not in old.connections
     assert old.dry_run(two.ident, encode_message(GetLimits())) == Response(
@@ -243,7 +245,7 @@ def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluste
     cluster.lose(2)
     assert one.response(waits[0]).status == LockStatus.GRANTED
     assert one.response(waits[1]) == CsError.TIMEOUT
-    assert [one.ask(each) for each in (OpenCheckpoint(b"x", 1), OpenQueue(b"x"))] == [
+    assert [one.ask(item) for item in (OpenCheckpoint(b"x", 1), OpenQueue(b"x"))] == [
         CsError.NOT_EXIST
     ] * 2
     assert list(cluster.states[0].connections) == [one.ident]
@@ -253,14 +255,16 @@ def test_new_incarnation_drops_old_connections(state: State) -> None:
     members = encode(Members, Members((1, 2)))
     for incarnation, left in ((4, 1), (5, 1), (6, 0)):
         again = ConnectionId(1, incarnation, 0)
-        state.apply(encode_operation(Operation(OperationType.MEMBERS, again, BEGIN, body=members)))
+        state.apply(
+            encode_operation(Operation(OperationType.MEMBERS, again, START_TIME, body=members))
+        )
         assert len(state.connections) == left
 
 
 def test_members_from_earlier_view_is_ignored(state: State) -> None:
     without_me = encode(Members, Members((2,), b"round 1"))
     there = ConnectionId(2, 1, 0)
-    members = encode_operation(Operation(OperationType.MEMBERS, there, BEGIN, body=without_me))
+    members = encode_operation(Operation(OperationType.MEMBERS, there, START_TIME, body=without_me))
     state.apply(members, 2, b"round 2")
     assert list(state.connections) == [HERE]
     state.apply(members, 2, b"round 1")
@@ -275,10 +279,10 @@ def test_connection_over_quota_is_closed(
     state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
     other = HERE._replace(number=2)
     body = encode(Principal, ANN)
-    state.apply(encode_operation(Operation(OperationType.CONNECT, other, BEGIN, body=body)))
-    (notice,) = state.drain()
-    assert isinstance(notice, Notification)
-    assert (notice.connection, notice.value.handle) == (other, 0)
+    state.apply(encode_operation(Operation(OperationType.CONNECT, other, START_TIME, body=body)))
+    (notification,) = state.drain()
+    assert isinstance(notification, Notification)
+    assert (notification.connection, notification.value.handle) == (other, 0)
     assert other not in state.connections
 
 
@@ -292,21 +296,21 @@ def test_older_settings_are_ignored(state: State) -> None:
 
 
 def test_dist_8_deadlines_survive_state_transfer(cluster: Cluster) -> None:
-    program = cluster.connect()
-    at = program.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
+    client = cluster.connect()
+    handle = client.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
     for seconds in (3, 1, 2):
-        program.ask(CreateSection(at, b"%d" % seconds, cluster.now + seconds * SECOND))
+        client.ask(CreateSection(handle, b"%d" % seconds, cluster.now + seconds * SECOND))
     other = restored(cluster.states[0])
     for seconds in (1, 2, 3):
-        assert other.deadline() == cluster.states[0].deadline() == BEGIN + seconds * SECOND
-        other.apply(operation(OperationType.TICK, time=BEGIN + seconds * SECOND))
+        assert other.deadline() == cluster.states[0].deadline() == START_TIME + seconds * SECOND
+        other.apply(operation(OperationType.TICK, time=START_TIME + seconds * SECOND))
         cluster.wait(1)
     assert other.digests() == cluster.states[0].digests()
 
 
 def test_dist_9_digests_are_per_object_kind(state: State) -> None:
     before = state.digests()
-    asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
+    submit(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     after = state.digests()
     assert {kind for kind in after if after[kind] != before[kind]} == {"checkpoint"}
 
@@ -314,12 +318,12 @@ def test_dist_9_digests_are_per_object_kind(state: State) -> None:
 def test_dist_2_cluster_time_never_decreases(
     state: State,
 ) -> None:
-    state.apply(operation(OperationType.TICK, time=BEGIN + 5))
-    state.apply(operation(OperationType.TICK, time=BEGIN))
-    assert state.context.now == BEGIN + 5
+    state.apply(operation(OperationType.TICK, time=START_TIME + 5))
+    state.apply(operation(OperationType.TICK, time=START_TIME))
+    assert state.context.now == START_TIME + 5
     for time in (-1, END, END // 2):
         state.apply(operation(OperationType.TICK, time=time))
-    assert (state.context.now, state.rejected) == (BEGIN + 5, 3)
+    assert (state.context.now, state.rejected) == (START_TIME + 5, 3)
 
 
 def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
@@ -339,7 +343,7 @@ def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
     valid += [operation(OperationType.MEMBERS, encode(Members, Members((1, 2)))), operation(9)]
     for sequence in range(1, 1500):
         body = encode_message(random.choice(requests))
-        valid.append(operation(OperationType.REQUEST, body, BEGIN, sequence, sequence - 1))
+        valid.append(operation(OperationType.REQUEST, body, START_TIME, sequence, sequence - 1))
         data = bytearray(random.choice(valid[:4]) if random.random() < 0.1 else valid[-1])
         for _ in range(random.choice((0, 0, 1, 2))):
             data[random.randrange(len(data))] = random.choice((0, 1, 2, 127, 255))
@@ -355,12 +359,12 @@ def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
 def test_dist_3_dist_12_dry_run_answers_queries_without_changes(
     state: State,
 ) -> None:
-    (response,) = asked(state, GetLimits(), 1)
+    (response,) = submit(state, GetLimits(), 1)
     assert state.dry_run(HERE, encode_message(GetLimits())) == response
     assert response.body == encode_message(Limits(LIMITS))
     before = list(state.snapshot())
-    opening = encode_message(OpenCheckpoint(b"x", 7, ATTRIBUTES))
-    assert state.dry_run(HERE, opening) is None
+    open_request = encode_message(OpenCheckpoint(b"x", 7, ATTRIBUTES))
+    assert state.dry_run(HERE, open_request) is None
     assert (list(state.snapshot()), state.drain()) == (before, [])
     denied = state.dry_run(HERE, encode_message(OpenCheckpoint(b"system/x", 7, ATTRIBUTES)))
     assert denied is not None
@@ -376,7 +380,7 @@ def test_dist_11_oversized_request_is_rejected(state: State) -> None:
 
 def test_connect_for_another_node_is_rejected(state: State) -> None:
     other = Operation(
-        OperationType.CONNECT, HERE._replace(number=2), BEGIN, body=encode(Principal, ANN)
+        OperationType.CONNECT, HERE._replace(number=2), START_TIME, body=encode(Principal, ANN)
     )
     state.apply(encode_operation(other), 2)
     foreign = encode(Principal, ANN._replace(node=2))
@@ -390,13 +394,13 @@ def test_internal_error_is_reported_and_contained(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(state._handlers, GetLimits, lambda *_: 1 / 0)
-    assert asked(state, GetLimits(), 1)[0].code == CsError.LIBRARY
+    assert submit(state, GetLimits(), 1)[0].code == CsError.LIBRARY
     assert "ZeroDivisionError" in state.faults[0]
 
 
 def test_unmapped_user_cannot_create_objects(cluster: Cluster) -> None:
-    program = cluster.connect(flags=CredentialFlag.UNMAPPED)
-    assert program.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
+    client = cluster.connect(flags=CredentialFlag.UNMAPPED)
+    assert client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
 
 
 def test_outbox_releases_outputs_up_to_committed_operation() -> None:

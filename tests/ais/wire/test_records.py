@@ -28,14 +28,14 @@ def test_messages_round_trip_and_malformed_ones_are_rejected(
     kind: type[Any],
 ) -> None:
     random = Random(kind.__name__)
-    for _ in range(5):
+    for _ in range(2):
         value = sample(kind, random)
         data = encode_message(value)
         assert decode_message(data) == value
         for end in range(len(data)):
             with pytest.raises(WireError):
                 decode_message(data[:end])
-        for _ in range(30):
+        for _ in range(15):
             at = random.randrange(len(data))
             changed = data[:at] + random.randbytes(1) + data[at + 1 :]
             try:

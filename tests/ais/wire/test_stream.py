@@ -96,8 +96,8 @@ def test_event_fast_path_matches_generic_encoding() -> None:
     random = Random(1)
     for _ in range(50):
         delivered = sample(EventDelivered, random, data=(b"", b"x", bytes(5000)))
-        for each in (delivered, delivered._replace(handle=8)):
-            assert encode_delivery(each) == encode_frame(FrameKind.NOTICE, each)
+        for item in (delivered, delivered._replace(handle=8)):
+            assert encode_delivery(item) == encode_frame(FrameKind.NOTICE, item)
 
 
 def test_frame_header_layout() -> None:

@@ -1,9 +1,9 @@
-"""Replicas in process groups without daemons: one total order for each part of the network."""
+"""Replication cores in an in-memory group, with one total order per partition."""
 
-from collections import deque
 from collections.abc import Iterator
 from random import Random
 
+from tests.support.ordered_group import OrderedGroup
 from unisono.replicated._core.replica import ReplicaCore
 from unisono.replicated._core.state import Member, Synced, Waiting
 
@@ -11,7 +11,7 @@ TURNS_MAX = 100_000
 
 
 class Words:
-    """A state: words in the order in which they came."""
+    """A replicated state that records operations in order."""
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
@@ -30,7 +30,7 @@ class Words:
 
 
 class Replica:
-    """A core, its state, and what it has heard."""
+    """A replication core, its state and the events that it has reported."""
 
     def __init__(self, me: Member, *, merges: bool = False, nodes_needed: int = 0) -> None:
         self.me = me
@@ -43,27 +43,32 @@ class Replica:
         self.certain = 0
 
     def settle(self, number: int) -> None:
-        """All have what was sent up to this operation."""
+        """Confirm that all members have received the operations up to `number`."""
         if self.core.confirm(number):
             self.certain = number
 
+    def receive(self, data: bytes, sender: Member) -> None:
+        match self.core.receive(data, sender):
+            case Synced() as synced:
+                self.synced.append(synced)
+            case Waiting() as waiting:
+                self.waiting.append(waiting)
 
-class Group:
-    """The members that reach each other."""
+
+class Group(OrderedGroup[Replica]):
+    """The replicas of one partition."""
 
     def __init__(self) -> None:
-        self.replicas: dict[Member, Replica] = {}
-        self.waiting: deque[tuple[Member, bytes]] = deque()
+        super().__init__()
+        self.replicas = self.processes
         self.ring = 0
 
     def change(
         self, *joined: Replica, left: tuple[Replica, ...] = (), quorate: bool = True
     ) -> None:
-        """A new view. What those who left have sent may or may not be in the order: it is not."""
-        gone = {replica.me for replica in left}
-        self.waiting = deque(each for each in self.waiting if each[0] not in gone)
-        for member in gone:
-            del self.replicas[member]
+        """Install a new view. The undelivered messages of replicas that left are lost."""
+        for replica in left:
+            self.remove(replica.me)
         self.replicas |= {replica.me: replica for replica in joined}
         self.ring = max([self.ring, *(each.core._ring for each in joined)]) + 4
         nodes = {node for node, _ in self.replicas}
@@ -72,25 +77,18 @@ class Group:
             replica.core.ring(self.ring, nodes)
 
     def deliver(self) -> bool:
-        """Order what is to be sent, and deliver one message; False if there is none."""
+        """Collect outgoing messages and deliver one. Return False if there is none."""
         taken = []
         for me, replica in self.replicas.items():
             replica.core.catch_up()
             while (message := replica.core.take()) is not None:
-                self.waiting.append((me, message))
+                self.send(me, message)
             messages, number = replica.core.take_operations()
-            self.waiting.extend((me, message) for message in messages)
+            self.send(me, *messages)
             taken.append((replica, number))
-        if not self.waiting:
+        if not self.deliver_next(Replica.receive):
             return False
-        sender, data = self.waiting.popleft()
-        for replica in self.replicas.values():
-            match replica.core.receive(data, sender):
-                case Synced() as synced:
-                    replica.synced.append(synced)
-                case Waiting() as waiting:
-                    replica.waiting.append(waiting)
-        if not self.waiting:  # whatever was sent is with everybody
+        if not self.pending:  # every member has received everything
             for replica, number in taken:
                 replica.settle(number)
         return True
@@ -102,14 +100,14 @@ class Group:
         raise AssertionError("never settles")
 
     def check(self) -> None:
-        """All who are in step have the same."""
+        """Check that all synced replicas have the same state."""
         synced = [each for each in self.replicas.values() if each.core.is_synced]
         assert len({(each.core.chain, each.core.count) for each in synced}) <= 1
         assert all(each.state.words == synced[0].state.words for each in synced)
 
 
 def start(count: int, *, merges: bool = False) -> tuple[Group, list[Replica]]:
-    """So many replicas in one group, in step."""
+    """Return a group of `count` synced replicas."""
     group = Group()
     replicas = [Replica((node, 100), merges=merges) for node in range(1, count + 1)]
     group.change(*replicas)
@@ -119,7 +117,7 @@ def start(count: int, *, merges: bool = False) -> tuple[Group, list[Replica]]:
 
 
 def write(random: Random, replica: Replica, number: int) -> bytes:
-    """Something that nobody else writes."""
+    """Write a unique operation and return it."""
     word = b"%d by %d:%d" % (number, *replica.me) + bytes(random.randrange(200))
     replica.core.write(word)
     return word

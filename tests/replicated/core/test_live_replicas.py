@@ -428,7 +428,7 @@ def test_replica_when_it_was_left_behind_in_a_former_view_then_all_wait_for_it_a
     group.settle()
     behind = BEHIND_LAYOUT.pack(BEHIND, first.core.round_name, *second.me)
     group.change(third)
-    group.waiting.appendleft((first.me, behind))
+    group.pending.appendleft((first.me, behind))
     group.settle()
     assert all(each.core.is_synced for each in (first, second, third))
 

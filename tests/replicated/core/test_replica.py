@@ -84,7 +84,7 @@ def test_operation_when_a_round_begins_before_it_is_ordered_then_counts_once() -
     first.core.write(b"word")
     messages, number = first.core.take_operations()
     group.change(Replica((3, 100)))
-    group.waiting.extend((first.me, message) for message in messages)
+    group.send(first.me, *messages)
     assert first.core.confirm(number) is False
     group.settle()
     assert first.certain == 1

@@ -39,7 +39,7 @@ async def test_checkpoint_mapping_is_visible_on_other_nodes(cluster: AisCluster)
         assert await same["anna"] == b"2"
         assert await same.get("carl") is None
         assert await same.get("carl", b"nobody") == b"nobody"
-        assert [each async for each in same.items()] == [(b"anna", b"2"), (b"bert", b"3")]
+        assert [item async for item in same.items()] == [(b"anna", b"2"), (b"bert", b"3")]
         await same.delete("anna")
         assert [key async for key in mine] == [b"bert"]
         await refused(CsError.NOT_EXIST, mine["anna"])
@@ -130,7 +130,7 @@ async def test_event_overflow_keeps_high_priority_and_reports_loss(cluster: AisC
         await news.publish(b"fire", priority=0)
         got = [await anext(events) for _ in range(4)]
         assert got[0].is_lost
-        assert [each.data for each in got[1:]] == [b"fire", b"0", b"1"]
+        assert [item.data for item in got[1:]] == [b"fire", b"0", b"1"]
 
 
 # -- Messages --------------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ async def test_concurrent_readers_each_receive_a_message(cluster: AisCluster) ->
         await asyncio.sleep(SOON)
         await asyncio.gather(*(here.send("jobs", data) for data in (b"a", b"b", b"c")))
         messages = await asyncio.gather(*readers)
-        assert sorted(each.data for each in messages) == [b"a", b"b", b"c"]
+        assert sorted(message.data for message in messages) == [b"a", b"b", b"c"]
 
 
 @simulated
@@ -271,7 +271,7 @@ async def test_group_spreads_messages_over_current_members(cluster: AisCluster) 
         async with group.changes() as changes:
             await group.remove("one")
             change = await changes.next(timeout=30)
-            assert [(each.queue, each.change) for each in change.members] == [
+            assert [(member.queue, member.change) for member in change.members] == [
                 (b"two", ais.GroupChange.NO_CHANGE),
                 (b"one", ais.GroupChange.REMOVED),
             ]
@@ -337,8 +337,9 @@ async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluste
     ):
         async with here.lock("master"), there.checkpoint("t") as table:
             waiting = asyncio.create_task(there.lock("master").acquire())
-            for _ in range(220):
-                await table.set("a", b"1")
+            await table.set("a", b"0")
+            for _ in range(6):
+                await asyncio.gather(*(table.set("a", b"1") for _ in range(50)))
             assert not waiting.done()
             ident = there.connection.core.welcome.connection  # type: ignore[union-attr]  # it is open
             assert len(cluster.state.connections[ident].responses) < 200
@@ -356,7 +357,7 @@ async def test_view_reports_departed_node(cluster: AisCluster) -> None:
         assert (await alice.view()).members == 2
         cluster.stop(2)
         view = await anext(views)
-        assert [(each.node.node, each.change) for each in view.nodes] == [
+        assert [(node.node.node, node.change) for node in view.nodes] == [
             (1, ais.Change.NO_CHANGE),
             (2, ais.Change.LEFT),
         ]
@@ -371,7 +372,7 @@ async def test_daemon_shutdown_fails_all_pending_calls(
     connecting = ais.connect(cluster.user("bob"), reconnect=reconnect)
     async with connecting as bob, bob.queue("jobs") as jobs:
         async with bob.lock("master") as lock:
-            waiting = [asyncio.create_task(each) for each in (bob.wait_lost(), jobs.get())]
+            waiting = [asyncio.create_task(item) for item in (bob.wait_lost(), jobs.get())]
             await asyncio.sleep(0.01)
             cluster.stop_ais(2)
             done, lost = await asyncio.gather(*waiting, return_exceptions=True)
