@@ -19,7 +19,7 @@ def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket
     """Listen on the daemon's socket without responding, and shorten the client's timeouts."""
     # With a frozen clock, the progress message always comes before the timeout.
     monkeypatch.setattr(request, "time", SimpleNamespace(monotonic=lambda: 0.0))
-    monkeypatch.setattr(request, "_RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(request, "_TIMEOUT_SECONDS_MIN", 0.001)
     monkeypatch.setattr(request, "_REPORT_AFTER_SECONDS", 0.001)
     monkeypatch.setattr(request, "_GRACE_SECONDS", 0.002)
     monkeypatch.setattr(reload, "TIMEOUT_SECONDS", 0.002)
