@@ -29,7 +29,7 @@ async def chatter(instance: Process, events: list[Event], count: int, pause: flo
             for number in range(count):
                 await group.send(b"%s:%d" % (str(instance).encode(), number))
                 await asyncio.sleep(pause)
-            await asyncio.sleep(30)
+            await asyncio.sleep(25)
             listening.cancel()
 
 

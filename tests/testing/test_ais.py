@@ -152,9 +152,9 @@ def test_run_with_ais_daemons_is_deterministic(cluster: MakeCluster) -> None:
         async def main() -> None:
             c.spawn(1, counter.run)
             c.partition([1], [2, 3])
-            await asyncio.sleep(3)
+            await asyncio.sleep(1)
             c.heal()
-            await asyncio.sleep(10)
+            await asyncio.sleep(2)
 
         c.run(main())
         return f"{c.digest} {counter.committed}"

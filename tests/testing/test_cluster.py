@@ -27,7 +27,7 @@ def test_concurrent_messages_are_totally_ordered(
     async def main() -> None:
         for node in c.nodes:
             c.spawn(node, chatter, seen[node - 1], 20, 0.001)
-        await asyncio.sleep(60)
+        await asyncio.sleep(10)
 
     c.run(main())
     last = contents(seen[2])
@@ -76,9 +76,9 @@ def test_partition_splits_views_and_heal_merges_them(
             c.spawn(node, listen, seen[node])
             await asyncio.sleep(1)
         c.partition([1], [2, 3])
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         c.heal()
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert views(seen[1]) == [(1,), (1, 2), (1, 2, 3), (1,), (1, 2, 3)]
@@ -94,7 +94,7 @@ def test_minority_partition_is_not_quorate(cluster: MakeCluster) -> None:
         async with c.connect(1) as a, c.connect(2) as b:
             assert (await a.status())["quorate"]
             c.partition([1], [2, 3])
-            await asyncio.sleep(30)
+            await asyncio.sleep(10)
             assert not (await a.status())["quorate"]
             assert (await b.status())["quorate"]
 
@@ -111,7 +111,7 @@ def test_one_way_cuts_isolate_the_receiving_node(cluster: MakeCluster) -> None:
         await asyncio.sleep(5)
         c.cut(1, 2)
         c.cut(3, 2)
-        await asyncio.sleep(60)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert (2,) in views(seen)
@@ -143,9 +143,9 @@ def test_reconnect_after_crash_yields_gap_then_view(cluster: MakeCluster) -> Non
         c.spawn(2, listen, seen[2])
         await asyncio.sleep(1)
         c.crash(2)
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         c.start(2)
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
 
     c.run(main())
     *_, gap, view = seen[2]
@@ -183,10 +183,10 @@ def test_paused_node_leaves_and_rejoins_on_resume(cluster: MakeCluster) -> None:
         c.spawn(3, listen, [])
         await asyncio.sleep(2)
         c.pause(3)
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         assert views(seen)[-1] == (1,)
         c.resume(3)
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         assert views(seen)[-1] == (1, 3)
 
     c.run(main())
@@ -224,9 +224,9 @@ def test_power_off_kills_the_nodes_processes(cluster: MakeCluster) -> None:
         c.power_off(2)
         for program in programs:
             await program.wait()
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         c.start(2)
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert [len(members) for members in views(seen)] == [3, 1]
@@ -289,14 +289,14 @@ def test_unawaited_program_exception_fails_the_run(cluster: MakeCluster) -> None
 
 
 def test_sleep_advances_virtual_time(cluster: MakeCluster) -> None:
-    c = cluster(3)
+    c = cluster(1)
 
     async def main() -> float:
         start = asyncio.get_running_loop().time()
-        await asyncio.sleep(600)
+        await asyncio.sleep(150)
         return asyncio.get_running_loop().time() - start
 
-    assert c.run(main()) == pytest.approx(600)  # A real sleep would exceed the test timeout.
+    assert c.run(main()) == pytest.approx(150)  # A real sleep would exceed the test timeout.
 
 
 def test_client_timeouts_use_virtual_time(cluster: MakeCluster) -> None:
@@ -306,9 +306,9 @@ def test_client_timeouts_use_virtual_time(cluster: MakeCluster) -> None:
         c.pause(1)
         start = c.now
         with pytest.raises(ClusterError) as caught:
-            await c.connect(1, timeout=100).open()
+            await c.connect(1, timeout=20).open()
         assert caught.value.code is CsError.TIMEOUT
-        assert c.now - start == pytest.approx(100)
+        assert c.now - start == pytest.approx(20)
         c.resume(1)
 
     c.run(main())
@@ -321,7 +321,7 @@ def run_workload(seed: int) -> tuple[str, list[list[Any]]]:
 
     async def main() -> None:
         for node in c.nodes:
-            c.spawn(node, chatter, seen[node - 1], 40, 0.2)
+            c.spawn(node, chatter, seen[node - 1], 15, 0.5)
         await asyncio.sleep(3)
         c.network_faults(loss=0.05, reorder=0.1)
         c.partition([1, 2], [3])
@@ -330,7 +330,7 @@ def run_workload(seed: int) -> tuple[str, list[list[Any]]]:
         c.heal()
         await asyncio.sleep(10)
         c.start(2)
-        await asyncio.sleep(60)
+        await asyncio.sleep(10)
 
     c.run(main())
     return c.digest, seen
@@ -426,8 +426,8 @@ def test_hung_test_raises_deadlock_with_source_location(cluster: MakeCluster) ->
         async with c.connect(1) as node:
             await node.replicated("never", Dict)  # Hangs: the other node runs no replica.
 
-    with pytest.raises(Deadlock, match="900 virtual seconds") as caught:
-        c.run(main(), hours=0.25)
+    with pytest.raises(Deadlock, match="36 virtual seconds") as caught:
+        c.run(main(), hours=0.01)
     notes = "\n".join(caught.value.__notes__)
     assert notes.count(" waits at ") == notes.count(__file__) == 1
     assert repr(c) in notes
@@ -492,7 +492,7 @@ def test_engine_bug_raises_property_broken(
     async def main() -> None:
         for node in c.nodes:
             c.spawn(node, chatter, [], 10, 0.1)
-        await asyncio.sleep(60)
+        await asyncio.sleep(10)
 
     with pytest.raises(PropertyBroken, match="group") as caught:
         c.run(main())

@@ -69,7 +69,7 @@ async def inject_faults(c: Cluster, random: Random) -> None:
 @pytest.mark.parametrize(
     # With seed 114, all daemons crash and the first replica to return has missed writes.
     "seed",
-    [0, 114, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))],
+    [114, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(12))],
 )
 def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> None:
     c, random = Cluster(NODES, seed=seed), Random(f"{seed}/kv-store")

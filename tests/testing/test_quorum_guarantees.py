@@ -33,9 +33,9 @@ def test_views_report_quorum_during_partition(cluster: MakeCluster) -> None:
             c.spawn(node, listen, seen[node])
             await asyncio.sleep(1)
         c.partition([1], [2, 3])
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         c.heal()
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert quorum(seen[1])[-3:] == [(3, True), (1, False), (3, True)]
@@ -53,11 +53,11 @@ def test_quorum_change_without_membership_change_yields_a_view(
         c.spawn(1, listen, seen)
         await asyncio.sleep(1)
         c.crash(2)
-        await asyncio.sleep(20)
+        await asyncio.sleep(10)
         c.crash(3)
-        await asyncio.sleep(20)
+        await asyncio.sleep(10)
         c.start(2)
-        await asyncio.sleep(20)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert quorum(seen) == [(1, True), (1, False), (1, True)]
@@ -91,7 +91,7 @@ def test_commits_before_a_partition_reach_the_majority(
         while len(done) < 20:
             await asyncio.sleep(0.0001)
         c.partition([1], [2, 3])
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
 
     c.run(main())
     assert len(unknown) == 1
@@ -110,7 +110,7 @@ def test_commit_waits_for_paused_daemon(cluster: MakeCluster) -> None:
                 async with asyncio.timeout(5):
                     await group.commit(b"write")
             c.resume(1)
-            await asyncio.sleep(20)
+            await asyncio.sleep(10)
             await group.commit(b"again")
 
     c.run(main())

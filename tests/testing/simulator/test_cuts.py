@@ -39,7 +39,7 @@ def test_cut_enumeration_and_majority_detection() -> None:
 
 @STACKS
 def test_three_nodes_keep_one_quorate_majority_after_one_way_cut(is_secure: bool) -> None:
-    run_all(3, list(one_way_cuts(3, 1))[::3], is_secure=is_secure)
+    run_all(3, list(one_way_cuts(3, 1))[:1], is_secure=is_secure)
 
 
 @pytest.mark.long

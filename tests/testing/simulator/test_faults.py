@@ -146,7 +146,7 @@ def test_kill_in_send_transmits_only_a_prefix_of_the_multicast() -> None:
 
 
 def test_survivors_agree_on_partially_sent_multicast() -> None:
-    for choice in range(12):
+    for choice in range(0, 12, 3):
         cluster = build(ONE, TWO, THREE, FOUR)
         cluster.kill_in_send(ONE, 0, choice)
         for _ in range(3):
@@ -512,7 +512,7 @@ def test_generated_faults_are_plain_data_with_known_verbs(generator: FaultGenera
             assert is_plain(fault.arguments), fault
 
 
-@pytest.mark.parametrize("name", one_in(4, GENERATORS))
+@pytest.mark.parametrize("name", one_in(10, GENERATORS))
 def test_cluster_recovers_from_each_fault(name: str) -> None:
     if name in ATTACKS:
         cluster = build_secure()

@@ -153,7 +153,7 @@ def test_page_escapes_untrusted_text(tmp_path: Path) -> None:
 
 def test_page_references_no_external_resources() -> None:
     recorder = Recorder()
-    outcome = run_seed(Request(2), recorder)
+    outcome = run_seed(Request(2, 1), recorder)
     page = render(recorder, outcome)
     assert not re.findall(r"(?i)https?:|\bimport\b|@import|url\((?!#)|\bsrc=", page)
     assert re.findall(r'href="([^"]*)"', page) == ["data:,"]

@@ -68,7 +68,7 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
     assert not failed, "\n".join(failed)
 
 
-@pytest.mark.parametrize("seed", [3, 5])
+@pytest.mark.parametrize("seed", [3, pytest.param(5, marks=pytest.mark.long)])
 def test_knet_fault_profile_violates_no_property(seed: int) -> None:
     run_seeds([seed], "knet")
 

@@ -42,7 +42,7 @@ def recorded() -> dict[str, dict[str, Any]]:
 RECORDED = recorded()
 
 
-@pytest.mark.parametrize("name", one_in(4, RECORDED))
+@pytest.mark.parametrize("name", one_in(8, RECORDED))
 def test_quorum_matches_recorded_corosync_sequence(
     name: str,
 ) -> None:

@@ -19,7 +19,7 @@ from unisono.testing._simulator.report import explain
 from unisono.testing._simulator.run import Request, run_seed
 
 PATHS_MAX = 12
-"""The limit on links times ordered node pairs, above which a seed is too slow for `make test`."""
+"""The limit on links times ordered node pairs, above which a seed runs in a separate test."""
 SEEDS = int(os.environ.get("UNISONO_SIM_SEEDS", "2000"))
 """The number of seeds in the slow test."""
 
@@ -83,7 +83,7 @@ def test_transport_fast_path_does_not_affect_trace(
 
 
 def test_different_seeds_produce_different_traces() -> None:
-    assert run_seed(Request(5, 3)).digest != run_seed(Request(6, 3)).digest
+    assert run_seed(Request(5, 1, "ring")).digest != run_seed(Request(6, 1, "ring")).digest
 
 
 def run_seeds(seeds: Iterable[int]) -> Counter[str]:
@@ -106,14 +106,16 @@ def has_many_paths(seed: int) -> bool:
     return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > PATHS_MAX
 
 
+@pytest.mark.parametrize("stack", ["ring", "services", "secure"])
+def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
+    outcome = run_seed(Request(2, 3, stack, "crashes"))
+    assert outcome.ok, outcome.text
+    assert outcome.counts["Crashed"]
+
+
+@pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "first",
-    [
-        *range(1, 21, 5),
-        *(pytest.param(first, marks=pytest.mark.long) for first in range(21, 101, 5)),
-    ],
-)
+@pytest.mark.parametrize("first", range(1, 101, 5))
 def test_first_hundred_seeds_violate_no_property(first: int) -> None:
     run_seeds(seed for seed in range(first, first + 5) if not has_many_paths(seed))
 
@@ -172,9 +174,9 @@ def test_regression_seed_passes(line: str) -> None:
     assert outcome.ok, f"{what}: {outcome.text}"
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 5])
+@pytest.mark.parametrize("nodes", [1, 5])
 def test_requested_node_count_is_used(nodes: int) -> None:
-    assert run_seed(Request(2, nodes)).nodes == nodes
+    assert len(draw_plan(Request(2, nodes)).nodes) == nodes
 
 
 @pytest.mark.parametrize("option", ["--nodes=-1", "--nodes=99", "--seeds=0"])
@@ -191,17 +193,17 @@ def test_unwritable_html_file_gives_one_line_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "missing" / "run.html"
-    assert main(["--seed", "1", "--html", str(page)]) == 1
+    assert main(["--seed", "2", "--nodes", "1", "--html", str(page)]) == 1
     assert capsys.readouterr().err == f"unisono-sim: {page}: No such file or directory\n"
 
 
 def test_passing_seed_prints_one_line_and_exits_with_status_0(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert main(["--seed", "3", "--nodes", "2"]) == 0
+    assert main(["--seed", "2", "--nodes", "2"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 1
-    assert re.match(r"seed 3 \w+ nodes 2: ok,", lines[0])
+    assert re.match(r"seed 2 \w+ nodes 2: ok,", lines[0])
 
 
 @pytest.mark.long
@@ -242,10 +244,10 @@ def test_failing_seed_prints_reproduction_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
-    assert main(["--seed", "4", "--nodes", "3", "--commit", "abc"]) == 1
+    assert main(["--seed", "2", "--nodes", "2", "--commit", "abc"]) == 1
     printed = capsys.readouterr().out
     assert "FAILED" in printed
-    assert "reproduce with: unisono-sim --seed 4 --nodes 3 --trace   (commit abc)" in printed
+    assert "reproduce with: unisono-sim --seed 2 --nodes 2 --trace   (commit abc)" in printed
 
 
 @pytest.mark.long

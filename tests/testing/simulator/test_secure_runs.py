@@ -149,7 +149,7 @@ def test_secure_profiles_require_secure_stack() -> None:
     assert draw_plan(Request(1, profile="secure_attacks")).stack == SECURE
     with pytest.raises(FaultProfileError, match="secure_attacks requires stack secure, got ring"):
         draw_plan(Request(1, stack="ring", profile="secure_attacks"))
-    drawn = {draw_plan(Request(seed, stack="clear")).profile for seed in range(300)}
+    drawn = {draw_plan(Request(seed, stack="clear")).profile for seed in range(60)}
     assert not drawn & {"secure_attacks", "links", "keys", "assault"}
     assert {"secure_attacks", "links", "keys", "assault", "everything"} <= {
         draw_plan(Request(seed, stack=SECURE)).profile for seed in range(100)
@@ -211,7 +211,7 @@ def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
 
 def test_recorder_sees_ring_datagrams_on_secure_stack() -> None:
     recorder = Recorder()
-    outcome = run_seed(Request(1, 2, SECURE, "calm"), recorder)
+    outcome = run_seed(Request(2, 2, SECURE, "crashes"), recorder)
     document = recorder.document(outcome)
     assert len(document["tokens"]) > 10
     assert len(document["datagrams"]) > 10

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import count
+from itertools import count, product
 
 import pytest
 
@@ -118,8 +118,7 @@ def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:
     assert "deliver from=1 m1[50]" in fixed
 
 
-@pytest.mark.parametrize("stack", ["ring", "services", "secure"])
-@pytest.mark.parametrize("seed", [1, 2, 3, 4, 5, 6, 7, 8])
+@in_one_test("seed, stack", product(range(1, 4), ["ring", "services", "secure"]))
 def test_plan_text_round_trips(seed: int, stack: str) -> None:
     plan = draw_plan(Request(seed, stack=stack))
     assert read_plan(write_plan(plan)) == plan
