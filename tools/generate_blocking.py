@@ -28,7 +28,7 @@ FILES = {
         "session.py",
         "link.py",
         "notices.py",
-        "opening.py",
+        "named_object.py",
         "checkpoints.py",
         "events.py",
         "queues.py",

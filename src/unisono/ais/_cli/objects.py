@@ -49,7 +49,7 @@ def list_objects(
 def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[ObjectInfo]:
     last = 0
     while True:
-        page: Objects = session.ask(ListObjects(kind, last, as_admin))
+        page: Objects = session._link.request(ListObjects(kind, last, as_admin))
         yield from page.objects
         last = page.last
         if not last:
@@ -70,7 +70,9 @@ def check_access(
     verdicts = []
     for kind in kinds:
         try:
-            verdict = session.ask(CheckAccess(kind, os.fsencode(name), principal, rights, as_admin))
+            verdict = session._link.request(
+                CheckAccess(kind, os.fsencode(name), principal, rights, as_admin)
+            )
         except Refusal as reason:
             if reason.code is not CsError.NOT_EXIST:
                 raise

@@ -13,7 +13,7 @@ from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, C
 from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
-from unisono.ais._client.holdings import LASTING, Holdings, handle_of
+from unisono.ais._client.handle_table import STATEFUL_REQUESTS, HandleTable, handle_of
 from unisono.ais._client.inbox import CLUSTER, Inbox, Key
 from unisono.ais._limits import AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.delivery_queue import lost_event
@@ -96,7 +96,7 @@ class Core:
         """The quorum state reported by the daemon. Without quorum, only CLM is available."""
         self.is_closed = False
         """Whether the connection was ended on purpose, in which case it must not be replaced."""
-        self.holdings = Holdings()
+        self.handles = HandleTable()
         self.inboxes: dict[Key, Inbox] = {}
         self.catch_all: Inbox | None = None
         """If set, receives all notifications, for clients that dispatch them on their own."""
@@ -134,7 +134,7 @@ class Core:
             text = "This node has lost quorum: other nodes may have acquired this session's locks"
             return ClusterError(CsError.TRY_AGAIN, text)
         try:
-            self.holdings.check()
+            self.handles.check()
         except ConnectionLost as reason:
             return reason
         return None
@@ -148,12 +148,12 @@ class Core:
         """Queue a request and return its number."""
         self.check()
         number = self._last_number + 1
-        translated = self.holdings.to_daemon(request)
+        translated = self.handles.to_daemon(request)
         self._output += encode_frame(
             FrameKind.REQUEST, translated, number
         )  # may raise, so do it first
         if isinstance(request, Close | Unlock):
-            self.holdings.forget(request[0])
+            self.handles.discard(request[0])
         self._last_number = number
         self._pending[number] = request
         return number
@@ -204,7 +204,7 @@ class Core:
 
     def close_handle(self, handle: int) -> None:
         """Discard a handle together with its inboxes and requeued messages."""
-        self.holdings.forget(handle)
+        self.handles.discard(handle)
         self._requeued.pop(handle, None)
         for key in [key for key in self.inboxes if handle_of(key) == handle]:
             del self.inboxes[key]
@@ -214,7 +214,7 @@ class Core:
         self.is_closed |= is_closed
         if self.lost is None:
             self.lost = reason
-            self.holdings.lose(reason)
+            self.handles.on_disconnect(reason)
             self.version += 1
             self._output.clear()
 
@@ -229,18 +229,18 @@ class Core:
         """
         self.inboxes, self._requeued = previous.inboxes, previous._requeued
         self.catch_all = previous.catch_all
-        self.holdings = previous.holdings
-        self.holdings.move()
+        self.handles = previous.handles
+        self.handles.on_reconnect()
         waiting = ((item, previous._pending.get(item)) for item in previous._abandoned)
         return {number: item.handle for number, item in waiting if isinstance(item, Get)}
 
     def on_reopened(self, number: int, opened: Any) -> None:
         """Record that a handle has been reopened, and prompt its waiters to check for changes."""
-        self.holdings.renew(number, opened.handle)
+        self.handles.rebind(number, opened.handle)
         if isinstance(opened, GroupMembers):
             self.inboxes.pop(opened.handle, None)
             self._notify(number, opened._replace(handle=number))
-        elif isinstance(self.holdings.openings[number], OpenQueue):
+        elif isinstance(self.handles.open_requests[number], OpenQueue):
             self._notify(number, MessageArrived(number))
 
     def on_resubscribed(self, key: Key, result: Any) -> None:
@@ -257,9 +257,9 @@ class Core:
         """Fail a handle or subscription that the daemon has closed or refused to restore."""
         for item, inbox in self.inboxes.items():
             if item == key or handle_of(item) == key:
-                inbox.ended = reason
+                inbox.error = reason
         if isinstance(key, int):
-            self.holdings.end(key, reason)
+            self.handles.invalidate(key, reason)
 
     def requeue(self, handle: int, message: Received) -> None:
         """Keep a message that arrived for an abandoned request, for the queue's next reader."""
@@ -360,8 +360,8 @@ class Core:
         if request is None:
             return  # responses may be repeated after a membership change
         result = decode_response(response)
-        if type(request) in LASTING and not isinstance(result, Refusal):
-            result = self.holdings.heard(request, result)
+        if type(request) in STATEFUL_REQUESTS and not isinstance(result, Refusal):
+            result = self.handles.on_response(request, result)
         if response.code != CsError.TRY_AGAIN:
             self._send_deferred()
         if number in self._abandoned:
@@ -392,7 +392,7 @@ class Core:
                 self.requeue(request.handle, result)
 
     def _on_notification(self, notification: Any) -> None:
-        notification = self.holdings.to_program(notification)
+        notification = self.handles.to_application(notification)
         match notification:
             case Closed(0, reason):
                 self.fail(ConnectionLost(_decode_text(reason)))

@@ -25,43 +25,43 @@ class Inbox:
     is queued. If other notifications overflow, the stream fails with NO_SPACE.
     """
 
-    __slots__ = ("_events", "_kept", "_values", "ended", "readers")
+    __slots__ = ("_events", "_retained", "_notifications", "error", "readers")
 
     def __init__(self, events_max: int = 0) -> None:
-        self._values: deque[Any] = deque()
+        self._notifications: deque[Any] = deque()
         self._events = DeliveryQueue(events_max)
-        self._kept: dict[tuple[int, int], None] = {}
+        self._retained: dict[tuple[int, int], None] = {}
         """The handles and IDs of recently delivered retained events."""
-        self.ended: ClusterError | None = None
+        self.error: ClusterError | None = None
         self.readers = 0
         """The number of concurrent `Queue.get` calls, which may share one arrival notification."""
 
     def __bool__(self) -> bool:
-        return bool(self._values or self._events)
+        return bool(self._notifications or self._events)
 
     def put(self, value: Any) -> None:
         """Append a notification."""
         if isinstance(value, EventDelivered):
-            if not (value.event.retention and self._has_had(value)):
+            if not (value.event.retention and self._is_duplicate(value)):
                 self._events.put(value)
-        elif isinstance(value, MessageArrived) and value in self._values:
+        elif isinstance(value, MessageArrived) and value in self._notifications:
             pass  # already queued
-        elif len(self._values) < AIS_NOTIFICATIONS_UNREAD_MAX:
-            self._values.append(value)
+        elif len(self._notifications) < AIS_NOTIFICATIONS_UNREAD_MAX:
+            self._notifications.append(value)
         else:
             text = (
                 f"more than {AIS_NOTIFICATIONS_UNREAD_MAX} notifications are unread: restart "
                 "the stream and read it faster"
             )
-            self.ended = ClusterError(CsError.NO_SPACE, text)
+            self.error = ClusterError(CsError.NO_SPACE, text)
 
-    def _has_had(self, new: EventDelivered) -> bool:
+    def _is_duplicate(self, new: EventDelivered) -> bool:
         key = new.handle, new.event.ident
-        if key in self._kept:
+        if key in self._retained:
             return True
-        self._kept[key] = None
-        if len(self._kept) > AIS_RETAINED_EVENTS_MAX:
-            del self._kept[next(iter(self._kept))]
+        self._retained[key] = None
+        if len(self._retained) > AIS_RETAINED_EVENTS_MAX:
+            del self._retained[next(iter(self._retained))]
         return False
 
     def take(self) -> Any:
@@ -69,7 +69,7 @@ class Inbox:
 
         Once it is drained, a failed inbox raises its error.
         """
-        value = self._values.popleft() if self._values else self._events.take()
-        if value is None and self.ended is not None:
-            raise self.ended
+        value = self._notifications.popleft() if self._notifications else self._events.take()
+        if value is None and self.error is not None:
+            raise self.error
         return value

@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import SECOND
+from unisono._client.discovery import find_instance
 from unisono.ais._client.core import Refusal, unwrap_result
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
-from unisono.ais._client.sync.link import TIMEOUT_SECONDS
-from unisono.ais._client.sync.session import Session
+from unisono.ais._client.sync.link import TIMEOUT_SECONDS, Link
 from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.lck import Locked, Unlock
@@ -45,10 +45,10 @@ class _ServiceInbox(Inbox):
 
     def put(self, value: Any) -> None:
         """Append a notification."""
-        if len(self._values) >= AIS_NOTIFICATIONS_UNREAD_MAX and not isinstance(
+        if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX and not isinstance(
             value, EventDelivered
         ):
-            self._values.popleft()
+            self._notifications.popleft()
         super().put(value)
 
 
@@ -131,10 +131,10 @@ class Service:
         self.early_notifications: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
         """Notifications for objects that another thread is still opening."""
         self.on_notification: Callable[[Service, Any], None] = lambda service, notice: None
-        self.session = Session(instance, TIMEOUT_SECONDS, reconnect=True)
-        self.session.open()
+        self.link = Link(find_instance(instance), TIMEOUT_SECONDS, reconnects=True)
+        self.link.open()
         self._inbox = _ServiceInbox(AIS_DELIVERY_QUEUE_EVENTS_MAX)
-        self.session.connection.core.catch_all = self._inbox
+        self.link.connection.core.catch_all = self._inbox
         self._lock = threading.RLock()
         self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.epoll()
@@ -147,7 +147,7 @@ class Service:
     @property
     def connection(self) -> Connection:
         """The current connection, registered with the service's epoll descriptor."""
-        connection = self.session.connection
+        connection = self.link.connection
         if connection is not self._polled and connection.core.lost is None:
             # Closing the old socket has removed it from the epoll set.
             self._polled = connection
@@ -165,17 +165,17 @@ class Service:
             object_handle.invalidate()
         handles.pop(self.handle, None)
         self.is_open = False
-        self.session.close()
+        self.link.close()
         os.close(self._wakeup_fd)
         self._poll.close()
 
     def ask(self, request: Any, timeout: int | None = None) -> Any:
         """Send a request and return its result. `timeout` is in nanoseconds."""
         wait = 0.0 if timeout is None else max(timeout, 0) / SECOND
-        if isinstance(request, Unlock) and self.connection.core.holdings.let_go(request.lock):
+        if isinstance(request, Unlock) and self.connection.core.handles.release_lock(request.lock):
             raise ClusterError(CsError.NOT_EXIST, "the lock was lost when the daemon disconnected")
         try:
-            return self.session.ask_once(request, now() + TIMEOUT_SECONDS + wait)
+            return self.link.request_once(request, now() + TIMEOUT_SECONDS + wait)
         finally:
             self.update_readiness()
 
@@ -233,7 +233,7 @@ class Service:
 
     def _reconnect(self, lost: Connection) -> None:
         try:
-            self.session.reconnect(lost, now() + TIMEOUT_SECONDS)
+            self.link.reconnect(lost, now() + TIMEOUT_SECONDS)
         except ConnectionLost:
             if self.is_open:  # otherwise another thread finalized the service
                 raise

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from unisono._base.errors import CsError
+from unisono.ais._client.aio.link import Link
+from unisono.ais._client.aio.named_object import NamedObject
 from unisono.ais._client.aio.notices import Notices
-from unisono.ais._client.aio.opening import Opening
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.values import Name, encoded, time_after
 from unisono.ais._wire.ckpt import (
@@ -30,13 +31,10 @@ from unisono.ais._wire.ckpt import (
 )
 from unisono.ais._wire.identity import Entry
 
-if TYPE_CHECKING:
-    from unisono.ais._client.aio.session import Session
-
 D = TypeVar("D")
 
 
-class Checkpoint(Opening):
+class Checkpoint(NamedObject):
     """A replicated table that outlives the process and the node that wrote it.
 
     Create one with `Session.checkpoint` and open it with `async with`. It maps keys to sections of
@@ -52,7 +50,7 @@ class Checkpoint(Opening):
 
     def __init__(
         self,
-        session: Session,
+        link: Link,
         name: bytes,
         create: CheckpointAttributes | None,
         writes: bool,
@@ -61,7 +59,7 @@ class Checkpoint(Opening):
     ) -> None:
         flags = CheckpointFlag.READ | (CheckpointFlag.WRITE if writes else 0)
         flags |= CheckpointFlag.CREATE if create else 0
-        super().__init__(session, name, OpenCheckpoint(name, flags, create, policy, expect))
+        super().__init__(link, name, OpenCheckpoint(name, flags, create, policy, expect))
 
     # -- mapping interface -------------------------------------------------------------------------
 
@@ -77,8 +75,8 @@ class Checkpoint(Opening):
         """Return the data of section `key`, or `default` if there is no such section."""
         try:
             return await self[key]
-        except Refusal as reason:
-            if reason.code is not CsError.NOT_EXIST:
+        except Refusal as error:
+            if error.code is not CsError.NOT_EXIST:
                 raise
             return default
 
@@ -94,21 +92,23 @@ class Checkpoint(Opening):
         Raises:
             Refusal: If the checkpoint is read-only or one of its size limits would be exceeded.
         """
-        section, ends = encoded(key), time_after(expires)
+        section, expiration = encoded(key), time_after(expires)
         while True:
             try:
                 if expires is not None:
-                    await self._session.ask(SetExpiration(self.handle, section, ends))
-                await self._session.ask(Overwrite(self.handle, section, data))
+                    await self._link.request(SetExpiration(self._open_handle, section, expiration))
+                await self._link.request(Overwrite(self._open_handle, section, data))
                 return
-            except Refusal as reason:
-                if reason.code is not CsError.NOT_EXIST:
+            except Refusal as error:
+                if error.code is not CsError.NOT_EXIST:
                     raise
             try:
-                await self._session.ask(CreateSection(self.handle, section, ends, data))
+                await self._link.request(
+                    CreateSection(self._open_handle, section, expiration, data)
+                )
                 return
-            except Refusal as clash:
-                if clash.code is not CsError.EXIST:  # EXIST: another client created it first
+            except Refusal as conflict:
+                if conflict.code is not CsError.EXIST:  # EXIST: another client created it first
                     raise
 
     async def delete(self, key: Name) -> None:
@@ -117,11 +117,11 @@ class Checkpoint(Opening):
         Raises:
             Refusal: With code NOT_EXIST, if there is no such section.
         """
-        await self._session.ask(DeleteSection(self.handle, encoded(key)))
+        await self._link.request(DeleteSection(self._open_handle, encoded(key)))
 
     async def keys(self) -> Sequence[bytes]:
         """Return the keys of all sections, in order of creation."""
-        names: Sequence[bytes] = (await self._session.ask(Iterate(self.handle))).sections
+        names: Sequence[bytes] = (await self._link.request(Iterate(self._open_handle))).sections
         return names
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
@@ -151,8 +151,8 @@ class Checkpoint(Opening):
         Raises:
             Refusal: With code EXIST, if the key is already in use.
         """
-        request = CreateSection(self.handle, encoded(key), time_after(expires), data)
-        section: bytes = (await self._session.ask(request)).section
+        request = CreateSection(self._open_handle, encoded(key), time_after(expires), data)
+        section: bytes = (await self._link.request(request)).section
         return section
 
     async def write(self, *parts: Part) -> None:
@@ -164,7 +164,7 @@ class Checkpoint(Opening):
         Raises:
             Refusal: If any write is invalid, in which case none is applied.
         """
-        await self._session.ask(Write(self.handle, parts))
+        await self._link.request(Write(self._open_handle, parts))
 
     async def read(self, *ranges: Range) -> Sequence[bytes]:
         """Atomically read parts of one or more sections.
@@ -178,12 +178,12 @@ class Checkpoint(Opening):
         Raises:
             Refusal: With code NOT_EXIST, if a section is missing.
         """
-        data: Sequence[bytes] = (await self._session.ask(Read(self.handle, ranges))).data
+        data: Sequence[bytes] = (await self._link.request(Read(self._open_handle, ranges))).data
         return data
 
     async def status(self) -> CheckpointStatus:
         """Return the checkpoint's attributes, number of sections and memory use."""
-        status: CheckpointStatus = await self._session.ask(GetCheckpointStatus(self.handle))
+        status: CheckpointStatus = await self._link.request(GetCheckpointStatus(self._open_handle))
         return status
 
     def changes(self) -> Notices[SectionsChanged]:
@@ -191,5 +191,5 @@ class Checkpoint(Opening):
 
         Enter it with `async with`, then iterate with `async for`.
         """
-        begin, end = (TrackSections(self.handle, wanted) for wanted in (True, False))
-        return Notices(self._session, self.handle, begin, end)
+        begin, end = (TrackSections(self._open_handle, enabled) for enabled in (True, False))
+        return Notices(self._link, self._open_handle, begin, end)

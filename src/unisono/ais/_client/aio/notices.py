@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from unisono._base.errors import ClusterError, UsageError
 from unisono.ais._client.aio.backend import now
+from unisono.ais._client.aio.link import Link
 from unisono.ais._client.inbox import Inbox, Key
-
-if TYPE_CHECKING:
-    from unisono.ais._client.aio.session import Session
 
 T = TypeVar("T")
 
@@ -31,13 +29,11 @@ class Notices(Generic[T]):
         no membership change
     """
 
-    def __init__(
-        self, session: Session, key: Key, begin: Any, end: Any, *, events_max: int = 0
-    ) -> None:
-        self._session = session
+    def __init__(self, link: Link, key: Key, begin: Any, end: Any, *, events_max: int = 0) -> None:
+        self._link = link
         self._key = key
-        self._begin = begin
-        self._end = end
+        self._start_request = begin
+        self._stop_request = end
         self._events_max = events_max
         self._inbox: Inbox | None = None
 
@@ -47,13 +43,13 @@ class Notices(Generic[T]):
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        self._forget()
+        self._unregister()
         with suppress(ClusterError):  # already stopped with its object or connection
-            await self._session.end(self._end)
+            await self._link.release(self._stop_request)
 
     def __aiter__(self) -> Self:
         return self
@@ -78,15 +74,15 @@ class Notices(Generic[T]):
                 "notifications have not been started: enter the stream with `async with`"
             )
         deadline = None if timeout is None else now() + timeout
-        return self.read(await self._session.next(self._inbox, deadline))
+        return self._decode(await self._link.next_notification(self._inbox, deadline))
 
-    def read(self, notice: Any) -> T:
+    def _decode(self, notification: Any) -> T:
         """Convert a wire notification to the value that the caller receives."""
-        value: T = notice
+        value: T = notification
         return value
 
     async def _start(self) -> None:
-        connection = self._session.connection
+        connection = self._link.connection
         if self._key in connection.core.inboxes:
             raise UsageError(
                 "this session already receives these notifications: share the existing stream"
@@ -95,11 +91,11 @@ class Notices(Generic[T]):
             lambda: connection.core.register(self._key, self._events_max)
         )
         try:
-            await self._session.ask(self._begin)
+            await self._link.request(self._start_request)
         except BaseException:
-            self._forget()
+            self._unregister()
             raise
 
-    def _forget(self) -> None:
-        connection = self._session.connection
+    def _unregister(self) -> None:
+        connection = self._link.connection
         connection.run_locked(lambda: connection.core.inboxes.pop(self._key, None))

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from unisono.ais._client.sync.link import Link
+from unisono.ais._client.sync.named_object import NamedObject
 from unisono.ais._client.sync.notices import Notices
-from unisono.ais._client.sync.opening import Opening
 from unisono.ais._client.values import Name, encoded, nanoseconds
 from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX
 from unisono.ais._wire.evt import (
@@ -24,10 +25,7 @@ from unisono.ais._wire.evt import (
 )
 from unisono.ais._wire.identity import Entry
 
-if TYPE_CHECKING:
-    from unisono.ais._client.sync.session import Session
-
-_ALL = (Filter(FilterKind.PASS_ALL),)
+_PASS_ALL = (Filter(FilterKind.PASS_ALL),)
 
 
 class Subscription(Notices[Event]):
@@ -44,12 +42,12 @@ class Subscription(Notices[Event]):
         b'full'
     """
 
-    def read(self, notice: Any) -> Event:
-        event: Event = notice.event
+    def _decode(self, notification: Any) -> Event:
+        event: Event = notification.event
         return event
 
 
-class Channel(Opening):
+class Channel(NamedObject):
     """A named publish/subscribe channel, created by `Session.channel`.
 
     Open it with `with`. The channel exists until it has been unlinked and its last user has
@@ -66,13 +64,13 @@ class Channel(Opening):
 
     def __init__(
         self,
-        session: Session,
+        link: Link,
         name: bytes,
         flags: int,
         policy: tuple[Entry, ...],
         expect: tuple[Entry, ...],
     ) -> None:
-        super().__init__(session, name, OpenChannel(name, flags, policy, expect))
+        super().__init__(link, name, OpenChannel(name, flags, policy, expect))
         self._subscriptions = 0
 
     def publish(
@@ -100,11 +98,17 @@ class Channel(Opening):
         Raises:
             Refusal: If the channel is not open for publishing, or a limit would be exceeded.
         """
-        words = tuple(map(encoded, patterns)) or (b"",)
+        encoded_patterns = tuple(map(encoded, patterns)) or (b"",)
         request = Publish(
-            self.handle, words, data, priority, nanoseconds(keep), encoded(claim), tuple(audience)
+            self._open_handle,
+            encoded_patterns,
+            data,
+            priority,
+            nanoseconds(keep),
+            encoded(claim),
+            tuple(audience),
         )
-        event: int = (self._session.ask(request)).event
+        event: int = (self._link.request(request)).event
         return event
 
     def subscribe(
@@ -125,17 +129,15 @@ class Channel(Opening):
         Returns:
             The stream of matching events.
         """
-        wanted = tuple(
+        wire_filters = tuple(
             each if isinstance(each, Filter) else Filter(FilterKind.EXACT, encoded(each))
             for each in filters
         )
         self._subscriptions += 1
-        handle, number = self.handle, self._subscriptions
-        begin = Subscribe(handle, number, wanted or _ALL, tuple(senders))
+        handle, number = self._open_handle, self._subscriptions
+        begin = Subscribe(handle, number, wire_filters or _PASS_ALL, tuple(senders))
         end = Unsubscribe(handle, number)
-        return Subscription(
-            self._session, (handle, number), begin, end, events_max=max(1, events_max)
-        )
+        return Subscription(self._link, (handle, number), begin, end, events_max=max(1, events_max))
 
     def clear(self, event: int) -> None:
         """Stop retaining an event.
@@ -146,4 +148,4 @@ class Channel(Opening):
         Raises:
             Refusal: With code NOT_EXIST, if the event is not retained.
         """
-        self._session.ask(ClearRetention(self.handle, event))
+        self._link.request(ClearRetention(self._open_handle, event))

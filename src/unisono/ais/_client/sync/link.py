@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
+from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UsageError
 from unisono._client.sync.retry import retry
 from unisono.ais._client.core import (
     BLOCKING_REQUESTS,
@@ -23,7 +23,7 @@ from unisono.ais._client.core import (
     may_block,
     unwrap_result,
 )
-from unisono.ais._client.holdings import REPEATABLE
+from unisono.ais._client.handle_table import IDEMPOTENT_REQUESTS
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, Mutex, now, open_connection
 from unisono.ais._wire.msg import Received, Send
@@ -40,7 +40,7 @@ class Link:
         self.reconnects = reconnects
         self._directory = directory
         self._connection: Connection | None = None
-        self._turn = Mutex()
+        self._reconnect_lock = Mutex()
         """Serialises reconnection attempts."""
         self._is_closed = False
 
@@ -81,7 +81,9 @@ class Link:
             raise
         return connection
 
-    def _try(self, connection: Connection, request: Any, deadline: float | None) -> tuple[int, Any]:
+    def _send(
+        self, connection: Connection, request: Any, deadline: float | None
+    ) -> tuple[int, Any]:
         """Send a request, and return its sequence number and its result or Refusal.
 
         The number is 0 if the request was not sent. The result is None if the connection was lost.
@@ -100,37 +102,72 @@ class Link:
                 raise
             return number, connection.run_locked(lambda: core.pop_response(number))
 
-    def ask_here(self, connection: Connection, request: Any, deadline: float | None) -> Any:
+    def request_on(self, connection: Connection, request: Any, deadline: float | None) -> Any:
         """Send a request on `connection` and return its result, without reconnecting."""
-        _, found = self._try(connection, request, deadline)
-        if found is None:
+        _, result = self._send(connection, request, deadline)
+        if result is None:
             connection.core.check()
-        return unwrap_result(found)
+        return unwrap_result(result)
 
-    def _insist(self, connection: Connection, request: Any, deadline: float | None) -> Any:
+    def _request_with_retry(
+        self, connection: Connection, request: Any, deadline: float | None
+    ) -> Any:
         """Send an idempotent request on `connection`, retrying while the cluster is busy."""
-        attempt = partial(self.ask_here, connection, request, deadline)
+        attempt = partial(self.request_on, connection, request, deadline)
         return retry(attempt, is_busy, deadline)
 
     # -- requests that survive reconnection --------------------------------------------------------
 
-    def ask_once(self, request: Any, deadline: float | None) -> Any:
+    def request(self, request: Any, wait: float | None = 0.0) -> Any:
+        """Execute a request and return its result, retrying while the cluster is busy.
+
+        `wait` is how long the service may deliberately delay its response, in seconds, or None for
+        no limit.
+        """
+        deadline = now() + self.timeout
+        attempt = partial(self.request_once, request, None if wait is None else deadline + wait)
+        return retry(attempt, is_busy, deadline)
+
+    def release(self, request: Any) -> None:
+        """Send a request that releases something. Without quorum, defer it and return."""
+        connection = self.connection
+        try:
+            self.request_on(connection, request, now() + self.timeout)
+        except ConnectionLost:
+            if not self.reconnects:
+                raise  # otherwise the lost connection has already released it
+        except Refusal as error:
+            if error.code is not CsError.TRY_AGAIN:
+                raise
+            connection.run_locked(lambda: connection.core.defer_release(request))
+
+    def wait_lost(self, timeout: float | None = None) -> ClusterError:
+        """Wait until the locks may have been lost, and return the reason."""
+        connection = self.connection
+        deadline = None if timeout is None else now() + timeout
+        while True:
+            seen = connection.core.version
+            if (error := connection.core.loss_reason) is not None:
+                return error
+            connection.wait_for_change(seen, deadline)
+
+    def request_once(self, request: Any, deadline: float | None) -> Any:
         """Execute a request exactly once and return its result, reconnecting if necessary."""
         while True:
             connection = self.connection
             if connection.core.lost is None:
-                connection.core.holdings.check()
-            number, found = self._try(connection, request, deadline)
-            if found is not None:
-                return unwrap_result(found)
+                connection.core.handles.check()
+            number, result = self._send(connection, request, deadline)
+            if result is not None:
+                return unwrap_result(result)
             self.reconnect(connection, deadline)
-            if number and type(request) not in REPEATABLE:
+            if number and type(request) not in IDEMPOTENT_REQUESTS:
                 assert connection.core.welcome is not None
-                question = GetOutcome(connection.core.welcome.connection, number)
-                if (found := self._find_outcome(question, request, deadline)) is not None:
-                    return unwrap_result(found)
+                query = GetOutcome(connection.core.welcome.connection, number)
+                if (result := self._find_outcome(query, request, deadline)) is not None:
+                    return unwrap_result(result)
 
-    def next(self, inbox: Inbox, deadline: float | None = None) -> Any:
+    def next_notification(self, inbox: Inbox, deadline: float | None = None) -> Any:
         """Wait for the next notification in `inbox`, reconnecting if necessary."""
         while True:
             connection = self.connection
@@ -139,23 +176,23 @@ class Link:
             if value is not None:
                 return value
             if connection.core.lost is None:
-                connection.core.holdings.check()
+                connection.core.handles.check()
                 connection.wait_for_change(seen, deadline)
             else:
                 self.reconnect(connection, deadline)
 
-    def _find_outcome(self, question: GetOutcome, request: Any, deadline: float | None) -> Any:
+    def _find_outcome(self, query: GetOutcome, request: Any, deadline: float | None) -> Any:
         """Return the result of a request from a lost connection, or None if it never ran."""
         outcome: Outcome | None = None
         while outcome is None:
             connection = self.connection
             try:
-                outcome = self._insist(connection, question, deadline)
-            except Refusal as reason:
+                outcome = self._request_with_retry(connection, query, deadline)
+            except Refusal as error:
                 text = (
                     "lost the connection to unisono-aisd, and the last request's outcome is unknown"
                 )
-                raise ConnectionLost(f"{text}: {reason}") from reason
+                raise ConnectionLost(f"{text}: {error}") from error
             except ConnectionLost:
                 self.reconnect(connection, deadline)
         if outcome.response is not None:
@@ -165,7 +202,7 @@ class Link:
             and isinstance(request, Send)
             and may_block(request)
         ):
-            raise ClusterTimeout("The message was sent; the daemon was lost before the reply came")
+            raise ClusterTimeout("the message was sent, but the daemon was lost before the reply")
         return None
 
     # -- reconnection ------------------------------------------------------------------------------
@@ -174,8 +211,8 @@ class Link:
         """Replace the connection `lost`, or raise its error if reconnection is not allowed."""
         if not self.reconnects or lost.core.is_closed or self._is_closed:
             lost.core.check()
-        lost.core.holdings.check()
-        with self._turn:
+        lost.core.handles.check()
+        with self._reconnect_lock:
             retry(
                 partial(self._replace, lost, deadline),
                 lambda error: isinstance(error, ConnectionLost) and not self._is_closed,
@@ -187,43 +224,47 @@ class Link:
             return
         if not isinstance(lost.core.lost, ConnectionLost):
             lost.core.check()  # the daemon has rejected this client
-        fresh = self._connect(now() + self.timeout if deadline is None else deadline)
+        new_connection = self._connect(now() + self.timeout if deadline is None else deadline)
         try:
-            messages = fresh.core.resume_from(lost.core)
-            self._renew(fresh, deadline)
+            messages = new_connection.core.resume_from(lost.core)
+            self._restore(new_connection, deadline)
             assert lost.core.welcome is not None
             for number, queue in messages.items():
-                question = GetOutcome(lost.core.welcome.connection, number)
-                self._return_message(fresh, question, queue, deadline)
+                query = GetOutcome(lost.core.welcome.connection, number)
+                self._recover_message(new_connection, query, queue, deadline)
         except BaseException:
-            fresh.close()
+            new_connection.close()
             raise
-        self._connection = fresh
+        self._connection = new_connection
         if self._is_closed:
-            fresh.close()
+            new_connection.close()
 
-    def _renew(self, fresh: Connection, deadline: float | None) -> None:
+    def _restore(self, new_connection: Connection, deadline: float | None) -> None:
         """Reopen the session's objects and restart its notifications on a new connection."""
-        core = fresh.core
-        for number, request in list(core.holdings.openings.items()):
+        core = new_connection.core
+        for number, request in list(core.handles.open_requests.items()):
             try:
-                core.on_reopened(number, self._insist(fresh, request, deadline))
-            except Refusal as reason:
-                core.invalidate(number, reason)
-        for key, request in list(core.holdings.notices.items()):
+                core.on_reopened(
+                    number, self._request_with_retry(new_connection, request, deadline)
+                )
+            except Refusal as error:
+                core.invalidate(number, error)
+        for key, request in list(core.handles.subscriptions.items()):
             try:
-                core.on_resubscribed(key, self._insist(fresh, request, deadline))
-            except Refusal as reason:
-                core.invalidate(key, reason)
+                core.on_resubscribed(
+                    key, self._request_with_retry(new_connection, request, deadline)
+                )
+            except Refusal as error:
+                core.invalidate(key, error)
 
-    def _return_message(
-        self, fresh: Connection, question: GetOutcome, queue: int, deadline: float | None
+    def _recover_message(
+        self, new_connection: Connection, query: GetOutcome, queue: int, deadline: float | None
     ) -> None:
         """Recover a message that was dequeued for an abandoned request."""
         try:
-            outcome: Outcome = self._insist(fresh, question, deadline)
+            outcome: Outcome = self._request_with_retry(new_connection, query, deadline)
         except Refusal:
             return
-        found = outcome.response and decode_response(outcome.response)
-        if isinstance(found, Received):
-            fresh.core.requeue(queue, found)
+        result = outcome.response and decode_response(outcome.response)
+        if isinstance(result, Received):
+            new_connection.core.requeue(queue, result)

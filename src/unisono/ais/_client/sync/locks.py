@@ -5,20 +5,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
-from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.errors import ClusterError, CsError, LockLost, UsageError
 from unisono.ais._client.sync.backend import now
-from unisono.ais._client.sync.opening import Opening
+from unisono.ais._client.sync.link import Link
+from unisono.ais._client.sync.named_object import NamedObject
 from unisono.ais._client.values import nanoseconds
 from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
+from unisono.ais._wire.objects import Close
 
-if TYPE_CHECKING:
-    from unisono.ais._client.sync.session import Session
-
-_REFUSED: Final = {
+_REFUSAL_ERRORS: Final = {
     LockStatus.DEADLOCK: (
         CsError.BUSY,
         "waiting for the lock would deadlock: release the locks that others need",
@@ -49,11 +48,11 @@ class LockRefused(ClusterError):
     """
 
     def __init__(self, status: LockStatus) -> None:
-        super().__init__(*_REFUSED[status])
+        super().__init__(*_REFUSAL_ERRORS[status])
         self.status = status
 
 
-class Resource(Opening):
+class Resource(NamedObject):
     """A named object that can be locked, created by `Session.resource`.
 
     Open it with `with`. It exists for as long as any client has it open or locked.
@@ -66,20 +65,20 @@ class Resource(Opening):
 
     def __init__(
         self,
-        session: Session,
+        link: Link,
         name: bytes,
         create: bool,
         policy: tuple[Entry, ...],
         expect: tuple[Entry, ...],
     ) -> None:
-        super().__init__(session, name, wire.OpenResource(name, create, policy, expect))
+        super().__init__(link, name, wire.OpenResource(name, create, policy, expect))
 
     def lock(
         self,
         *,
         shared: bool = False,
         timeout: float | None = None,
-        waits: bool = True,
+        wait: bool = True,
         orphan: bool = False,
         signal: int = 0,
     ) -> Lock:
@@ -96,8 +95,8 @@ class Resource(Opening):
         Returns:
             A lock that is not held yet.
         """
-        flags = (0 if waits else LockFlag.NO_QUEUE) | (LockFlag.ORPHAN if orphan else 0)
-        return Lock(self._session, self, shared=shared, timeout=timeout, flags=flags, signal=signal)
+        flags = (0 if wait else LockFlag.NO_QUEUE) | (LockFlag.ORPHAN if orphan else 0)
+        return Lock(self._link, self, shared=shared, timeout=timeout, flags=flags, signal=signal)
 
     def purge(self, *, as_admin: bool = False) -> int:
         """Remove all orphan locks from the resource.
@@ -112,7 +111,7 @@ class Resource(Opening):
             Refusal: With code ACCESS, if a lock belongs to another user and the caller may not
                 manage the resource.
         """
-        parts: int = (self._session.ask(wire.Purge(self.handle, as_admin))).parts
+        parts: int = (self._link.request(wire.Purge(self._open_handle, as_admin))).parts
         return parts
 
 
@@ -136,24 +135,25 @@ class Lock:
 
     def __init__(
         self,
-        session: Session,
+        link: Link,
         resource: Resource,
         *,
         shared: bool,
         timeout: float | None,
         flags: int = 0,
         signal: int = 0,
-        owns: bool = False,
+        owns_resource: bool = False,
     ) -> None:
-        self._session = session
+        self._link = link
         self._resource = resource
-        self._owns = owns
+        self._owns_resource = owns_resource
         """Whether the resource is opened and closed together with the lock."""
         self._timeout = timeout
         self._mode = LockMode.SHARED if shared else LockMode.EXCLUSIVE
         self._flags = flags
         self._signal = signal
-        self._number = 0
+        self._lock_id = 0
+        self._token = 0
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -161,19 +161,33 @@ class Lock:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        with suppress(ClusterError):  # already released with the connection
-            self.release()
+        reason = self._link.connection.core.loss_reason if self._lock_id else None
+        try:
+            if reason is not None and error is None:
+                raise self._lost_error(reason)
+        finally:
+            with suppress(ClusterError):  # already released with the connection
+                self.release()
+
+    @property
+    def token(self) -> int:
+        """The fencing token, or 0 if the lock is not held.
+
+        Tokens increase from one exclusive holder to the next. They start again from a low value if
+        all AIS daemons are down at the same time, because the services keep no state on disk.
+        """
+        return self._token
 
     @property
     def is_held(self) -> bool:
         """Whether the lock has been acquired and is not known to be lost."""
-        return bool(self._number) and self._session.lost is None
+        return bool(self._lock_id) and self._link.connection.core.loss_reason is None
 
-    def acquire(self) -> None:
+    def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
         """Acquire the lock.
 
         Unlike `with`, this does not report a later loss of the lock: use `lost` or `check` to
@@ -192,32 +206,84 @@ class Lock:
             LockRefused: If the service declines the request, for example to avoid a deadlock.
             UsageError: If this object is already held.
         """
-        if self._number:
+        if self._lock_id:
             raise UsageError(f"lock {self._resource.name!r} is already held: release it first")
-        if self._owns:
+        timeout = self._timeout if timeout is None else timeout
+        flags = self._flags | (0 if wait else LockFlag.NO_QUEUE)
+        if self._owns_resource:
             self._resource.open()
         try:
             request = wire.Lock(
-                self._resource.handle, self._mode, self._flags, self._signal,
-                nanoseconds(self._timeout),
-            )  # fmt: skip
-            locked: wire.Locked = self._session.ask(request, self._timeout)
+                self._resource._open_handle, self._mode, flags, self._signal, nanoseconds(timeout)
+            )
+            locked: wire.Locked = self._link.request(request, timeout)
+            if locked.status is LockStatus.NOT_QUEUED and not wait:
+                return False
             if locked.status is not LockStatus.GRANTED:
                 raise LockRefused(locked.status)
-            self._number = locked.lock
+            self._lock_id = locked.lock
+            # Lock IDs come from a replicated counter, and exclusive requests are granted in order.
+            self._token = self._link.connection.core.handles.daemon_id(locked.lock)
         finally:
-            if self._owns and not self._number:
+            if self._owns_resource and not self._lock_id:
                 self._resource.__exit__(None, None, None)
+        return True
 
     def release(self) -> None:
         """Release the lock. Does nothing if it is not held."""
-        number, self._number = self._number, 0
-        connection = self._session.connection
-        connection.run_locked(lambda: connection.core.inboxes.pop(number, None))
-        if not connection.core.holdings.let_go(number):
-            self._session.end(wire.Unlock(number))
-        if self._owns:
+        lock_id, self._lock_id, self._token = self._lock_id, 0, 0
+        if not lock_id:
+            return
+        connection = self._link.connection
+        connection.run_locked(lambda: connection.core.inboxes.pop(lock_id, None))
+        if not connection.core.handles.release_lock(lock_id):
+            self._link.release(wire.Unlock(lock_id))
+        if self._owns_resource:
             self._resource.close()
+
+    def lost(self) -> str:
+        """Wait until the lock may have been lost.
+
+        Returns:
+            A description of the cause.
+
+        Raises:
+            UsageError: If the lock has not been acquired.
+        """
+        self._require_acquired()
+        return str(self._link.wait_lost())
+
+    def check(self) -> None:
+        """Confirm with the cluster that the lock is still held.
+
+        Raises:
+            LockLost: If another client may hold the lock by now, or the cluster does not respond.
+            UsageError: If the lock has not been acquired.
+        """
+        self._require_acquired()
+        link = self._link
+        connection = link.connection
+        if connection.core.loss_reason is None:
+            # A lock lasts as long as its connection. Opening the resource is a totally ordered
+            # request, so its success proves that the cluster still knows this connection.
+            request = wire.OpenResource(self._resource.name)
+            try:
+                opened = link.request_on(connection, request, now() + link.timeout)
+                link.release(Close(opened.handle))
+            except ClusterError as error:
+                if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT):
+                    raise self._lost_error(error) from error
+                if connection.core.loss_reason is None:
+                    raise
+        if (reason := connection.core.loss_reason) is not None:
+            raise self._lost_error(reason)
+
+    def _require_acquired(self) -> None:
+        if not self._lock_id:
+            raise UsageError(f"lock {self._resource.name!r} is not held: acquire it first")
+
+    def _lost_error(self, reason: ClusterError) -> LockLost:
+        return LockLost(f"lost lock {self._resource.name!r}: {reason}")
 
     def wanted(self, timeout: float | None = None) -> wire.LockWanted:
         """Wait until another client requests this lock.
@@ -232,10 +298,10 @@ class Lock:
             ClusterTimeout: If no request arrives in time.
             UsageError: If the lock has not been acquired.
         """
-        connection = self._session.connection
-        inbox = connection.core.inboxes.get(self._number)
+        connection = self._link.connection
+        inbox = connection.core.inboxes.get(self._lock_id)
         if inbox is None:
             raise UsageError(f"lock {self._resource.name!r} is not held: acquire it first")
         deadline = None if timeout is None else now() + timeout
-        wanted: wire.LockWanted = self._session.next(inbox, deadline)
+        wanted: wire.LockWanted = self._link.next_notification(inbox, deadline)
         return wanted

@@ -5,14 +5,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from unisono._base.errors import ClusterError, UsageError
 from unisono.ais._client.inbox import Inbox, Key
 from unisono.ais._client.sync.backend import now
-
-if TYPE_CHECKING:
-    from unisono.ais._client.sync.session import Session
+from unisono.ais._client.sync.link import Link
 
 T = TypeVar("T")
 
@@ -32,13 +30,11 @@ class Notices(Generic[T]):
         no membership change
     """
 
-    def __init__(
-        self, session: Session, key: Key, begin: Any, end: Any, *, events_max: int = 0
-    ) -> None:
-        self._session = session
+    def __init__(self, link: Link, key: Key, begin: Any, end: Any, *, events_max: int = 0) -> None:
+        self._link = link
         self._key = key
-        self._begin = begin
-        self._end = end
+        self._start_request = begin
+        self._stop_request = end
         self._events_max = events_max
         self._inbox: Inbox | None = None
 
@@ -48,13 +44,13 @@ class Notices(Generic[T]):
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        self._forget()
+        self._unregister()
         with suppress(ClusterError):  # already stopped with its object or connection
-            self._session.end(self._end)
+            self._link.release(self._stop_request)
 
     def __iter__(self) -> Self:
         return self
@@ -77,15 +73,15 @@ class Notices(Generic[T]):
         if self._inbox is None:
             raise UsageError("notifications have not been started: enter the stream with `with`")
         deadline = None if timeout is None else now() + timeout
-        return self.read(self._session.next(self._inbox, deadline))
+        return self._decode(self._link.next_notification(self._inbox, deadline))
 
-    def read(self, notice: Any) -> T:
+    def _decode(self, notification: Any) -> T:
         """Convert a wire notification to the value that the caller receives."""
-        value: T = notice
+        value: T = notification
         return value
 
     def _start(self) -> None:
-        connection = self._session.connection
+        connection = self._link.connection
         if self._key in connection.core.inboxes:
             raise UsageError(
                 "this session already receives these notifications: share the existing stream"
@@ -94,11 +90,11 @@ class Notices(Generic[T]):
             lambda: connection.core.register(self._key, self._events_max)
         )
         try:
-            self._session.ask(self._begin)
+            self._link.request(self._start_request)
         except BaseException:
-            self._forget()
+            self._unregister()
             raise
 
-    def _forget(self) -> None:
-        connection = self._session.connection
+    def _unregister(self) -> None:
+        connection = self._link.connection
         connection.run_locked(lambda: connection.core.inboxes.pop(self._key, None))

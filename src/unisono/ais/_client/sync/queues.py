@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from unisono._base.errors import CsError
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.sync.backend import now
+from unisono.ais._client.sync.link import Link
+from unisono.ais._client.sync.named_object import NamedObject
 from unisono.ais._client.sync.notices import Notices
-from unisono.ais._client.sync.opening import Opening
 from unisono.ais._client.values import Name, encoded
 from unisono.ais._wire.identity import Entry, Principal
 from unisono.ais._wire.msg import (
@@ -32,9 +33,6 @@ from unisono.ais._wire.msg import (
 )
 from unisono.ais._wire.objects import Close, Kind, Unlink
 
-if TYPE_CHECKING:
-    from unisono.ais._client.sync.session import Session
-
 
 class Message:
     """A message that has been taken from a `Queue`.
@@ -47,8 +45,8 @@ class Message:
         (b'hello', 1, False)
     """
 
-    def __init__(self, session: Session, received: Received) -> None:
-        self._session = session
+    def __init__(self, link: Link, received: Received) -> None:
+        self._link = link
         self._received = received
 
     @property
@@ -81,10 +79,10 @@ class Message:
         Raises:
             Refusal: With code NOT_EXIST, if the sender is no longer waiting.
         """
-        self._session.ask(Reply(self._received.ident, data, type))
+        self._link.request(Reply(self._received.ident, data, type))
 
 
-class Queue(Opening):
+class Queue(NamedObject):
     """The receiving end of a message queue, created by `Session.queue`.
 
     Open it with `with`, then call `get` or iterate with `for`. Only one session can
@@ -102,14 +100,14 @@ class Queue(Opening):
 
     def __init__(
         self,
-        session: Session,
+        link: Link,
         name: bytes,
         create: QueueAttributes | None,
         policy: tuple[Entry, ...],
         expect: tuple[Entry, ...],
     ) -> None:
         flags = QueueFlag.RECEIVE_CALLBACK | (QueueFlag.CREATE if create else 0)
-        super().__init__(session, name, OpenQueue(name, flags, create, policy, expect))
+        super().__init__(link, name, OpenQueue(name, flags, create, policy, expect))
 
     def open(self) -> None:
         """Open the queue for receiving, creating it if requested.
@@ -120,8 +118,8 @@ class Queue(Opening):
             UsageError: If it is already open.
         """
         super().open()
-        connection = self._session.connection
-        self._arrivals = connection.run_locked(lambda: connection.core.register(self.handle))
+        connection = self._link.connection
+        self._arrivals = connection.run_locked(lambda: connection.core.register(self._open_handle))
 
     def get(self, timeout: float | None = None) -> Message:
         """Wait for the next message, remove it from the queue and return it.
@@ -136,31 +134,31 @@ class Queue(Opening):
             ClusterTimeout: If no message arrives in time.
         """
         deadline = None if timeout is None else now() + timeout
-        self._count_readers(1)
+        self._add_readers(1)
         try:
             while True:
-                message = self._session.connection.run_locked(self._take_returned)
-                message = message or self._get_now()
+                message = self._link.connection.run_locked(self._pop_requeued)
+                message = message or self._try_get()
                 if message is not None:
-                    return Message(self._session, message)
+                    return Message(self._link, message)
                 # Wait here: a request that waits in the daemon would stop later responses from
                 # being confirmed.
-                self._session.next(self._arrivals, deadline)
+                self._link.next_notification(self._arrivals, deadline)
         finally:
-            self._count_readers(-1)
+            self._add_readers(-1)
 
-    def _count_readers(self, more: int) -> None:
+    def _add_readers(self, delta: int) -> None:
         def count() -> None:
-            self._arrivals.readers += more
+            self._arrivals.readers += delta
 
-        self._session.connection.run_locked(count)
+        self._link.connection.run_locked(count)
 
-    def _take_returned(self) -> Received | None:
-        return self._session.connection.core.pop_requeued(self.handle)
+    def _pop_requeued(self) -> Received | None:
+        return self._link.connection.core.pop_requeued(self._open_handle)
 
-    def _get_now(self) -> Received | None:
+    def _try_get(self) -> Received | None:
         try:
-            received: Received = self._session.ask(Get(self.handle, timeout=0))
+            received: Received = self._link.request(Get(self._open_handle, timeout=0))
         except Refusal as reason:
             if reason.code is not CsError.TIMEOUT:
                 raise
@@ -169,7 +167,7 @@ class Queue(Opening):
 
     def status(self) -> QueueStatus:
         """Return the queue's status, including the capacity used at each priority."""
-        status: QueueStatus = self._session.ask(GetQueueStatus(self.name))
+        status: QueueStatus = self._link.request(GetQueueStatus(self.name))
         return status
 
     def __iter__(self) -> Self:
@@ -182,14 +180,14 @@ class Queue(Opening):
 class GroupChanges(Notices[GroupMembers]):
     """A stream of a queue group's membership changes."""
 
-    def __init__(self, session: Session, name: bytes) -> None:
-        super().__init__(session, -1, TrackGroup(name, GroupTrack.CHANGES), None)
+    def __init__(self, link: Link, name: bytes) -> None:
+        super().__init__(link, -1, TrackGroup(name, GroupTrack.CHANGES), None)
 
     def _start(self) -> None:
         """Start tracking. The response contains the handle that notifications will refer to."""
-        self._key = handle = (self._session.ask(self._begin)).handle
-        self._end = Close(handle)
-        self._inbox = self._session.connection.core.inboxes[handle]
+        self._key = handle = (self._link.request(self._start_request)).handle
+        self._stop_request = Close(handle)
+        self._inbox = self._link.connection.core.inboxes[handle]
 
 
 class Group:
@@ -209,8 +207,8 @@ class Group:
         b'job'
     """
 
-    def __init__(self, session: Session, name: bytes) -> None:
-        self._session = session
+    def __init__(self, link: Link, name: bytes) -> None:
+        self._link = link
         self._name = name
 
     def create(
@@ -225,7 +223,7 @@ class Group:
         Raises:
             Refusal: With code EXIST, if the name is already in use.
         """
-        self._session.ask(CreateGroup(self._name, selection, tuple(policy)))
+        self._link.request(CreateGroup(self._name, selection, tuple(policy)))
 
     def insert(self, queue: Name) -> None:
         """Add a queue to the group.
@@ -236,7 +234,7 @@ class Group:
         Raises:
             Refusal: If the group or queue does not exist, or access is denied.
         """
-        self._session.ask(InsertQueue(self._name, encoded(queue)))
+        self._link.request(InsertQueue(self._name, encoded(queue)))
 
     def remove(self, queue: Name) -> None:
         """Remove a queue from the group without deleting it.
@@ -247,20 +245,20 @@ class Group:
         Raises:
             Refusal: If the queue is not in the group, or access is denied.
         """
-        self._session.ask(RemoveQueue(self._name, encoded(queue)))
+        self._link.request(RemoveQueue(self._name, encoded(queue)))
 
     def delete(self) -> None:
         """Delete the group. Its queues are not affected."""
-        self._session.ask(Unlink(Kind.GROUP, self._name))
+        self._link.request(Unlink(Kind.GROUP, self._name))
 
     def members(self) -> Sequence[bytes]:
         """Return the names of the queues in the group."""
-        found = self._session.ask(TrackGroup(self._name, GroupTrack.CURRENT))
-        return [each.queue for each in found.members]
+        group = self._link.request(TrackGroup(self._name, GroupTrack.CURRENT))
+        return [member.queue for member in group.members]
 
     def changes(self) -> GroupChanges:
         """Return a stream that reports the group's queues whenever one is added or removed.
 
         Enter it with `with`, then iterate with `for`.
         """
-        return GroupChanges(self._session, self._name)
+        return GroupChanges(self._link, self._name)

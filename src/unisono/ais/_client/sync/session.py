@@ -5,16 +5,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.errors import ClusterError
 from unisono._client.discovery import find_instance
-from unisono._client.sync.retry import retry
-from unisono.ais._client.core import Refusal, is_busy
 from unisono.ais._client.inbox import CLUSTER
-from unisono.ais._client.sync.backend import now
 from unisono.ais._client.sync.checkpoints import Checkpoint
 from unisono.ais._client.sync.events import Channel
 from unisono.ais._client.sync.link import TIMEOUT_SECONDS, Link
@@ -59,7 +55,7 @@ def connect(
     return Session(instance, timeout, reconnect=reconnect)
 
 
-class Session(Link):
+class Session:
     """A connection to the AIS services, created by `connect`.
 
     Closing the session closes the objects that it has opened and releases its locks. Its methods
@@ -79,7 +75,7 @@ class Session(Link):
     def __init__(
         self, instance: str | os.PathLike[str] | None, timeout: float, *, reconnect: bool = False
     ) -> None:
-        super().__init__(find_instance(instance), timeout, reconnects=reconnect)
+        self._link = Link(find_instance(instance), timeout, reconnects=reconnect)
 
     def __enter__(self) -> Self:
         self.open()
@@ -87,16 +83,39 @@ class Session(Link):
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+    def open(self) -> None:
+        """Connect to the daemon. `with` calls this automatically.
+
+        Raises:
+            ConnectionLost: If no daemon is running.
+            ClusterError: If the daemon rejects this client.
+            UsageError: If the session has already been opened.
+        """
+        self._link.open()
+
+    def close(self) -> None:
+        """Disconnect, closing all objects and releasing all locks. This is idempotent."""
+        self._link.close()
+
+    @property
+    def timeout(self) -> float:
+        """The maximum time per request, in seconds. It can be changed at any time."""
+        return self._link.timeout
+
+    @timeout.setter
+    def timeout(self, seconds: float) -> None:
+        self._link.timeout = seconds
 
     @property
     def node_id(self) -> int:
         """The ID of the local node."""
-        welcome = self.connection.core.welcome
+        welcome = self._link.connection.core.welcome
         assert welcome is not None
         return welcome.node
 
@@ -105,7 +124,7 @@ class Session(Link):
     @property
     def lost(self) -> ClusterError | None:
         """The reason that this session may have lost its locks, or None if they are safe."""
-        return self.connection.core.loss_reason
+        return self._link.connection.core.loss_reason
 
     def wait_lost(self, timeout: float | None = None) -> ClusterError:
         """Wait until this session may have lost its locks, and return the reason.
@@ -119,36 +138,7 @@ class Session(Link):
         Raises:
             ClusterTimeout: If nothing has been lost within `timeout`.
         """
-        connection = self.connection
-        deadline = None if timeout is None else now() + timeout
-        while True:
-            seen = connection.core.version
-            if (reason := connection.core.loss_reason) is not None:
-                return reason
-            connection.wait_for_change(seen, deadline)
-
-    def ask(self, request: Any, wait: float | None = 0.0) -> Any:
-        """Execute a request and return its result, retrying while the cluster is busy.
-
-        `wait` is how long the service may deliberately delay its response, in seconds, or None for
-        no limit.
-        """
-        deadline = now() + self.timeout
-        attempt = partial(self.ask_once, request, None if wait is None else deadline + wait)
-        return retry(attempt, is_busy, deadline)
-
-    def end(self, request: Any) -> None:
-        """Send a request that releases something. Without quorum, defer it and return."""
-        connection = self.connection
-        try:
-            self.ask_here(connection, request, now() + self.timeout)
-        except ConnectionLost:
-            if not self.reconnects:
-                raise  # otherwise the lost connection has already released it
-        except Refusal as reason:
-            if reason.code is not CsError.TRY_AGAIN:
-                raise
-            connection.run_locked(lambda: connection.core.defer_release(request))
+        return self._link.wait_lost(timeout)
 
     # -- objects -----------------------------------------------------------------------------------
 
@@ -174,7 +164,7 @@ class Session(Link):
         Returns:
             The unopened checkpoint.
         """
-        return Checkpoint(self, encoded(name), create, writes, tuple(policy), tuple(expect))
+        return Checkpoint(self._link, encoded(name), create, writes, tuple(policy), tuple(expect))
 
     def channel(
         self,
@@ -200,7 +190,7 @@ class Session(Link):
             The unopened channel.
         """
         flags = publishes | subscribes << 1 | create << 2
-        return Channel(self, encoded(name), flags, tuple(policy), tuple(expect))
+        return Channel(self._link, encoded(name), flags, tuple(policy), tuple(expect))
 
     def queue(
         self,
@@ -222,11 +212,11 @@ class Session(Link):
         Returns:
             The unopened queue.
         """
-        return Queue(self, encoded(name), create, tuple(policy), tuple(expect))
+        return Queue(self._link, encoded(name), create, tuple(policy), tuple(expect))
 
     def group(self, name: Name) -> Group:
         """Return a handle for the queue group `name`, which need not exist yet."""
-        return Group(self, encoded(name))
+        return Group(self._link, encoded(name))
 
     def resource(
         self,
@@ -249,7 +239,7 @@ class Session(Link):
         Returns:
             The unopened resource.
         """
-        return Resource(self, encoded(name), create, tuple(policy), tuple(expect))
+        return Resource(self._link, encoded(name), create, tuple(policy), tuple(expect))
 
     def lock(
         self,
@@ -273,7 +263,7 @@ class Session(Link):
             A lock that is not held yet.
         """
         resource = self.resource(name, policy=policy, expect=expect)
-        return Lock(self, resource, owns=True, shared=shared, timeout=timeout)
+        return Lock(self._link, resource, owns_resource=True, shared=shared, timeout=timeout)
 
     def unlink(self, kind: Kind, name: Name, *, as_admin: bool = False) -> None:
         """Remove an object's name. The object is deleted when its last user closes it.
@@ -287,7 +277,7 @@ class Session(Link):
             Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
                 denied.
         """
-        self.ask(Unlink(kind, encoded(name), as_admin))
+        self._link.request(Unlink(kind, encoded(name), as_admin))
 
     def set_policy(self, kind: Kind, name: Name, policy: Sequence[Entry]) -> None:
         """Replace an object's access policy, closing the handles that it no longer permits.
@@ -301,7 +291,7 @@ class Session(Link):
             Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
                 denied.
         """
-        self.ask(SetPolicy(kind, encoded(name), tuple(policy)))
+        self._link.request(SetPolicy(kind, encoded(name), tuple(policy)))
 
     # -- messages ----------------------------------------------------------------------------------
 
@@ -327,7 +317,7 @@ class Session(Link):
             Refusal: With code NOT_EXIST if there is no such destination, QUEUE_FULL if it has no
                 room, or ACCESS if permission is denied.
         """
-        self.ask(Send(encoded(to), data, priority, type, expect=tuple(expect)))
+        self._link.request(Send(encoded(to), data, priority, type, expect=tuple(expect)))
 
     def call(
         self,
@@ -363,7 +353,7 @@ class Session(Link):
             encoded(to), data, priority, type, 0, b"", reply_bytes_max, tuple(expect),
             nanoseconds(timeout),
         )  # fmt: skip
-        replied: Replied = self.ask(request, timeout)
+        replied: Replied = self._link.request(request, timeout)
         return replied
 
     # -- cluster membership ------------------------------------------------------------------------
@@ -377,12 +367,12 @@ class Session(Link):
         Raises:
             Refusal: If the node is not a member.
         """
-        node: ClusterNode = self.ask(GetNode(node_id))
+        node: ClusterNode = self._link.request(GetNode(node_id))
         return node
 
     def view(self) -> ClusterView:
         """Return the current cluster membership. This works even without quorum."""
-        view: ClusterView = self.ask(TrackCluster(Track.CURRENT))
+        view: ClusterView = self._link.request(TrackCluster(Track.CURRENT))
         return view
 
     def views(self) -> Notices[ClusterView]:
@@ -391,4 +381,4 @@ class Session(Link):
         Enter it with `with`, then iterate with `for`. A session can have only one such
         stream active at a time.
         """
-        return Notices(self, CLUSTER, TrackCluster(Track.CHANGES), StopTracking())
+        return Notices(self._link, CLUSTER, TrackCluster(Track.CHANGES), StopTracking())

@@ -1,40 +1,37 @@
-# Generated from src/unisono/ais/_client/aio/opening.py by tools/generate_blocking.py.
 """The base class of the AIS objects that a session can open."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from unisono._base.errors import ClusterError, UsageError
+from unisono.ais._client.aio.link import Link
 from unisono.ais._wire.objects import Close
 
-if TYPE_CHECKING:
-    from unisono.ais._client.sync.session import Session
 
+class NamedObject:
+    """A named AIS object that is open inside an `async with` block."""
 
-class Opening:
-    """A named AIS object that is open inside an `with` block."""
-
-    def __init__(self, session: Session, name: bytes, request: Any) -> None:
-        self._session = session
+    def __init__(self, link: Link, name: bytes, request: Any) -> None:
+        self._link = link
         self._name = name
         self._request = request
         self._handle = 0
 
-    def __enter__(self) -> Self:
-        self.open()
+    async def __aenter__(self) -> Self:
+        await self.open()
         return self
 
-    def __exit__(
+    async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         with suppress(ClusterError):  # already closed, or will be with the connection
-            self.close()
+            await self.close()
 
     @property
     def name(self) -> bytes:
@@ -42,13 +39,13 @@ class Opening:
         return self._name
 
     @property
-    def handle(self) -> int:
+    def _open_handle(self) -> int:
         """The object's handle. Raises UsageError if the object is not open."""
         if not self._handle:
-            raise UsageError(f"object {self._name!r} is not open: use `with`")
+            raise UsageError(f"object {self._name!r} is not open: use `async with`")
         return self._handle
 
-    def open(self) -> None:
+    async def open(self) -> None:
         """Open the object, creating it if requested.
 
         Raises:
@@ -58,15 +55,15 @@ class Opening:
         """
         if self._handle:
             raise UsageError(f"object {self._name!r} is already open")
-        self._handle = (self._session.ask(self._request)).handle
+        self._handle = (await self._link.request(self._request)).handle
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close the object, ending the subscriptions and locks obtained through it.
 
         Raises:
             UsageError: If it is not open.
         """
-        handle, self._handle = self.handle, 0
-        connection = self._session.connection
+        handle, self._handle = self._open_handle, 0
+        connection = self._link.connection
         connection.run_locked(lambda: connection.core.close_handle(handle))
-        self._session.end(Close(handle))
+        await self._link.release(Close(handle))
