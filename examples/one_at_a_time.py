@@ -20,14 +20,11 @@ async def serve() -> None:
 
 async def serve_alone(session: ais.Session) -> None:
     """Acquire the lock, then run the service until the lock may have been lost."""
-    async with session.lock("master"):
-        service = asyncio.create_task(serve())
-        lost = asyncio.create_task(session.wait_lost())
-        await asyncio.wait((service, lost), return_when=asyncio.FIRST_COMPLETED)
-        service.cancel()
-        lost.cancel()
-        await asyncio.wait((service, lost))
-        print("not serving any more", flush=True)
+    async with session.lock("master"):  # the block is cancelled if the lock is lost
+        try:
+            await serve()
+        finally:
+            print("not serving any more", flush=True)
 
 
 async def main(instance: str | None) -> None:
@@ -36,7 +33,7 @@ async def main(instance: str | None) -> None:
             async with ais.connect(instance) as session:
                 print("waiting", flush=True)
                 await serve_alone(session)
-        except ClusterError as reason:
+        except (ClusterError, ais.LockLost) as reason:
             print(reason, flush=True)
             await asyncio.sleep(1)
 

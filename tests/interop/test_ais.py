@@ -29,7 +29,8 @@ with blocking.connect() as ais, ais.checkpoint("sessions") as table:
     print(table["written"])
 """
 HOLD = """
-with blocking.connect() as ais, ais.lock("master"):
+with blocking.connect() as ais:
+    ais.lock("master").acquire()
     print("locked", flush=True)
     ais.wait_lost(60)
     print("lost", flush=True)

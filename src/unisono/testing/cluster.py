@@ -75,7 +75,7 @@ class PropertyBroken(AssertionError):
         ...     except PropertyBroken as error:
         ...         return f"seed {seed} found a bug in Unisono: {error}"
         ...     return "ok"
-        >>> await asyncio.to_thread(check, 7)
+        >>> check(7)
         'ok'
     """
 
@@ -106,8 +106,7 @@ class Cluster:
         ...         cluster.partition([1], [2, 3])
         ...         await asyncio.sleep(30)  # virtual seconds
         ...         return (await minority.status())["quorate"]
-        >>> # An ordinary test calls cluster.run(main()); here a loop is already running.
-        >>> await asyncio.to_thread(cluster.run, main())
+        >>> cluster.run(main())
         False
     """
 

@@ -57,7 +57,7 @@ class Deadlock(Exception):
         >>> async def main():
         ...     await asyncio.Event().wait()  # never set
         >>> try:
-        ...     await asyncio.to_thread(Cluster(1).run, main(), hours=0.01)
+        ...     Cluster(1).run(main(), hours=0.01)
         ... except Deadlock:
         ...     print("the test hung")
         the test hung

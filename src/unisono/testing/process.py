@@ -38,7 +38,7 @@ class Process:
         >>> async def main():
         ...     process = cluster.spawn(2, program)
         ...     return await process.wait()
-        >>> await asyncio.to_thread(cluster.run, main())
+        >>> cluster.run(main())
         2
     """
 

@@ -67,7 +67,7 @@ class Client:
                     while not self.ledger.is_finished:
                         await self.random.choice(steps)(session)
                         await asyncio.sleep(self.random.uniform(*PAUSE_SECONDS))
-            except ClusterError:
+            except (ClusterError, ais.LockLost):
                 await asyncio.sleep(0.1)
 
     def data(self) -> bytes:
@@ -79,6 +79,9 @@ class Client:
         """Await a request, counting errors that leave its outcome unknown."""
         try:
             return await request
+        except asyncio.CancelledError:  # a lock was lost
+            self.ledger.unknown[operation] += 1
+            raise
         except ClusterError as reason:
             is_empty = operation == "receive" and reason.code is CsError.TIMEOUT
             if not isinstance(reason, ais.Refusal) and not is_empty:

@@ -2,10 +2,12 @@
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from functools import wraps
 from typing import Any
 
+from unisono import ClusterError, ais
 from unisono.ais._daemon.service import AisService
 from unisono.ais._services.state import State
 from unisono.testing import Cluster, Process
@@ -74,3 +76,14 @@ async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(30):
         while not condition():
             await asyncio.sleep(0.001)
+
+
+@asynccontextmanager
+async def holding(lock: ais.Lock) -> AsyncIterator[ais.Lock]:
+    """Hold `lock` during the block, without cancelling the block if the lock is lost."""
+    await lock.acquire()
+    try:
+        yield lock
+    finally:
+        with suppress(ClusterError):
+            await lock.release()

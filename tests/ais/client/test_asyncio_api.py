@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.simulated import AisCluster, simulated
+from tests.ais.client.simulated import AisCluster, holding, simulated
 from unisono import ais
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, LockLost
 
 SOON = 0.05
 """A timeout, in virtual seconds, for calls that are expected to time out."""
@@ -213,7 +213,7 @@ async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) 
         alice.resource("master", policy=everybody) as mine,
         bob.resource("master") as same,
     ):
-        async with same.lock() as lock:
+        async with holding(same.lock()) as lock:
             assert lock.is_held
             await alice.set_policy(ais.Kind.RESOURCE, "master", ais.SAME_CREDENTIALS)
             async with mine.lock(timeout=30):
@@ -324,7 +324,7 @@ async def test_nonblocking_lock_is_refused_with_status(cluster: AisCluster) -> N
         here.lock("master"),
         there.resource("master") as resource,
     ):
-        reason = await refused(CsError.BUSY, resource.lock(waits=False).acquire())
+        reason = await refused(CsError.BUSY, resource.lock(wait=False).acquire())
         assert isinstance(reason, ais.LockRefused)
         assert reason.status is ais.LockStatus.NOT_QUEUED
 
@@ -341,9 +341,78 @@ async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluste
             for _ in range(6):
                 await asyncio.gather(*(table.set("a", b"1") for _ in range(50)))
             assert not waiting.done()
-            ident = there.connection.core.welcome.connection  # type: ignore[union-attr]  # it is open
+            ident = there._link.connection.core.welcome.connection  # type: ignore[union-attr]  # it is open
             assert len(cluster.state.connections[ident].responses) < 200
         await waiting
+
+
+@simulated
+async def test_fencing_tokens_increase_across_holders_and_restarts(cluster: AisCluster) -> None:
+    tokens = []
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
+        for session in (here, there, here):
+            async with session.lock("master") as lock:
+                await lock.check()
+                tokens.append(lock.token)
+            assert lock.token == 0
+            if session is there:
+                cluster.restart_ais(1)
+    assert 0 < tokens[0] < tokens[1] < tokens[2]
+
+
+@simulated
+async def test_acquire_can_give_up_immediately_or_time_out(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
+        lock = there.lock("master")
+        async with here.lock("master"):
+            assert not await lock.acquire(wait=False)
+            with pytest.raises(TimeoutError):
+                await lock.acquire(timeout=SOON)
+        assert await lock.acquire(wait=False)
+
+
+@simulated
+async def test_partition_cancels_the_holders_block(cluster: AisCluster) -> None:
+    async def work(session: ais.Session) -> None:
+        async with session.lock("master"):
+            cluster.partition()
+            await asyncio.Event().wait()
+
+    async with ais.connect(cluster.user("alice")) as session:
+        with pytest.raises(LockLost, match="lost lock 'master'"):
+            await work(session)
+
+
+@simulated
+async def test_check_detects_partition_before_it_is_reported(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as session, holding(session.lock("a")) as lock:
+        cluster.partition()
+        assert lock.is_held
+        with pytest.raises(LockLost):
+            await lock.check()
+        assert "quorum" in await lock.lost()
+
+
+@simulated
+async def test_task_is_not_cancelled_after_leaving_a_lost_lock(cluster: AisCluster) -> None:
+    """The block ends in the same loop iteration in which the loss is detected."""
+
+    async def work(session: ais.Session) -> None:
+        async with session.lock("master"):
+            await asyncio.sleep(0)  # let the guard start waiting first
+            cluster.crash_ais(1)
+            await session.wait_lost()
+
+    async with ais.connect(cluster.user("alice")) as session:
+        with pytest.raises(LockLost):
+            await work(session)
+        await asyncio.sleep(1)
 
 
 # -- Membership and connection loss ----------------------------------------------------------------
@@ -371,7 +440,7 @@ async def test_daemon_shutdown_fails_all_pending_calls(
 ) -> None:
     connecting = ais.connect(cluster.user("bob"), reconnect=reconnect)
     async with connecting as bob, bob.queue("jobs") as jobs:
-        async with bob.lock("master") as lock:
+        async with holding(bob.lock("master")) as lock:
             waiting = [asyncio.create_task(item) for item in (bob.wait_lost(), jobs.get())]
             await asyncio.sleep(0.01)
             cluster.stop_ais(2)
@@ -409,7 +478,7 @@ async def test_lock_released_without_quorum_is_freed_when_quorum_returns(
         ais.connect(cluster.user("alice")) as here,
         ais.connect(cluster.user("alice-2")) as there,
     ):
-        async with here.lock("master") as lock:
+        async with holding(here.lock("master")) as lock:
             cluster.partition()
             assert (await here.wait_lost()).code is CsError.TRY_AGAIN
             assert not lock.is_held

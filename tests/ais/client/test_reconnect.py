@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.simulated import AisCluster, simulated, until
+from tests.ais.client.simulated import AisCluster, holding, simulated, until
 from tests.ais.client.threaded import in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
@@ -141,10 +141,10 @@ async def test_queue_is_not_emptied_again_on_reconnect(cluster: AisCluster) -> N
         ais.connect(cluster.user("alice")) as alice,
         ais.connect(cluster.user("alice-2")) as sender,
     ):
-        opened = await alice.ask(empty)
+        opened = await alice._link.request(empty)
         await sender.send("jobs", b"new")
         cluster.restart_ais(1)
-        assert (await alice.ask(Get(opened.handle, timeout=0))).data == b"new"
+        assert (await alice._link.request(Get(opened.handle, timeout=0))).data == b"new"
 
 
 @simulated
@@ -157,7 +157,7 @@ async def test_call_times_out_when_callers_daemon_restarts(cluster: AisCluster) 
         calling = asyncio.create_task(alice.call("jobs", b"?", timeout=30))
         message = await jobs.get(timeout=30)
         cluster.restart_ais(1)
-        with pytest.raises(ClusterError, match="before the reply came") as caught:
+        with pytest.raises(ClusterError, match="before the reply") as caught:
             await calling
         assert caught.value.code is CsError.TIMEOUT
         with pytest.raises(ais.Refusal):
@@ -171,7 +171,7 @@ async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
         ais.connect(cluster.user("alice-2")) as there,
         here.checkpoint("sessions") as table,
     ):
-        async with here.lock("master") as lock:
+        async with holding(here.lock("master")) as lock:
             waiting = asyncio.create_task(there.lock("master").acquire())
             await lock.wanted()
             cluster.restart_ais(1)
@@ -219,7 +219,7 @@ async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisClus
             with pytest.raises(ClusterError, match="already open for reading"):
                 await jobs.get(timeout=30)
             with pytest.raises(ClusterError) as caught:
-                await alice.ask(Get(jobs.handle, timeout=0))
+                await alice._link.request(Get(jobs._handle, timeout=0))
             assert caught.value.code is CsError.BAD_HANDLE
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.ais.client.simulated import holding
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
 from unisono import ais
@@ -42,7 +43,7 @@ async def test_services_work_across_nodes_and_survive_node_loss(
             message = await jobs.get(timeout=30)
             await message.reply(b"!")
             assert (await asking).data == b"!"
-        async with one.lock("master") as lock:
+        async with holding(one.lock("master")) as lock:
             waiting = asyncio.create_task(two.lock("master").acquire())
             await lock.wanted()
             assert not waiting.done()
@@ -57,7 +58,7 @@ async def test_quorum_loss_revokes_lock_and_rejects_requests(
     daemons: Services,
 ) -> None:
     ring = daemons.ring
-    async with ais.connect(ring.path(1)) as one, one.lock("master") as lock:
+    async with ais.connect(ring.path(1)) as one, holding(one.lock("master")) as lock:
         await daemons.stop(2, 3)
         for node in (2, 3):
             ring.nodes[node].close()

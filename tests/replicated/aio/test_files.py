@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.engine.embedded.cluster import places
+from tests.engine.embedded.cluster import unique_addresses
 from tests.support import forked
 from unisono.replicated import Dict, Replicated, command
 from unisono.replicated._aio import object_file
@@ -209,7 +209,7 @@ def test_forked_child_does_not_destroy_the_log(
     """SQLite deletes its WAL when a database is closed, even by a forked child."""
     script = tmp_path / "forking.py"
     script.write_text(FORKING)
-    killed, again = (forked.run(script, *places(1), tmp_path / "carts") for _ in range(2))
+    killed, again = (forked.run(script, *unique_addresses(1), tmp_path / "carts") for _ in range(2))
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     assert again.stdout.split() == ["ann", "bob"], again.stderr
 

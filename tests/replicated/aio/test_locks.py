@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable
 import pytest
 
 import unisono
-from tests.engine.embedded.cluster import places
+from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.aio.workload import set_transitional_delivery
 from unisono._base.values import BatchEvent
 from unisono._client.aio.group import Group
@@ -259,7 +259,7 @@ def test_stalled_holder_is_cancelled_before_next_step(
             steps.append("one that another holder may take, too")
 
     async def main() -> None:
-        async with unisono.embedded("test", listen=places(1)[0]) as node:
+        async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
             node.hang_seconds_max = hang_seconds_max
             with pytest.raises(LockLost, match=reason):
                 await work(node.lock("report", ttl=ttl))

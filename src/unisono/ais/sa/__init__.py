@@ -8,12 +8,12 @@ functions take a dictionary that maps callback names to callables. `usage` shows
 signature.
 
 Example:
-    >>> error, clm, version = sa.saClmInitialize({}, sa.VERSION)
-    >>> error, member = sa.saClmClusterNodeGet(clm, 1, sa.SA_TIME_END)
+    >>> error, evt, version = sa.saEvtInitialize({}, sa.VERSION)
+    >>> flags = sa.SA_EVT_CHANNEL_CREATE | sa.SA_EVT_CHANNEL_PUBLISHER
+    >>> error, channel = sa.saEvtChannelOpen(evt, "news", flags, sa.SA_TIME_END)
     >>> error == sa.SA_AIS_OK
     True
-    >>> sa.saClmFinalize(clm) == sa.SA_AIS_OK
-    True
+    >>> error = sa.saEvtFinalize(evt)
 """
 
 from collections.abc import Callable

@@ -15,7 +15,7 @@ from itertools import count
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from unisono._base.errors import LockLost, UnisonoError, UsageError
+from unisono._base.errors import ClusterTimeout, LockLost, UnisonoError, UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Gap, Member, View
 from unisono.replicated._aio.interfaces import ObjectHost
@@ -193,7 +193,7 @@ class Lock:
             True if the lock was acquired. False is returned only if `wait` is False.
 
         Raises:
-            TimeoutError: If the lock is not acquired within `timeout`.
+            ClusterTimeout: If the lock is not acquired within `timeout`.
             UsageError: If this object is already held or being acquired.
             ConnectionLost: If the connection to the daemon is lost and not restored.
         """
@@ -202,8 +202,12 @@ class Lock:
                 f"lock {self._name!r} is already in use: call node.lock() separately in each task"
             )
         if timeout is not None:
-            async with asyncio.timeout(timeout):
-                return await self.acquire(wait=wait)
+            try:
+                async with asyncio.timeout(timeout):
+                    return await self.acquire(wait=wait)
+            except TimeoutError:
+                message = f"lock {self._name!r} was not acquired within {timeout} seconds"
+                raise ClusterTimeout(message) from None
         self._ticket = next(_tickets)
         try:
             self._coordinator = coordinator = await open_coordinator(self._node, self._nodes)

@@ -24,6 +24,7 @@ class LossGuard:
         self._task = task
         self._cancelling = task.cancelling()
         self._reason = ""
+        self._is_closed = False
         self._loop = asyncio.get_running_loop()
         self._timers: list[asyncio.TimerHandle] = []
         self._watch = asyncio.ensure_future(loss)
@@ -52,7 +53,7 @@ class LossGuard:
             self._cancel(watch.result())
 
     def _cancel(self, reason: str) -> None:
-        if not self._reason:
+        if not self._reason and not self._is_closed:
             self._reason = reason
             self._task.cancel()
 
@@ -62,7 +63,7 @@ class LossGuard:
         `error` is the exception that ended the block, if any. An unrelated exception or an outside
         cancellation takes precedence.
         """
-        self._watch.remove_done_callback(self._on_loss)
+        self._is_closed = True  # the watcher's callback may already be scheduled
         self._watch.cancel()
         for timer in self._timers:
             timer.cancel()

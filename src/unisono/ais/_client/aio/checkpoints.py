@@ -44,7 +44,7 @@ class Checkpoint(NamedObject):
     Example:
         >>> async with session.checkpoint("sessions") as sessions:
         ...     await sessions.set("anna", b"logged in")
-        ...     await sessions["anna"]
+        ...     await sessions.get("anna")
         b'logged in'
     """
 

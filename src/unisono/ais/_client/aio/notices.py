@@ -21,12 +21,13 @@ class Notices(Generic[T]):
     the block, call `next` or iterate with `async for`.
 
     Example:
-        >>> async with session.views() as views:
-        ...     try:
-        ...         await views.next(timeout=0.01)
-        ...     except TimeoutError:
-        ...         print("no membership change")
-        no membership change
+        >>> pool = session.group("pool")
+        >>> await pool.create()
+        >>> async with session.queue("spare"), pool.changes() as changes:
+        ...     await pool.insert("spare")
+        ...     change = await changes.next()
+        >>> [member.queue for member in change.members]
+        [b'spare']
     """
 
     def __init__(self, link: Link, key: Key, begin: Any, end: Any, *, events_max: int = 0) -> None:

@@ -66,9 +66,9 @@ class Session:
     may still take effect.
 
     Example:
-        >>> view = await session.view()
-        >>> session.node_id, view.members
-        (1, 1)
+        >>> async with ais.connect(timeout=30) as local:
+        ...     print(local.node_id)
+        1
     """
 
     def __init__(

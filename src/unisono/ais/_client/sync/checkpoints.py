@@ -45,7 +45,7 @@ class Checkpoint(NamedObject):
     Example:
         >>> with session.checkpoint("sessions") as sessions:
         ...     sessions.set("anna", b"logged in")
-        ...     await sessions["anna"]
+        ...     sessions.get("anna")
         b'logged in'
     """
 

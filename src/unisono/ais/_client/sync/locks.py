@@ -154,6 +154,7 @@ class Lock:
         self._signal = signal
         self._lock_id = 0
         self._token = 0
+        self._label = resource.name.decode(errors="backslashreplace")
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -207,7 +208,7 @@ class Lock:
             UsageError: If this object is already held.
         """
         if self._lock_id:
-            raise UsageError(f"lock {self._resource.name!r} is already held: release it first")
+            raise UsageError(f"lock {self._label!r} is already held: release it first")
         timeout = self._timeout if timeout is None else timeout
         flags = self._flags | (0 if wait else LockFlag.NO_QUEUE)
         if self._owns_resource:
@@ -280,10 +281,10 @@ class Lock:
 
     def _require_acquired(self) -> None:
         if not self._lock_id:
-            raise UsageError(f"lock {self._resource.name!r} is not held: acquire it first")
+            raise UsageError(f"lock {self._label!r} is not held: acquire it first")
 
     def _lost_error(self, reason: ClusterError) -> LockLost:
-        return LockLost(f"lost lock {self._resource.name!r}: {reason}")
+        return LockLost(f"lost lock {self._label!r}: {reason}")
 
     def wanted(self, timeout: float | None = None) -> wire.LockWanted:
         """Wait until another client requests this lock.
@@ -301,7 +302,7 @@ class Lock:
         connection = self._link.connection
         inbox = connection.core.inboxes.get(self._lock_id)
         if inbox is None:
-            raise UsageError(f"lock {self._resource.name!r} is not held: acquire it first")
+            raise UsageError(f"lock {self._label!r} is not held: acquire it first")
         deadline = None if timeout is None else now() + timeout
         wanted: wire.LockWanted = self._link.next_notification(inbox, deadline)
         return wanted

@@ -22,12 +22,13 @@ class Notices(Generic[T]):
     the block, call `next` or iterate with `for`.
 
     Example:
-        >>> with session.views() as views:
-        ...     try:
-        ...         views.next(timeout=0.01)
-        ...     except TimeoutError:
-        ...         print("no membership change")
-        no membership change
+        >>> pool = session.group("pool")
+        >>> pool.create()
+        >>> with session.queue("spare"), pool.changes() as changes:
+        ...     pool.insert("spare")
+        ...     change = changes.next()
+        >>> [member.queue for member in change.members]
+        [b'spare']
     """
 
     def __init__(self, link: Link, key: Key, begin: Any, end: Any, *, events_max: int = 0) -> None:

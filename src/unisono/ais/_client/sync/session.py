@@ -67,9 +67,9 @@ class Session:
     may still take effect.
 
     Example:
-        >>> view = session.view()
-        >>> session.node_id, view.members
-        (1, 1)
+        >>> with ais.blocking.connect(timeout=30) as local:
+        ...     print(local.node_id)
+        1
     """
 
     def __init__(
