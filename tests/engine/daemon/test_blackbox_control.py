@@ -114,8 +114,9 @@ def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     assert host.run().returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
     host.started.append(pid)
+    dumpers = [pidfd_open(child) for child in children(pid)]
     os.kill(pid, signal.SIGSEGV)
-    wait_for_dump(host)
+    wait_for_exits(dumpers)
     result = blackbox(host)
     assert result.returncode == 0, result.stderr
     assert "terminated by SIGSEGV" in result.stderr
