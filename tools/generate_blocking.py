@@ -50,7 +50,7 @@ NAMES = {
 }
 PHRASES = {
     r"\basync (with|for|def)\b": r"\1",
-    r"(?<=[`( ])await (?=\w+[.(])": "",
+    r"(?<=[`( ])await (?=\w+[.(\[])": "",
     r"\ba(next|iter)\(": r"\1(",
     r"\bunisono\.connect\(": "blocking.connect(",
     r"\bais\.(connect|Timer)\(": r"ais.blocking.\1(",
