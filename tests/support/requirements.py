@@ -51,7 +51,7 @@ def numbers(name: str) -> list[int]:
 
 
 @cache
-def tests_by_requirement() -> dict[int, list[str]]:
+def covering_tests() -> dict[int, list[str]]:
     """Map each requirement to its tests, given as `file: name`."""
     found: dict[int, list[str]] = {}
     for path in sorted(TESTS.rglob("test_*.py")):

@@ -15,7 +15,7 @@ import grimp
 import pytest
 
 import unisono
-from tests.support.requirements import REQUIREMENTS, tests_by_requirement
+from tests.support.requirements import REQUIREMENTS, covering_tests
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "src" / "unisono"
@@ -140,7 +140,7 @@ def test_no_module_shadows_a_standard_module_in_use() -> None:
 
 
 def test_every_blackbox_requirement_has_a_test() -> None:
-    assert set(tests_by_requirement()) == set(REQUIREMENTS)
+    assert set(covering_tests()) == set(REQUIREMENTS)
 
 
 @pytest.mark.parametrize(
