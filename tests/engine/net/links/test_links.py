@@ -393,7 +393,7 @@ def test_reports_keep_idle_link_at_normal_ping_rate() -> None:
     assert len(world.sizes) == 10
 
 
-def test_yielding_end_only_piggybacks_pings() -> None:
+def test_second_end_only_piggybacks_pings() -> None:
     world = idle(pings_second=True)
     world.run(0.2)
     for _ in range(10):

@@ -12,7 +12,8 @@ PACKET_TYPES: Final = ("data", "ping", "pong", "pmtu")
 LINK_KEYS_U8: Final = ("enabled", "connected")
 LINK_KEYS_U32: Final = (
     "mtu", "latency_min", "latency_max", "latency_ave", "latency_samples", "down_count", "up_count",
-    *(f"tx_{packet_type}_{field}" for packet_type in PACKET_TYPES for field in ("errors", "retries")),
+    *(f"tx_{packet_type}_{field}" for packet_type in PACKET_TYPES
+      for field in ("errors", "retries")),
 )  # fmt: skip
 LINK_KEYS_U64: Final = (
     *(f"{direction}_{packet_type}_{field}" for packet_type in PACKET_TYPES

@@ -32,9 +32,9 @@ class Link:
 
     __slots__ = (
         "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
-        "_outstanding", "_ping_at", "_pong_streak", "_pongs_needed", "_silent_since", "_up_since",
-        "_pings_second", "answered_at", "changes", "config", "interval_ns", "is_idle", "is_one_way",
-        "is_up", "latency_ns", "losses", "path",
+        "_outstanding", "_ping_at", "_pings_second", "_pong_streak", "_pongs_needed",
+        "_silent_since", "_up_since", "answered_at", "changes", "config", "interval_ns", "is_idle",
+        "is_one_way", "is_up", "latency_ns", "losses", "path",
     )  # fmt: skip
 
     def __init__(
@@ -47,7 +47,7 @@ class Link:
     ) -> None:
         """Create a stopped link.
 
-        Exactly one end sets `pings_second`, and lets the other end ping first while the link is idle.
+        Exactly one end sets `pings_second`; on an idle link, it lets the other end ping first.
         """
         self.config = config
         self.interval_ns = max(config.ping_interval_ns, MS)
@@ -251,7 +251,7 @@ class Link:
         is_low_latency = self.latency_ns < self.interval_ns
         if self.is_idle and self.is_up and is_low_latency and not self.path.is_unconfirmed:
             due = sent + self.config.idle_interval_ns
-            # Align all links' pings to share one wake-up. The yielding end pings with its pong.
+            # Align all links' pings to share one wake-up. The second end pings with its pong.
             due += (
                 self.interval_ns // 2
                 if self._pings_second

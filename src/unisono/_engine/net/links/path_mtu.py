@@ -24,8 +24,9 @@ class PathMtu:
     """Discovers and monitors the largest UDP payload that one link carries."""
 
     __slots__ = (
-        "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_unverified", "_limit",
-        "_lost", "_next_at", "_size", "_started", "_last_attempt_at", "_attempts", "_wait_ns", "max_payload",
+        "_attempts", "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_unverified",
+        "_last_attempt_at", "_limit", "_lost", "_next_at", "_size", "_started", "_wait_ns",
+        "max_payload",
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int, wait_ns: int) -> None:

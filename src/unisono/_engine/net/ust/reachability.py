@@ -193,7 +193,7 @@ class Reachability:
             silent: Peers from which nothing has been received for a timeout.
             one_way: Peers whose packets arrive but that do not answer pings.
             now: The current time.
-            unheard: Peers not yet seen since this node started. They are not reported and belong to
+            unseen: Peers not yet seen since this node started. They are not reported and belong to
                 no clique.
             started: Peers that have started or restarted since the last call.
         """
