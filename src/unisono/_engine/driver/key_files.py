@@ -75,8 +75,8 @@ def load_authkeys(
         return Authkeys(active)
     path = Path(secure.key_file)
     raw_keys = [read_authkey(file) for file in (next_path(path), previous_path(path))]
-    following, previous = (Authkey.from_bytes(raw, cluster) if raw else None for raw in raw_keys)
-    return Authkeys(active, following, previous, read_retired(retired_path(path))).normalized()
+    next_key, previous = (Authkey.from_bytes(raw, cluster) if raw else None for raw in raw_keys)
+    return Authkeys(active, next_key, previous, read_retired(retired_path(path))).normalized()
 
 
 def read_retired(path: Path) -> tuple[bytes, ...]:

@@ -99,14 +99,14 @@ class PeerTracker:
                 self._members.update_reachability(self._responsive_peers(), self._loop.time())
                 self._members.expire(self._loop.time())
                 self._send_gossip(self._members.gossip())
-            self._apply(await self._resolver.resolve_all())
+            self._update_peers(await self._resolver.resolve_all())
 
     def _responsive_peers(self) -> set[NodeId]:
         """Return the peers that have at least one link up."""
         peers = self._member.transport.status()["peers"]
         return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
 
-    def _apply(self, addresses: Addresses | None = None) -> None:
+    def _update_peers(self, addresses: Addresses | None = None) -> None:
         """Reconfigure the member if the known peers or their addresses have changed."""
         try:
             if addresses is not None:
@@ -126,15 +126,15 @@ class PeerTracker:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
         if members.add_unknown_peer(effect.node, source, self._loop.time()):
-            self._loop.call_soon(self._apply)
+            self._loop.call_soon(self._update_peers)
 
     def _on_peers(self, members: DynamicMembers, effect: PeersReceived) -> None:
-        places = [
+        addresses = [
             Peer(str(ipaddress.ip_address(packed)), port)
             for packed, port in effect.record.addresses
         ]
-        if members.learn(places, self._loop.time()):
-            self._loop.call_soon(self._apply)
+        if members.learn(addresses, self._loop.time()):
+            self._loop.call_soon(self._update_peers)
 
     def _on_session(self, members: DynamicMembers, effect: SessionEstablished) -> None:
         if gossip := members.mark_connected(effect.node):
@@ -142,8 +142,8 @@ class PeerTracker:
 
     def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:
         """Send each member the addresses that `gossip` lists for it."""
-        for node, places in gossip.items():
-            packed = tuple((place.packed, place.port) for place in places)
+        for node, addresses in gossip.items():
+            packed = tuple((address.packed, address.port) for address in addresses)
             for start in range(0, len(packed), PEER_ADDRESSES_MAX):
                 record = Peers(packed[start : start + PEER_ADDRESSES_MAX])
                 self._member.transport.submit(SendRecord(node, record))
