@@ -52,9 +52,9 @@ class Harness(Generic[M]):
         """Submit a request to machine `number` and execute the resulting effects."""
         machine: Any = self.machines[number]
         machine.submit(request, self.now)
-        self.carry_out(number)
+        self.run_effects(number)
 
-    def carry_out(self, number: int) -> None:
+    def run_effects(self, number: int) -> None:
         """Execute all pending effects of machine `number`."""
         run_effects(partial(self.drain, self.machines[number]), partial(self.apply, number))
 
@@ -95,7 +95,7 @@ class Harness(Generic[M]):
         self.now = max(self.now, due)
         if expires:
             self.machines[expires].expire(self.now)
-            self.carry_out(expires)
+            self.run_effects(expires)
         else:
             _, source, target, packet = self.in_flight.popleft()
             if target in self.machines:

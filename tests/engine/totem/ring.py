@@ -67,7 +67,7 @@ class Ring(Harness[Totem]):
         """Multicast `text` from node `number`."""
         guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
         answer = self.machines[number].submit(Multicast(b"g", text, guarantee), self.now)
-        self.carry_out(number)
+        self.run_effects(number)
         return answer
 
     def drain(self, machine: Totem) -> list[object]:
@@ -106,7 +106,7 @@ class Ring(Harness[Totem]):
     def inject(self, number: int, datagram: bytes) -> None:
         """Deliver a datagram to node `number` immediately."""
         self.machines[number].receive(datagram, None, self.now)
-        self.carry_out(number)
+        self.run_effects(number)
 
     def form(self) -> None:
         """Run until all nodes have installed the same regular configuration."""

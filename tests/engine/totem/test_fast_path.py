@@ -46,7 +46,7 @@ class ComparingRing(Ring):
                     self.taken["sent"] += 1
                     for effect in effects:
                         self.apply(number, effect)
-                    self.carry_out(number)
+                    self.run_effects(number)
                     return Submitted.ACCEPTED
         return super().send(number, text, safe=safe)
 
@@ -59,7 +59,7 @@ class ComparingRing(Ring):
                 if delivered is not None:
                     self.taken["received"] += 1
                     self.apply(number, delivered)
-                    self.carry_out(number)
+                    self.run_effects(number)
                     return
         super().inject(number, datagram)
 

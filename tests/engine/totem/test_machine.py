@@ -987,7 +987,7 @@ def test_batched_token_is_discarded_after_process_pause() -> None:
     one.submit(Multicast(b"g", b"too late"), ring.now)
     ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
     one.expire(ring.now)
-    ring.carry_out(1)
+    ring.run_effects(1)
     assert one.state is State.GATHER
     assert (1, b"too late") not in ring.deliveries[1]
 
@@ -1102,7 +1102,7 @@ def test_source_address_mismatch_is_logged() -> None:
     join = srp.encode_join(Join(NodeId(1), [NodeId(1)], [], RingSeq(4)))
     for source, count in ((None, 0), (NodeId(1), 0), (NodeId(2), 1)):
         ring.machines[2].receive(join, source, ring.now)
-        ring.carry_out(2)
+        ring.run_effects(2)
         assert len(ring.logged(2, LogEvent.SOURCE_DIFFERS)) == count
 
 
@@ -1204,7 +1204,7 @@ def test_conflicting_failed_lists_do_not_cause_join_storm() -> None:
             break
         _, source, target, datagram = ring.in_flight.popleft()
         ring.machines[target].receive(datagram, NodeId(source), ring.now)
-        ring.carry_out(target)
+        ring.run_effects(target)
     assert not ring.in_flight
     assert all(len(ring.effects[n]) - before[n] < 50 for n in ring.machines)
 

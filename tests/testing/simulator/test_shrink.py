@@ -108,7 +108,7 @@ def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:
         length_ns=2_100 * MS,
     )
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Ring, "hear_foreign", lambda *_: None)
+        patch.setattr(Ring, "on_foreign_message", lambda *_: None)
         broken = run_plan(plan)
         text = write_scenario(plan, broken)
     assert "Result: liveness" in text

@@ -98,7 +98,7 @@ class LinkedNetwork(Harness[M]):
         machine: Any = self.machines[number]
         who = None if node is None else NodeId(node)
         machine.receive(joined(packets), f"10.0.{link}.{node}:5405", who, link, self.now)
-        self.carry_out(number)
+        self.run_effects(number)
 
     def arrive(self, source: int, target: int, what: tuple[int, list[bytes]]) -> None:
         link, packets = what
