@@ -69,7 +69,7 @@ def test_reader_when_a_client_sets_a_key_then_what_else_has_changed_waits_for_a_
     written = read(ReadConfiguration(2, {"totem.join": "70"}, running))
     assert [each.directive for each in compare(running, written.settings).applied] == ["totem.join"]
     assert written.warnings == []
-    with pytest.raises(ConfigErrors, match="it is missing"):
+    with pytest.raises(ConfigErrors, match="does not exist"):
         read(ReadConfiguration(2, {"logging.to_logfile": "yes"}, running))
     hosts.update({"here.example": ["127.0.0.1"], "there.example": ["127.0.0.2"]})
     changes = compare(running, read(ReadConfiguration(3)).settings).applied

@@ -5,6 +5,7 @@ either the old or the new content, even after a power failure. Symbolic links ar
 either name, and at most one file descriptor is open at a time.
 """
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -34,12 +35,14 @@ def write_atomically(
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     descriptor = os.open(temporary, flags, 0o666 if mode is None else mode)
     try:
-        with os.fdopen(descriptor, "wb") as file:
+        try:
             if mode is not None:
                 os.fchmod(descriptor, mode)
-            file.write(data)
-            file.flush()
+            if os.pwrite(descriptor, data, 0) != len(data):  # a short write means a full disk
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
         if replace:
             temporary.replace(path)
         else:

@@ -274,7 +274,7 @@ def test_ring_store_when_the_power_is_cut_anywhere_then_old_or_new_and_never_tor
     if number == 1:
         assert status == POWER_CUT, "the cut was not made"
     assert store.load() in (stored, 44)
-    assert not store.is_damaged
+    assert not store.is_corrupt
     store.store(48)
     assert store.load() == 48
     assert os.listdir(tmp_path) == ["ringid_1"]
@@ -284,7 +284,7 @@ def test_ring_store_when_the_power_is_cut_anywhere_then_old_or_new_and_never_tor
 def test_ring_store_when_the_sequence_leaves_no_next_one_then_damaged(tmp_path: Path) -> None:
     store = RingIdFile(str(tmp_path), NodeId(1))
     store.path.write_bytes(RING_SEQ_LAYOUT.pack(2**64 - 1))
-    assert (store.load(), store.is_damaged) == (0, True)
+    assert (store.load(), store.is_corrupt) == (0, True)
 
 
 def lives_killed() -> list[int]:
