@@ -104,7 +104,7 @@ def test_lock_when_its_node_is_cut_off_then_its_program_is_told_and_others_have_
     lab = make(kinds)
     lab.start()
     for n in lab.daemons:
-        lab.wait_for(n, "Programs are served")
+        lab.wait_for(n, "Serving client requests")
     for n in lab.daemons:
         with lab.program(n, WRITE) as writer:
             assert writer.communicate(timeout=SECONDS_MAX)[0] == "b'1'\n"
@@ -115,7 +115,7 @@ def test_lock_when_its_node_is_cut_off_then_its_program_is_told_and_others_have_
         with lab.program(1, HOLD) as next_one:
             assert next_one.stdout is not None
             assert next_one.stdout.readline() == "locked\n"
-            lab.wait_for(3, "Programs are not served: this node has no quorum")
+            lab.wait_for(3, "Rejecting client requests: this node has no quorum")
             lab.lab.network.heal()
             assert holder.stdout.readline() == "lost\n"
             next_one.kill()

@@ -1,4 +1,4 @@
-"""A two-node `unisono.testing.Cluster` with named users and faults on the client socket."""
+"""A `unisono.testing.Cluster` with named users and faults on the client socket."""
 
 import asyncio
 import inspect
@@ -12,15 +12,16 @@ from unisono.ais._daemon.service import AisService
 from unisono.ais._services.state import State
 from unisono.testing import Cluster, Process
 
+AsyncTest = Callable[..., Coroutine[Any, Any, None]]
 USERS = {"alice": (1, 1001), "alice-2": (2, 1001), "bob": (2, 1002), "root": (1, 0)}
 """The node ID and user ID of each test user."""
 
 
 class AisCluster(Cluster):
-    """A simulated cluster with an AIS daemon on each of two nodes."""
+    """A simulated cluster with an AIS daemon on each node."""
 
-    def __init__(self) -> None:
-        super().__init__(2, ais=True)
+    def __init__(self, nodes: int) -> None:
+        super().__init__(nodes, ais=True)
 
     def user(self, name: str) -> Process:
         """Create a process of one of `USERS`, to be passed to `ais.connect`."""
@@ -57,18 +58,22 @@ class AisCluster(Cluster):
         return service
 
 
-def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+def simulated(*, nodes: int) -> Callable[[AsyncTest], Callable[..., None]]:
     """Run an async test in virtual time, passing a new `AisCluster` as its first argument."""
 
-    @wraps(test)
-    def run(**fixtures: Any) -> None:
-        cluster = AisCluster()
-        cluster.run(test(cluster, **fixtures))
+    def decorate(test: AsyncTest) -> Callable[..., None]:
+        @wraps(test)
+        def run(**fixtures: Any) -> None:
+            cluster = AisCluster(nodes)
+            cluster.run(test(cluster, **fixtures))
 
-    signature = inspect.signature(test)
-    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
-    del run.__wrapped__  # or pytest would treat the test as a coroutine
-    return run
+        signature = inspect.signature(test)
+        fixture_parameters = list(signature.parameters.values())[1:]
+        vars(run)["__signature__"] = signature.replace(parameters=fixture_parameters)
+        del run.__wrapped__  # or pytest would treat the test as a coroutine
+        return run
+
+    return decorate
 
 
 async def until(condition: Callable[[], object]) -> None:

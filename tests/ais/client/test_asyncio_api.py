@@ -24,7 +24,7 @@ async def refused(code: CsError, doing: object) -> ClusterError:
 # -- Checkpoints -----------------------------------------------------------------------------------
 
 
-@simulated
+@simulated(nodes=2)
 async def test_checkpoint_mapping_is_visible_on_other_nodes(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -45,7 +45,7 @@ async def test_checkpoint_mapping_is_visible_on_other_nodes(cluster: AisCluster)
         await refused(CsError.NOT_EXIST, mine["anna"])
 
 
-@simulated
+@simulated(nodes=1)
 async def test_expired_section_is_removed_and_reported(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -59,7 +59,7 @@ async def test_expired_section_is_removed_and_reported(cluster: AisCluster) -> N
         assert not await mine.keys()
 
 
-@simulated
+@simulated(nodes=1)
 async def test_multi_part_write_is_atomic(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -73,7 +73,7 @@ async def test_multi_part_write_is_atomic(cluster: AisCluster) -> None:
         assert await table["a"] == b"1"
 
 
-@simulated
+@simulated(nodes=2)
 async def test_foreign_checkpoint_is_denied_with_reason(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, ais.connect(cluster.user("bob")) as bob:
         async with alice.checkpoint("sessions"):
@@ -89,7 +89,7 @@ async def test_foreign_checkpoint_is_denied_with_reason(cluster: AisCluster) -> 
 # -- Events ----------------------------------------------------------------------------------------
 
 
-@simulated
+@simulated(nodes=2)
 async def test_event_carries_verified_sender(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("root")) as root,
@@ -107,7 +107,7 @@ async def test_event_carries_verified_sender(cluster: AisCluster) -> None:
         await refused(CsError.TIMEOUT, events.next(timeout=SOON))
 
 
-@simulated
+@simulated(nodes=1)
 async def test_late_subscriber_receives_retained_event_until_cleared(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.channel("news") as news:
         number = await news.publish(b"old", "a", keep=60)
@@ -118,7 +118,7 @@ async def test_late_subscriber_receives_retained_event_until_cleared(cluster: Ai
             await refused(CsError.TIMEOUT, events.next(timeout=SOON))
 
 
-@simulated
+@simulated(nodes=1)
 async def test_event_overflow_keeps_high_priority_and_reports_loss(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -136,7 +136,7 @@ async def test_event_overflow_keeps_high_priority_and_reports_loss(cluster: AisC
 # -- Messages --------------------------------------------------------------------------------------
 
 
-@simulated
+@simulated(nodes=2)
 async def test_reply_carries_verified_sender(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -161,7 +161,7 @@ async def test_reply_carries_verified_sender(cluster: AisCluster) -> None:
         await refused(CsError.BUSY, alice.queue("jobs").open())
 
 
-@simulated
+@simulated(nodes=2)
 async def test_server_can_authorize_by_verified_sender(cluster: AisCluster) -> None:
     files = {"plan": b"secret"}
     rights = {(1001, "plan", "read"), (1001, "plan", "write"), (1002, "list", "read")}
@@ -195,7 +195,7 @@ async def test_server_can_authorize_by_verified_sender(cluster: AisCluster) -> N
         await asyncio.wait([serving])
 
 
-@simulated
+@simulated(nodes=1)
 async def test_queue_delivers_by_priority(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.queue("jobs") as jobs:
         for priority in (3, 1, 3, 0):
@@ -204,7 +204,7 @@ async def test_queue_delivers_by_priority(cluster: AisCluster) -> None:
         await refused(CsError.TIMEOUT, jobs.get(timeout=SOON))
 
 
-@simulated
+@simulated(nodes=2)
 async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) -> None:
     everybody = (ais.Entry(ais.ALL_RIGHTS, everybody=True),)
     async with (
@@ -222,7 +222,7 @@ async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) 
         assert bob.lost is None
 
 
-@simulated
+@simulated(nodes=1)
 async def test_concurrent_readers_each_receive_a_message(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as here, here.queue("jobs") as jobs:
         readers = [asyncio.create_task(jobs.get(timeout=30)) for _ in range(3)]
@@ -232,7 +232,7 @@ async def test_concurrent_readers_each_receive_a_message(cluster: AisCluster) ->
         assert sorted(message.data for message in messages) == [b"a", b"b", b"c"]
 
 
-@simulated
+@simulated(nodes=1)
 async def test_cancelled_reader_loses_no_message(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.queue("jobs") as jobs:
         for number in range(20):
@@ -252,7 +252,7 @@ async def test_cancelled_reader_loses_no_message(cluster: AisCluster) -> None:
         assert sorted(map(int, got)) == list(range(20))
 
 
-@simulated
+@simulated(nodes=1)
 async def test_group_spreads_messages_over_current_members(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -285,7 +285,7 @@ async def test_group_spreads_messages_over_current_members(cluster: AisCluster) 
 # -- Locks -----------------------------------------------------------------------------------------
 
 
-@simulated
+@simulated(nodes=2)
 async def test_lock_holder_learns_who_is_waiting(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -301,7 +301,7 @@ async def test_lock_holder_learns_who_is_waiting(cluster: AisCluster) -> None:
         await refused(CsError.TIMEOUT, here.lock("master", timeout=SOON).acquire())
 
 
-@simulated
+@simulated(nodes=2)
 async def test_cancelled_waiter_does_not_keep_lock(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -316,7 +316,7 @@ async def test_cancelled_waiter_does_not_keep_lock(cluster: AisCluster) -> None:
             pass
 
 
-@simulated
+@simulated(nodes=2)
 async def test_nonblocking_lock_is_refused_with_status(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -329,7 +329,7 @@ async def test_nonblocking_lock_is_refused_with_status(cluster: AisCluster) -> N
         assert reason.status is ais.LockStatus.NOT_QUEUED
 
 
-@simulated
+@simulated(nodes=2)
 async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -346,7 +346,7 @@ async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluste
         await waiting
 
 
-@simulated
+@simulated(nodes=2)
 async def test_fencing_tokens_increase_across_holders_and_restarts(cluster: AisCluster) -> None:
     tokens = []
     async with (
@@ -363,7 +363,7 @@ async def test_fencing_tokens_increase_across_holders_and_restarts(cluster: AisC
     assert 0 < tokens[0] < tokens[1] < tokens[2]
 
 
-@simulated
+@simulated(nodes=2)
 async def test_acquire_can_give_up_immediately_or_time_out(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -377,7 +377,7 @@ async def test_acquire_can_give_up_immediately_or_time_out(cluster: AisCluster) 
         assert await lock.acquire(wait=False)
 
 
-@simulated
+@simulated(nodes=2)
 async def test_partition_cancels_the_holders_block(cluster: AisCluster) -> None:
     async def work(session: ais.Session) -> None:
         async with session.lock("master"):
@@ -389,7 +389,7 @@ async def test_partition_cancels_the_holders_block(cluster: AisCluster) -> None:
             await work(session)
 
 
-@simulated
+@simulated(nodes=2)
 async def test_check_detects_partition_before_it_is_reported(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as session, holding(session.lock("a")) as lock:
         cluster.partition()
@@ -399,7 +399,7 @@ async def test_check_detects_partition_before_it_is_reported(cluster: AisCluster
         assert "quorum" in await lock.lost()
 
 
-@simulated
+@simulated(nodes=2)
 async def test_task_is_not_cancelled_after_leaving_a_lost_lock(cluster: AisCluster) -> None:
     """The block ends in the same loop iteration in which the loss is detected."""
 
@@ -418,7 +418,7 @@ async def test_task_is_not_cancelled_after_leaving_a_lost_lock(cluster: AisClust
 # -- Membership and connection loss ----------------------------------------------------------------
 
 
-@simulated
+@simulated(nodes=2)
 async def test_view_reports_departed_node(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.views() as views:
         assert (await alice.node()).name == b"node1"
@@ -434,7 +434,7 @@ async def test_view_reports_departed_node(cluster: AisCluster) -> None:
 
 
 @pytest.mark.parametrize("reconnect", [True, False])
-@simulated
+@simulated(nodes=2)
 async def test_daemon_shutdown_fails_all_pending_calls(
     cluster: AisCluster, reconnect: bool
 ) -> None:
@@ -453,7 +453,7 @@ async def test_daemon_shutdown_fails_all_pending_calls(
                 await bob.view()
 
 
-@simulated
+@simulated(nodes=2)
 async def test_requests_wait_for_quorum_but_membership_does_not(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice"), timeout=0.1) as alice,
@@ -470,7 +470,7 @@ async def test_requests_wait_for_quorum_but_membership_does_not(cluster: AisClus
         await writing
 
 
-@simulated
+@simulated(nodes=2)
 async def test_lock_released_without_quorum_is_freed_when_quorum_returns(
     cluster: AisCluster,
 ) -> None:
@@ -487,7 +487,7 @@ async def test_lock_released_without_quorum_is_freed_when_quorum_returns(
             assert here.lost is None
 
 
-@simulated
+@simulated(nodes=1)
 async def test_unclosed_session_warns_and_releases_its_locks(cluster: AisCluster) -> None:
     async def forget() -> None:
         session = ais.connect(cluster.user("alice"))

@@ -37,7 +37,7 @@ def sections(cluster: AisCluster) -> list[bytes]:
     return [section.data for section in found.sections.values()]
 
 
-@simulated
+@simulated(nodes=2)
 async def test_open_handles_survive_daemon_restart(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -74,7 +74,7 @@ async def test_open_handles_survive_daemon_restart(cluster: AisCluster) -> None:
 
 
 @pytest.mark.parametrize("fault", ["drop_responses", "drop_requests"])
-@simulated
+@simulated(nodes=2)
 async def test_request_in_flight_during_restart_is_executed_once(
     cluster: AisCluster, fault: str
 ) -> None:
@@ -90,7 +90,7 @@ async def test_request_in_flight_during_restart_is_executed_once(
         assert sections(cluster) == [b"once"]
 
 
-@simulated
+@simulated(nodes=2)
 async def test_message_in_flight_during_restart_is_received_once(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -115,7 +115,7 @@ async def test_message_in_flight_during_restart_is_received_once(cluster: AisClu
             assert (await getting).data == data
 
 
-@simulated
+@simulated(nodes=2)
 async def test_refused_send_stays_refused_after_restart(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -134,7 +134,7 @@ async def test_refused_send_stays_refused_after_restart(cluster: AisCluster) -> 
         await creating
 
 
-@simulated
+@simulated(nodes=2)
 async def test_queue_is_not_emptied_again_on_reconnect(cluster: AisCluster) -> None:
     empty = OpenQueue(b"jobs", QueueFlag.CREATE | QueueFlag.EMPTY, KEPT)
     async with (
@@ -147,7 +147,7 @@ async def test_queue_is_not_emptied_again_on_reconnect(cluster: AisCluster) -> N
         assert (await alice._link.request(Get(opened.handle, timeout=0))).data == b"new"
 
 
-@simulated
+@simulated(nodes=2)
 async def test_call_times_out_when_callers_daemon_restarts(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -164,7 +164,7 @@ async def test_call_times_out_when_callers_daemon_restarts(cluster: AisCluster) 
             await message.reply(b"!")
 
 
-@simulated
+@simulated(nodes=2)
 async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as here,
@@ -187,7 +187,7 @@ async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
             await here.lock("master", timeout=0.01).acquire()
 
 
-@simulated
+@simulated(nodes=2)
 async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.checkpoint("numbers") as table:
 
@@ -205,7 +205,7 @@ async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> Non
         assert sections(cluster) == [b"1"]
 
 
-@simulated
+@simulated(nodes=2)
 async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,
@@ -223,7 +223,7 @@ async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisClus
             assert caught.value.code is CsError.BAD_HANDLE
 
 
-@simulated
+@simulated(nodes=2)
 async def test_requests_time_out_while_daemon_is_down(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice"), timeout=0.05) as alice:
         cluster.crash_ais(1)
@@ -256,7 +256,7 @@ def test_threaded_requests_are_executed_once_across_restarts(
             assert len(table.keys()) == 40
 
 
-@simulated
+@simulated(nodes=2)
 async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice-2")) as other, other.checkpoint("first"):
         pass

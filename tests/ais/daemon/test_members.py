@@ -24,12 +24,12 @@ async def test_rejoined_node_reports_its_new_boot_time() -> None:
         for task in tuple(members._tasks):
             await task
 
-    members.learn(1, 10)  # before the first ring's node lookup has finished
+    members.record_boot_time(1, 10)  # before the first ring's node lookup has finished
     await form(4, 1, 2)
-    members.learn(2, 20)
+    members.record_boot_time(2, 20)
     await form(8, 1)
     await form(12, 1, 2)
-    members.learn(2, 21)
+    members.record_boot_time(2, 21)
     seen = [
         [(node.node.node, node.node.booted) for node in view.value.nodes] for view in notifications
     ]

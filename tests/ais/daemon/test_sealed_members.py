@@ -71,7 +71,7 @@ class Group(OrderedGroup[Daemon]):
 
     def announce_view(self) -> None:
         for daemon in self.daemons.values():
-            daemon.members.meet(self.members)
+            daemon.members.prepare_view(self.members)
             if view := daemon.members.view(self.members, quorate=self.quorate):
                 daemon.change(view)
 

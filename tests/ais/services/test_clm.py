@@ -33,7 +33,7 @@ def form(membership: Membership, number: int, *nodes: int) -> None:
     """Install a view and report the boot time of each node."""
     membership.change_view(number, configured_nodes(*nodes), 0)
     for node in nodes:
-        membership.learn(node, 1000 + node)
+        membership.record_boot_time(node, 1000 + node)
 
 
 @pytest.fixture
@@ -127,7 +127,7 @@ def test_local_tracker_sees_only_its_own_node(membership: Membership) -> None:
     assert changes(view) == {2: NO_CHANGE}
     form(membership, 12, 1, 2)
     assert drain_changes(membership) == []
-    membership.learn(2, 5)
+    membership.record_boot_time(2, 5)
     assert drain_changes(membership) == [{2: RECONFIGURED}]
 
 
@@ -142,9 +142,9 @@ def test_view_is_published_without_boot_time_after_timeout(membership: Membershi
     late = membership.ask(ANN, GetNode(4))
     assert isinstance(late, ClusterNode)
     assert late.booted == UNKNOWN_TIME
-    membership.learn(4, 7)
-    membership.learn(4, 7)
-    membership.learn(9, 7)
+    membership.record_boot_time(4, 7)
+    membership.record_boot_time(4, 7)
+    membership.record_boot_time(9, 7)
     assert drain_changes(membership) == [{4: RECONFIGURED}]
 
 

@@ -170,7 +170,7 @@ def test_overflow_is_reported_to_each_subscription() -> None:
     for _ in range(9):
         for handle in (1, 2, 3):
             queue.put(delivered(3, b"", handle))
-    queue.forget(1)  # including its lost-event marker
+    queue.discard(1)  # including its lost-event marker
     received_notifications = [item.handle for item in drained(queue) if item.event.ident == LOST]
     assert sorted(received_notifications) == [2, 3]
 
@@ -208,9 +208,9 @@ def test_d_evt_9_evt_8_closing_handle_drops_only_its_events() -> None:
     queue = DeliveryQueue(10)
     for handle, subscription in product((1, 2), (1, 2)):
         queue.put(delivered(3, b"", handle, subscription))
-    queue.forget(1)
+    queue.discard(1)
     assert len(queue) == 2
-    queue.forget(2, 1)
+    queue.discard(2, 1)
     assert [(item.handle, item.subscription) for item in drained(queue)] == [(2, 2)]
 
 

@@ -77,7 +77,7 @@ def test_query_sees_earlier_write() -> None:
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
     assert [item.sequence for item in written] == [1]
-    assert not requests.need_tick  # its operation must be sent first
+    assert not requests.has_waiting_queries  # its operation must be sent first
     requests.written(written[0])
     assert requests.take_waiting() == [ME]
     state.apply(encode_operation(written[0]))
@@ -143,7 +143,7 @@ def test_requests_wait_until_connect_is_applied() -> None:
     requests.begin(ME, ANN)
     requests.add(ME, 1, OPEN)
     assert requests.dry_run(requests.take_waiting()) == []
-    assert requests.need_tick
+    assert requests.has_waiting_queries
     (refused,) = requests.refuse(CsError.TRY_AGAIN, b"")
     assert refused.sequence == 1
 

@@ -46,7 +46,7 @@ def test_frames_are_reassembled_from_chunks(piece: int) -> None:
         frame for at in range(0, len(data), piece) for frame in reader.feed(data[at : at + piece])
     ]
     assert [(frame.kind, decode_body(frame), frame.sequence) for frame in found] == list(FRAMES)
-    assert not reader.is_inside
+    assert not reader.has_partial_frame
 
 
 @pytest.mark.parametrize("piece", [1, 7, 100, 10_000])
@@ -56,7 +56,7 @@ def test_batchable_requests_are_merged_into_runs(piece: int) -> None:
         for number in range(1, 40)
     ]
     data = b"".join(frames)
-    reader = FrameReader(together=frozenset((encode_message(Opened(5))[:2],)))
+    reader = FrameReader(batchable=frozenset((encode_message(Opened(5))[:2],)))
     found, runs = [], 0
     for at in range(0, len(data), piece):
         for frame in reader.feed(data[at : at + piece]):
@@ -74,7 +74,7 @@ def test_run_ends_at_sequence_gap_or_size_limit() -> None:
     kinds = frozenset((encode_message(Closed(0, b""))[:2],))
     reason = bytes(AIS_RUN_BYTES_MAX // 2)
     large = [encode_frame(FrameKind.REQUEST, Closed(0, reason), number) for number in (1, 2, 4)]
-    reader = FrameReader(together=kinds)
+    reader = FrameReader(batchable=kinds)
     assert [(frame.sequence, frame.requests) for frame in reader.feed(b"".join(large))] == [
         (1, 1),
         (2, 1),
@@ -108,10 +108,10 @@ def test_frame_header_layout() -> None:
 @pytest.mark.parametrize(
     ("header", "text"),
     [
-        ((15, 1, bytes(3), 0), "15 bytes"),
-        ((1 << 31, 1, bytes(3), 0), "2147483648 bytes"),
-        ((16, 9, bytes(3), 0), "kind of frame: 9"),
-        ((16, 1, b"\0\1\0", 0), "has to be zero"),
+        ((15, 1, bytes(3), 0), "length 15"),
+        ((1 << 31, 1, bytes(3), 0), "length 2147483648"),
+        ((16, 9, bytes(3), 0), "frame type 9"),
+        ((16, 1, b"\0\1\0", 0), "expected zeros"),
     ],
 )
 def test_invalid_header_is_rejected_before_body(

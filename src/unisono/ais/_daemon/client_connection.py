@@ -169,11 +169,11 @@ class ClientConnection:
             self.principal.uid,
             self.principal.gid,
         ):
-            self._refuse_writer()
+            self._reject_foreign_writer()
         else:
             self._on_data(data)
 
-    def _refuse_writer(self) -> None:
+    def _reject_foreign_writer(self) -> None:
         """Disconnect a client whose socket was passed to another process, or that is setuid."""
         reason = "the sender's credentials differ from those of the process that connected"
         self._handler.on_violation(self, reason)
@@ -251,7 +251,7 @@ class ClientConnection:
             return
         self._handshake_timer.cancel()
         self._is_handshake_done = True
-        self._reader.bytes_max, self._reader.together = STREAM_FRAME_BYTES_MAX, BATCHABLE
+        self._reader.bytes_max, self._reader.batchable = STREAM_FRAME_BYTES_MAX, BATCHABLE
         welcome = Welcome(VERSION, self.ident, self.principal.node)
         self._send(encode_frame(FrameKind.WELCOME, welcome))
         self._handler.on_handshake(self)
@@ -268,7 +268,7 @@ class ClientConnection:
         if self._closing_requests:
             ended = self._closing_requests.pop(sequence, None)
             if ended is not None and response.code == CsError.OK:
-                self._events.forget(ended.handle, getattr(ended, "subscription", None))
+                self._events.discard(ended.handle, getattr(ended, "subscription", None))
         self._send(encode_results(sequence, (response,)))
         if response.code == CsError.BAD_HANDLE and response.reason:  # no reason: an aborted wait
             self._invalid_handles += 1
@@ -294,7 +294,7 @@ class ClientConnection:
             if not value.handle:
                 self.end(CsError.BAD_HANDLE, value.reason.decode())
                 return
-            self._events.forget(value.handle)
+            self._events.discard(value.handle)
             self._invalid_handles -= AIS_REQUESTS_PER_CONNECTION_MAX  # allow for requests in flight
         self._send(encode_frame(FrameKind.NOTICE, value))
 

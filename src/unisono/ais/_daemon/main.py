@@ -144,11 +144,11 @@ class _Process:
         Raises:
             Refused: If the service fails because of its configuration or the ring daemon.
         """
-        serving = asyncio.create_task(self._service.serve())
+        serve_task = asyncio.create_task(self._service.serve())
         try:
-            await asyncio.wait((serving, self._stopped), return_when=asyncio.FIRST_COMPLETED)
-            if serving.done():
-                await serving  # propagate its exception
+            await asyncio.wait((serve_task, self._stopped), return_when=asyncio.FIRST_COMPLETED)
+            if serve_task.done():
+                await serve_task  # propagate its exception
             return await self._stopped
         except (UnisonoError, OSError) as error:
             self._log.write(Level.CRIT, "MAIN", f"Stopping: {error}")
@@ -158,9 +158,9 @@ class _Process:
             self._log.failure("MAIN", error)
             return EXIT_FATAL_ERROR
         finally:
-            for task in (serving, *self._reloads):
+            for task in (serve_task, *self._reloads):
                 task.cancel()
-            await asyncio.gather(serving, *self._reloads, return_exceptions=True)
+            await asyncio.gather(serve_task, *self._reloads, return_exceptions=True)
             self._calls.close()
 
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:

@@ -65,10 +65,10 @@ class Members:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._calls.close()
 
-    def learn(self, node: int, booted: int) -> None:
+    def record_boot_time(self, node: int, booted: int) -> None:
         """Record the boot time that a node has reported."""
         self._booted[node] = booted
-        self._membership.learn(node, booted)
+        self._membership.record_boot_time(node, booted)
         self._flush()
 
     def ask(self, connection: ConnectionId, body: bytes) -> Response:
@@ -92,7 +92,7 @@ class Members:
         nodes = [self._known.get(member, unknown)._replace(node=member) for member in members]
         self._membership.change_view(number, nodes, self._now())
         for node, booted in self._booted.items():
-            self._membership.learn(node, booted)
+            self._membership.record_boot_time(node, booted)
         self._flush()
 
     def _flush(self) -> None:
@@ -102,9 +102,9 @@ class Members:
             self._timer.cancel()
             self._timer = None
         if (due := self._membership.deadline()) < END:
-            self._timer = self._loop.call_at(due / SECOND + 0.001, self._on_due)
+            self._timer = self._loop.call_at(due / SECOND + 0.001, self._on_deadline)
 
-    def _on_due(self) -> None:
+    def _on_deadline(self) -> None:
         self._timer = None
         self._membership.expire(self._now())
         self._flush()

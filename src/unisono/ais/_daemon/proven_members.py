@@ -59,9 +59,9 @@ class ProvenMembers:
         """The value that a proof must cover. Each nonce changes it."""
         self._nonces: Counter[Member] = Counter()
         """The number of nonces that each member has sent in this phase."""
-        self._proved: set[Member] = set()
+        self._authenticated: set[Member] = set()
         """The members that have sent a proof for the current challenge."""
-        self._is_proving = False
+        self._has_proof = False
         """Whether a proof has arrived in this phase, which ends the wait for nonces."""
         self._is_closed = True
         """Whether the phase has ended."""
@@ -74,7 +74,7 @@ class ProvenMembers:
     @property
     def is_challenged(self) -> bool:
         """Whether members should now send their proofs."""
-        return self._is_proving or self._nonces.keys() == self._members
+        return self._has_proof or self._nonces.keys() == self._members
 
     @property
     def all_members(self) -> frozenset[Member]:
@@ -89,7 +89,7 @@ class ProvenMembers:
     @property
     def unauthenticated(self) -> frozenset[Member]:
         """The members that have not authenticated."""
-        return self._members - self._proved
+        return self._members - self._authenticated
 
     def view(self, members: Iterable[Member], *, quorate: bool) -> ProvenView | None:
         """Handle a change of the group's membership."""
@@ -98,46 +98,46 @@ class ProvenMembers:
         if self._members - previous:
             self._begin_phase()
         for member in previous - self._members:
-            self._proved.discard(member)
+            self._authenticated.discard(member)
             del self._nonces[member]
-        if self._is_closed or self._have_all_proved():
-            return self._conclude()
+        if self._is_closed or self._all_authenticated():
+            return self._finish_phase()
         remaining = self._reported.members & self._members
         return self._report(remaining, quorate=quorate and self._reported.quorate)
 
     def _begin_phase(self) -> None:
         self.challenge = self._phase = phase_id(self._members)
         self._nonces.clear()
-        self._proved.clear()
-        self._is_proving = self._is_closed = False
+        self._authenticated.clear()
+        self._has_proof = self._is_closed = False
 
     def nonce(self, member: Member, phase: bytes, value: bytes) -> bool:
         """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
-        is_late = member not in self._members or phase != self._phase
-        if is_late or self._nonces[member] >= AIS_NONCES_MAX:
+        is_stale = member not in self._members or phase != self._phase
+        if is_stale or self._nonces[member] >= AIS_NONCES_MAX:
             return False
         self._nonces[member] += 1
         self.challenge = sha256(self.challenge + _MEMBER.pack(*member) + value).digest()
-        self._proved.clear()
+        self._authenticated.clear()
         self._is_closed = False
         return True
 
     def on_proof(self, member: Member) -> ProvenView | None:
         """Record a member's valid proof."""
-        self._proved.add(member)
-        self._is_proving = True
-        return self._conclude() if self._is_closed or self._have_all_proved() else None
+        self._authenticated.add(member)
+        self._has_proof = True
+        return self._finish_phase() if self._is_closed or self._all_authenticated() else None
 
     def on_close(self) -> ProvenView | None:
         """End the phase because an authenticated member has timed out."""
-        return None if self._is_closed else self._conclude()
+        return None if self._is_closed else self._finish_phase()
 
-    def _have_all_proved(self) -> bool:
-        return self._is_proving and self._proved == self._nonces.keys()
+    def _all_authenticated(self) -> bool:
+        return self._has_proof and self._authenticated == self._nonces.keys()
 
-    def _conclude(self) -> ProvenView | None:
+    def _finish_phase(self) -> ProvenView | None:
         self._is_closed = True
-        return self._report(frozenset(self._proved), quorate=self._quorate)
+        return self._report(frozenset(self._authenticated), quorate=self._quorate)
 
     def _report(self, members: frozenset[Member], *, quorate: bool) -> ProvenView | None:
         view = ProvenView(members, quorate)

@@ -91,7 +91,7 @@ class SealedGroup:
         self._changed = asyncio.Event()
         """The event that wakes the task that sends control messages."""
         self._timer: asyncio.TimerHandle | None = None
-        self._interruptions = 0
+        self._view_changes = 0
         """The number of views since authentication last completed."""
         self._tasks: list[asyncio.Task[None]] = []
         self.refused = 0
@@ -99,14 +99,14 @@ class SealedGroup:
 
     async def __aenter__(self) -> Self:
         await self._group.join()
-        self._members = self._begin()
+        self._members = self._create_protocol()
         coroutines = (self._send_control_messages(), self._quorum.run())
         self._tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
         for task in self._tasks:
             task.add_done_callback(_raise_error)
         return self
 
-    def _begin(self) -> SealedMembers:
+    def _create_protocol(self) -> SealedMembers:
         owner = self._owner
         return SealedMembers(
             owner.secrets, self.me, owner.booted, owner.record_boot_time, random_bytes
@@ -170,8 +170,8 @@ class SealedGroup:
                         yield opened
                 case View(members=members, quorate=quorate):
                     was_complete = self._members.is_complete
-                    self._interruptions = 0 if was_complete else self._interruptions + 1
-                    self._members.meet(members)
+                    self._view_changes = 0 if was_complete else self._view_changes + 1
+                    self._members.prepare_view(members)
                     self._changed.set()  # the others are waiting for our nonce
                     is_quorate = await self._find_quorum(quorate)
                     if view := self._members.view(members, quorate=is_quorate):
@@ -183,7 +183,7 @@ class SealedGroup:
                     if self._queries_quorum and (view := await self._refresh_quorum()):
                         yield self._as_view(view)
                 case Gap():
-                    self._members = self._begin()
+                    self._members = self._create_protocol()
                     self._is_lost = False
                     yield event
 
@@ -232,10 +232,10 @@ class SealedGroup:
         if self._timer is not None:
             self._timer.cancel()
         # Shrink the timeout, or a process that keeps rejoining could stall the others forever.
-        seconds = AIS_AUTH_TIMEOUT_SECONDS / 2 ** min(self._interruptions, HALVINGS_MAX)
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._on_time)
+        seconds = AIS_AUTH_TIMEOUT_SECONDS / 2 ** min(self._view_changes, HALVINGS_MAX)
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._on_auth_timeout)
 
-    def _on_time(self) -> None:
+    def _on_auth_timeout(self) -> None:
         self._timer = None
         if not self._members.is_complete:
             self._members.on_timeout()

@@ -84,7 +84,7 @@ class SealedMembers:
 
     # -- Input -------------------------------------------------------------------------------------
 
-    def meet(self, members: Collection[Member]) -> None:
+    def prepare_view(self, members: Collection[Member]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
         if not self._group.all_members.issuperset(members):
             self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
@@ -135,8 +135,8 @@ class SealedMembers:
             self._is_nonce_sent = True
             return NONCE + self._phase + self._nonce
         challenge = self._group.challenge
-        is_time = self._group.is_challenged or not self._waits_for_nonces
-        if self._is_nonce_delivered and is_time and self._covered != challenge:
+        is_ready = self._group.is_challenged or not self._waits_for_nonces
+        if self._is_nonce_delivered and is_ready and self._covered != challenge:
             self._covered = challenge
             return self._seal.prove(PRESENT + _BOOTED.pack(self._booted), challenge)
         if self._must_close:

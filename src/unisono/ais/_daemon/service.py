@@ -91,7 +91,7 @@ class AisService:
         self._members: Members
         self._admission: Admission | None = None
         self._calls = BlockingCalls("ring", 1)
-        self._names = UserNames(self._host.names, self._enter)
+        self._names = UserNames(self._host.names, self._on_admitted)
         self.ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     # -- Lifecycle ---------------------------------------------------------------------------------
@@ -158,20 +158,20 @@ class AisService:
             self._members.watch, self._resume_reading, settings.rules,
         )  # fmt: skip
         sealed = SealedNode(
-            node, self._bind_rules(), self._host.boot_time(), self._members.learn,
+            node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
         )  # fmt: skip
         has_names = find_rule(ident, settings.rules).has_names
-        enter = self._names.enter if has_names else self._enter
-        self._admission = self._host.admission(self._path, ident, enter, self._refuse)
-        self._admit(settings)
-        flushing = asyncio.create_task(self._flush_audit())
+        on_admitted = self._names.on_admitted if has_names else self._on_admitted
+        self._admission = self._host.admission(self._path, ident, on_admitted, self._on_rejected)
+        self._configure_admission(settings)
+        flush_task = asyncio.create_task(self._flush_audit())
         try:
             self._admission.open()
             self.ready.set_result(f"node {ident} is accepting clients at {self._path}")
             await self._state.run(sealed, settings.group, settings.nodes or None)
         finally:
-            flushing.cancel()
+            flush_task.cancel()
             self._admission.close()
             for client in tuple(self._clients.values()):
                 client.end(CsError.LIBRARY, "the AIS daemon is shutting down")
@@ -214,7 +214,7 @@ class AisService:
         if self._state is None or self._admission is None:
             return
         self._state.configure(settings.common)
-        self._admit(settings)
+        self._configure_admission(settings)
         for client in tuple(self._clients.values()):
             if reason := self._admission.rejection_reason(client.principal):
                 client.end(CsError.ACCESS, reason)
@@ -242,14 +242,14 @@ class AisService:
     def _log(self, level: Level, text: str) -> None:
         self._write_log(level, "AIS", text)
 
-    def _admit(self, settings: DaemonSettings) -> None:
+    def _configure_admission(self, settings: DaemonSettings) -> None:
         assert self._admission is not None
         self._admission.admitted = settings.admitted
         self._admission.connections_max = settings.common.limits[Quota.CONNECTIONS].per_user
 
     # -- Connections -------------------------------------------------------------------------------
 
-    def _enter(self, stream: socket, principal: Principal) -> None:
+    def _on_admitted(self, stream: socket, principal: Principal) -> None:
         assert self._state is not None
         assert self._admission is not None
         self._connections += 1
@@ -259,7 +259,7 @@ class AisService:
         if reason := self._admission.rejection_reason(principal):  # reloaded during the name lookup
             client.end(CsError.ACCESS, reason)
 
-    def _refuse(self, principal: Principal, reason: str) -> None:
+    def _on_rejected(self, principal: Principal, reason: str) -> None:
         self._write_audit(AuditRecord(principal, None, b"connect", b"", 0, True, reason.encode()))
 
     def on_violation(self, client: ClientConnection, reason: str) -> None:

@@ -109,7 +109,7 @@ class SharedState:
         self.requests = Requests(self.state, self._write, may_respond, self._loop.time)
         self._accounts: dict[ConnectionId, Account] = {}
         """The account of each local connection."""
-        self._unknown: set[ConnectionId] = set()
+        self._unannounced: set[ConnectionId] = set()
         """The connections whose CONNECT operation has not been applied yet."""
         self._ticks: dict[bytes, list[ConnectionId]] = {}
         """The TICK operations in flight, with the connections that wait for each."""
@@ -130,7 +130,7 @@ class SharedState:
         self._due = END
         """The cluster time for which the timer is set."""
         self._unavailable_reason = NO_STATE
-        self._change = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self.replica: unisono.Replica | None = None
         self._ring: SealedNode | None = None
 
@@ -142,7 +142,7 @@ class SharedState:
     def connect(self, connection: ConnectionId, principal: Principal) -> None:
         """Announce a new client to the cluster."""
         self._accounts[connection] = principal.account
-        self._unknown.add(connection)
+        self._unannounced.add(connection)
         self.requests.begin(connection, principal.account)
         self._write(
             Operation(OperationType.CONNECT, connection, 0, body=encode(Principal, principal))
@@ -157,7 +157,7 @@ class SharedState:
             if self.has_quorum or not self._queue.withdraw(account, connection):
                 self._write(Operation(OperationType.DISCONNECT, connection, 0))
             del self._accounts[connection]
-            self._unknown.discard(connection)
+            self._unannounced.discard(connection)
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
@@ -168,12 +168,12 @@ class SharedState:
             return
         body = with_cluster_time(body, self._convert)
         self.requests.add(connection, sequence, body)
-        self._change.set()
+        self._wakeup.set()
 
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
         """Submit a run of `BATCHABLE` requests, as one operation if possible."""
-        may_be_one = self.has_quorum and not is_costly(self.state, run)
-        if may_be_one and self.requests.add_run(connection, sequence, run):
+        is_batchable = self.has_quorum and not is_costly(self.state, run)
+        if is_batchable and self.requests.add_run(connection, sequence, run):
             return
         for number, body in enumerate(split_run(run), sequence):
             self.request(connection, number, body)
@@ -182,7 +182,7 @@ class SharedState:
         """Continue with the requests of a slow client that has read its output."""
         if connection in self.requests:
             self.requests.resume(connection)
-            self._change.set()
+            self._wakeup.set()
 
     def waiting_bytes(self, principal: Principal) -> int:
         """Return the size of a user's requests that are waiting to be sent or evaluated."""
@@ -193,14 +193,14 @@ class SharedState:
 
     def _write(self, operation: Operation) -> None:
         self._queue.add(self._accounts[operation.connection], operation)
-        self._change.set()
+        self._wakeup.set()
 
     # -- Configuration -----------------------------------------------------------------------------
 
     def configure(self, settings: Settings) -> None:
         """Replace the local settings, which are proposed to the cluster if they are newer."""
         self._settings = settings
-        self._change.set()
+        self._wakeup.set()
 
     def _check_settings(self) -> None:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
@@ -225,23 +225,25 @@ class SharedState:
         `nodes` is the number of nodes that run a daemon, or None for all configured nodes.
         """
         self._ring = node
-        async with unisono.replicate(node, group, self, nodes=nodes, watch=self._watch) as replica:
+        async with unisono.replicate(
+            node, group, self, nodes=nodes, watch=self._handle_group_event
+        ) as replica:
             self.replica = replica
-            comparing = asyncio.create_task(self._compare_periodically())
+            comparison_task = asyncio.create_task(self._compare_periodically())
             try:
                 while True:
-                    await self._change.wait()
-                    self._change.clear()
+                    await self._wakeup.wait()
+                    self._wakeup.clear()
                     while batch := self._take_batch():
                         self._on_space_available()
                         messages = list(pack(batch))
                         self._in_flight.update(messages)
                         await replica.commit(*messages)
                         self._in_flight.difference_update(messages)
-                        self._settle(batch, messages[-1])
+                        self._on_committed(batch, messages[-1])
             finally:
                 self.replica = None
-                comparing.cancel()
+                comparison_task.cancel()
                 if self._timer is not None:
                     self._timer.cancel()
 
@@ -278,14 +280,14 @@ class SharedState:
         """Return the current cluster time, in nanoseconds."""
         return self.clock.read(self._monotonic())
 
-    def _settle(self, batch: list[bytes], last: bytes) -> None:
+    def _on_committed(self, batch: list[bytes], last: bytes) -> None:
         """Release the outputs of a committed batch, whose final message is `last`."""
         for tick in batch:
-            self.requests.wait_again(self._ticks.pop(tick, ()))
+            self.requests.requeue(self._ticks.pop(tick, ()))
         for output in self._outbox.committed(last):
             self._deliver(output)
-        if self._outbox.needs_tick or self.requests.need_tick or self._queue:
-            self._change.set()
+        if self._outbox.needs_tick or self.requests.has_waiting_queries or self._queue:
+            self._wakeup.set()
 
     # -- State machine interface -------------------------------------------------------------------
 
@@ -313,8 +315,8 @@ class SharedState:
         )
         for output in released:
             self._deliver(output)
-        if self._unknown:
-            self._unknown.difference_update(self.state.connections)
+        if self._unannounced:
+            self._unannounced.difference_update(self.state.connections)
         while self.state.faults:
             self._log(
                 Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
@@ -322,7 +324,7 @@ class SharedState:
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
         self._schedule_tick()
-        self._change.set()
+        self._wakeup.set()
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the state's records for a state transfer."""
@@ -343,7 +345,7 @@ class SharedState:
                 self._pending_comparison_ops[OperationType.COMPARE] = encode(
                     StatePart, self._comparison.next
                 )
-                self._change.set()
+                self._wakeup.set()
 
     def _compare(self, operation: Operation, payload: StatePart | Digest) -> None:
         if isinstance(payload, StatePart):
@@ -371,7 +373,7 @@ class SharedState:
 
     # -- Membership --------------------------------------------------------------------------------
 
-    def _watch(self, event: object) -> None:
+    def _handle_group_event(self, event: object) -> None:
         self._on_group_event(event)
         match event:
             case unisono.View(members=members, quorate=quorate):
@@ -389,7 +391,7 @@ class SharedState:
                     f"Waiting for daemons on {nodes} more nodes before serving requests",
                 )
             case unisono.Synced(copied_to=copied_to):
-                self._synced(len(copied_to))
+                self._on_synced(len(copied_to))
 
     def on_ring_status(self, is_available: bool) -> None:
         """Suspend service as soon as the ring daemon is lost, or resume after a false alarm."""
@@ -397,9 +399,9 @@ class SharedState:
             self._is_in_sync = False
             self._suspend_service(RING_LOST)
         elif self.replica is not None and self.replica.is_synced:
-            self._synced(0)
+            self._on_synced(0)
 
-    def _synced(self, transferred: int) -> None:
+    def _on_synced(self, transferred: int) -> None:
         self._is_in_sync = self._must_send_members = True
         self._check_incarnation()
         self._close_discarded_connections()
@@ -411,7 +413,7 @@ class SharedState:
             self._log(Level.INFO, f"Transferred the state to {transferred} daemons")
         self._due = -1  # the clock may have changed
         self._schedule_tick()
-        self._change.set()
+        self._wakeup.set()
 
     def _suspend_service(self, reason: bytes) -> None:
         """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
@@ -442,7 +444,7 @@ class SharedState:
     def _close_discarded_connections(self) -> None:
         """Close the connections that the cluster discarded while this node was partitioned."""
         for connection in tuple(self._accounts):
-            if connection not in self._unknown and connection not in self.state.connections:
+            if connection not in self._unannounced and connection not in self.state.connections:
                 self._deliver(Notification(connection, Closed(0, LOST)))
 
     def _check_incarnation(self) -> None:
@@ -471,10 +473,10 @@ class SharedState:
             self._timer = None
         if due < END:
             seconds = max(0, due - self.now()) / SECOND + _TIMER_SLACK_SECONDS
-            self._timer = self._loop.call_later(seconds, self._on_due)
+            self._timer = self._loop.call_later(seconds, self._on_deadline)
 
-    def _on_due(self) -> None:
+    def _on_deadline(self) -> None:
         self._timer = None
         self._due = END
         self._must_tick = True
-        self._change.set()
+        self._wakeup.set()

@@ -38,13 +38,13 @@ HOST_NAMES: Final = Names(name_user, name_group)
 class UserNames:
     """A stage that adds names to admitted connections before passing them on."""
 
-    def __init__(self, names: Names, enter: Callable[[socket, Principal], None]) -> None:
+    def __init__(self, names: Names, on_admitted: Callable[[socket, Principal], None]) -> None:
         self._names = names
-        self._enter = enter
+        self._forward = on_admitted
         self._calls = BlockingCalls("names", LOOKUPS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def enter(self, stream: socket, principal: Principal) -> None:
+    def on_admitted(self, stream: socket, principal: Principal) -> None:
         """Start resolving the names of an admitted client."""
         task = asyncio.create_task(self._look_up(stream, principal))
         self._tasks.add(task)
@@ -58,7 +58,7 @@ class UserNames:
         except asyncio.CancelledError:
             stream.close()
             raise
-        self._enter(stream, principal)
+        self._forward(stream, principal)
 
     async def close(self) -> None:
         """Cancel the lookups in progress."""

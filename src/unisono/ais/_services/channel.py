@@ -44,14 +44,14 @@ def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
         pattern = patterns[index] if index < len(patterns) else b""
         match kind:
             case FilterKind.PREFIX:
-                is_passed = pattern.startswith(data)
+                is_match = pattern.startswith(data)
             case FilterKind.SUFFIX:
-                is_passed = pattern.endswith(data)
+                is_match = pattern.endswith(data)
             case FilterKind.EXACT:
-                is_passed = pattern == data
+                is_match = pattern == data
             case _:
-                is_passed = True
-        if not is_passed:
+                is_match = True
+        if not is_match:
             return False
     return True
 

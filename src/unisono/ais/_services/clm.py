@@ -45,7 +45,7 @@ class Membership:
         """The start time that each member has reported."""
         self._trackers: dict[ConnectionId, int] = {}
         """The tracking flags of each connection."""
-        self._notices: list[Notification] = []
+        self._notifications: list[Notification] = []
         self._deadline = END
 
     # -- Input from the ring -----------------------------------------------------------------------
@@ -64,7 +64,7 @@ class Membership:
         self._deadline = add_duration(now, AIS_BOOT_TIME_WAIT_NS)
         self._publish_if_known()
 
-    def learn(self, sender: int, booted: int) -> None:
+    def record_boot_time(self, sender: int, booted: int) -> None:
         """Record a node's start time, which it reports in every view."""
         if sender in self._nodes:
             self._booted[sender] = booted
@@ -103,12 +103,12 @@ class Membership:
         for ident in sorted(previous.keys() - self._published.keys()):
             changed.append(ViewNode(previous[ident]._replace(is_member=False), Change.LEFT))
         for connection, flags in self._trackers.items():
-            nodes = tuple(view_node for view_node in changed if self._is_wanted(view_node, flags))
+            nodes = tuple(view_node for view_node in changed if self._is_tracked(view_node, flags))
             if any(node.change != Change.NO_CHANGE for node in nodes):
                 view = ClusterView(self._number, nodes, len(self._published))
-                self._notices.append(Notification(connection, view))
+                self._notifications.append(Notification(connection, view))
 
-    def _is_wanted(self, node: ViewNode, flags: int) -> bool:
+    def _is_tracked(self, node: ViewNode, flags: int) -> bool:
         if flags & Track.LOCAL and node.node.node != self._node_id:
             return False
         return bool(flags & Track.CHANGES) or node.change != Change.NO_CHANGE
@@ -162,10 +162,10 @@ class Membership:
         nodes: tuple[ViewNode, ...] = ()
         if flags & Track.CURRENT:
             self._check_known()
-            everything = flags | Track.CHANGES
+            all_flags = flags | Track.CHANGES
             current = (ViewNode(node, Change.NO_CHANGE) for node in self._published.values())
             nodes = tuple(
-                view_node for view_node in current if self._is_wanted(view_node, everything)
+                view_node for view_node in current if self._is_tracked(view_node, all_flags)
             )
         if ANY_NUMBER < nodes_max < len(nodes):
             raise RequestError(
@@ -183,5 +183,5 @@ class Membership:
 
     def drain(self) -> list[Notification]:
         """Return and clear the pending notifications."""
-        notices, self._notices = self._notices, []
-        return notices
+        notifications, self._notifications = self._notifications, []
+        return notifications

@@ -27,7 +27,7 @@ from unisono.ais._wire.series import decode_run
 def weigh(state: State, operation: Operation) -> int:
     """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
     size, comparisons = len(operation.body), 0
-    if operation.input == OperationType.REQUEST and (count := _COUNTS.get(operation.body[:2])):
+    if operation.input == OperationType.REQUEST and (count := _ESTIMATORS.get(operation.body[:2])):
         with suppress(WireError):  # the request will be rejected
             comparisons = count(state, operation.body)
     return size + AIS_COMPARISON_BYTES * comparisons if comparisons > AIS_FANOUT_THRESHOLD else size
@@ -80,7 +80,7 @@ def _count_handles(state: State, request: bytes) -> int:
     return len(obj.handles) if obj else 0
 
 
-_COUNTS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
+_ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
     **dict.fromkeys(_NOTIFYING_REQUESTS, _count_listeners),
     _WRITE: _count_write,
     NUMBERS[Subscribe]: lambda state, body: cast(

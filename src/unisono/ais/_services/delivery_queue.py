@@ -82,7 +82,7 @@ class DeliveryQueue:
                 return event
         return None
 
-    def forget(self, handle: int, subscription: int | None = None) -> None:
+    def discard(self, handle: int, subscription: int | None = None) -> None:
         """Discard the events of a closed handle or of one of its subscriptions."""
         self._lost = {
             key for key in self._lost if key[0] != handle or subscription not in (None, key[1])
@@ -106,9 +106,9 @@ class DeliveryQueue:
         if key not in self._lost:
             self._lost.add(key)
             node, published = lost.event.sender.node, lost.event.published
-            notice = lost_event(*key, node, published)
-            self._queues[0].append(notice)
-            self._count(notice, 1)
+            notification = lost_event(*key, node, published)
+            self._queues[0].append(notification)
+            self._count(notification, 1)
 
 
 def _size(delivered: EventDelivered) -> int:

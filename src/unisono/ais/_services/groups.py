@@ -174,8 +174,8 @@ class Groups(Collection[Group]):
         unchanged = [member for member in self._members(group) if member.queue != queue]
         for handle, open_handle in trackers:
             others = [] if open_handle.flags & GroupTrack.CHANGES_ONLY else unchanged
-            notice = wire.GroupMembers(handle, (*others, changed), len(group.members))
-            self.context.notify(open_handle.connection, notice)
+            notification = wire.GroupMembers(handle, (*others, changed), len(group.members))
+            self.context.notify(open_handle.connection, notification)
 
     def _audit(self, connection: ConnectionId, group: Group, action: str) -> None:
         self.context.audit(

@@ -127,8 +127,8 @@ class Resources(Collection[Resource]):
         for number, held in resource.held.items() if _conflicts(resource, lock) else ():
             if held.handle and context.is_local(held.connection):
                 redacted = self.redact(principal, held.principal, resource)
-                notice = wire.LockWanted(number, held.mode, mode, signal, redacted)
-                context.notify(held.connection, notice)
+                notification = wire.LockWanted(number, held.mode, mode, signal, redacted)
+                context.notify(held.connection, notification)
         return Pending(self.kind, resource.ident)
 
     def unlock(self, connection: ConnectionId, request: wire.Unlock) -> Done:

@@ -460,8 +460,8 @@ class Queues(Collection[Queue]):
         if is_full != area.is_full:
             area.is_full = is_full
             for handle, open_handle in queue.handles.items():
-                notice = wire.QueueCapacity(handle, priority, is_full)
-                self.context.notify(open_handle.connection, notice)
+                notification = wire.QueueCapacity(handle, priority, is_full)
+                self.context.notify(open_handle.connection, notification)
 
     def catch_up(self, node: int) -> Iterator[Notification]:
         """Yield `MessageArrived` for each non-empty queue whose reader on `node` wants it."""

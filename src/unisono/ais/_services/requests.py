@@ -123,7 +123,7 @@ class Requests:
         return connection in self._clients
 
     @property
-    def need_tick(self) -> bool:
+    def has_waiting_queries(self) -> bool:
         """Whether any client is waiting for a TICK."""
         return any(not self._clients[connection].unsent for connection in self._waiting)
 
@@ -235,7 +235,7 @@ class Requests:
             del self._waiting[connection]
         return taken
 
-    def wait_again(self, connections: Iterable[ConnectionId]) -> None:
+    def requeue(self, connections: Iterable[ConnectionId]) -> None:
         """Request another TICK for connections whose TICK was skipped by a state transfer."""
         self._waiting |= dict.fromkeys(
             connection for connection in connections if connection in self._clients

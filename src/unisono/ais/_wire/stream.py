@@ -171,76 +171,82 @@ def decode_body(frame: Frame) -> Any:
 
 
 class FrameReader:
-    """Finds the frames in a stream of bytes. Keeps an incomplete frame, never more.
+    """An incremental frame decoder that buffers at most one incomplete frame.
 
-    `together`: requests whose messages begin so come as runs.
+    Consecutive requests whose message prefix is in `batchable` are merged into runs.
     """
 
-    __slots__ = ("_data", "_needed", "bytes_max", "together")
+    __slots__ = ("_data", "_needed", "bytes_max", "batchable")
 
     def __init__(
-        self, bytes_max: int = STREAM_FRAME_BYTES_MAX, together: frozenset[bytes] = frozenset()
+        self, bytes_max: int = STREAM_FRAME_BYTES_MAX, batchable: frozenset[bytes] = frozenset()
     ) -> None:
         self._data = bytearray()
         self._needed = 0
-        """Bytes without which there is no frame."""
+        """The number of buffered bytes required before the next frame can be complete."""
         self.bytes_max = bytes_max
-        self.together = together
+        self.batchable = batchable
 
     @property
-    def is_inside(self) -> bool:
-        """Whether the rest of a frame is missing."""
+    def has_partial_frame(self) -> bool:
+        """Whether an incomplete frame is buffered."""
         return bool(self._data)
 
     def feed(self, data: bytes) -> Iterator[Frame]:
-        """Frames that are complete now. WireError at one that is wrong: end the connection."""
+        """Yield the frames that `data` completes.
+
+        Raises:
+            WireError: If a header is invalid. The caller must then close the connection.
+        """
         if self._data:
             self._data += data
             if len(self._data) < self._needed:
                 return
             data = bytes(self._data)
             self._data.clear()
-        at, self._needed = 0, HEADER.size
+        offset, self._needed = 0, HEADER.size
         try:
-            while len(data) - at >= HEADER.size:
-                length, kind, zeros, sequence = HEADER.unpack_from(data, at)
+            while len(data) - offset >= HEADER.size:
+                length, kind, zeros, sequence = HEADER.unpack_from(data, offset)
                 self._check(length, kind, zeros)
-                begin, end = at, at + length
+                begin, end = offset, offset + length
                 if end > len(data):
                     self._needed = length
                     break
-                at, run = self._find_run(data, at, sequence) if self.together else (at, [])
+                offset, run = (
+                    self._find_run(data, offset, sequence) if self.batchable else (offset, [])
+                )
                 if run:
                     yield Frame(RUN, sequence, encode_run(run), len(run))
                 else:
-                    at = end
+                    offset = end
                     yield Frame(kind, sequence, data[begin + HEADER.size : end])
         finally:
-            self._data += data[at:]
+            self._data += data[offset:]
 
-    def _find_run(self, data: bytes, at: int, sequence: int) -> tuple[int, list[bytes]]:
-        """Where the run that begins here ends, and its messages; perhaps none."""
-        size, last = len(data), min(len(data), at + AIS_RUN_BYTES_MAX)
+    def _find_run(self, data: bytes, offset: int, sequence: int) -> tuple[int, list[bytes]]:
+        """Return the end offset and messages, if any, of the run that starts at `offset`."""
+        size, last = len(data), min(len(data), offset + AIS_RUN_BYTES_MAX)
         messages: list[bytes] = []
-        while size - at >= HEADER.size:
-            length, kind, zeros, number = HEADER.unpack_from(data, at)
-            body = at + HEADER.size
+        while size - offset >= HEADER.size:
+            length, kind, zeros, number = HEADER.unpack_from(data, offset)
+            body = offset + HEADER.size
             if (
-                data[body : body + 2] not in self.together
-                or at + length > last
+                data[body : body + 2] not in self.batchable
+                or offset + length > last
                 or (kind, zeros, number) != (FrameKind.REQUEST, _ZEROS, sequence)
             ):
                 break
-            at += length
+            offset += length
             sequence += 1
-            messages.append(data[body:at])
-        return at, messages
+            messages.append(data[body:offset])
+        return offset, messages
 
     def _check(self, length: int, kind: int, zeros: bytes) -> None:
         if not HEADER.size <= length <= self.bytes_max:
-            allowed = f"{HEADER.size} to {self.bytes_max} are possible"
-            raise WireError(f"a frame of {length} bytes: {allowed}")
+            allowed = f"expected {HEADER.size} to {self.bytes_max} bytes"
+            raise WireError(f"invalid frame length {length}: {allowed}")
         if kind not in _KINDS:
-            raise WireError(f"unknown kind of frame: {kind}")
+            raise WireError(f"unknown frame type {kind}")
         if zeros != _ZEROS:
-            raise WireError("a byte that has to be zero is not")
+            raise WireError(f"invalid reserved bytes {zeros.hex()} in frame header: expected zeros")
