@@ -30,12 +30,12 @@ tick 600000
 def test_outdated_nodelist_does_not_starve_corosync_ring(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    doubts = Ring._is_backed_off
+    original = Ring._is_backed_off
 
-    def is_doubted(self: Ring, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
-        return self._me == OLD and doubts(self, node, proposed, now)
+    def is_backed_off(self: Ring, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
+        return self._me == OLD and original(self, node, proposed, now)
 
-    monkeypatch.setattr(Ring, "_is_backed_off", is_doubted)
+    monkeypatch.setattr(Ring, "_is_backed_off", is_backed_off)
     _, _, after = run_script(SCRIPT).partition("tick 600000")
     changes = sum("view ring=" in line and "members=1,2,4" in line for line in after.splitlines())
     assert 0 < changes <= CHANGES_MAX

@@ -108,7 +108,7 @@ def has_many_paths(seed: int) -> bool:
 
 @pytest.mark.parametrize("stack", ["ring", "services", "secure"])
 def test_small_cluster_violates_no_property_on_each_stack(stack: str) -> None:
-    outcome = run_seed(Request(2, 3, stack, "crashes"))
+    outcome = run_seed(Request(58, 3, stack, "crashes"))
     assert outcome.ok, outcome.text
     assert outcome.counts["Crashed"]
 
@@ -186,7 +186,7 @@ def test_out_of_range_option_exits_with_status_2(
     with pytest.raises(SystemExit) as ended:
         main([option])
     assert ended.value.code == 2
-    assert "allowed: " in capsys.readouterr().err
+    assert "expected a number from" in capsys.readouterr().err
 
 
 def test_unwritable_html_file_gives_one_line_error(

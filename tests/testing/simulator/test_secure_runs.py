@@ -211,7 +211,7 @@ def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
 
 def test_recorder_sees_ring_datagrams_on_secure_stack() -> None:
     recorder = Recorder()
-    outcome = run_seed(Request(2, 2, SECURE, "crashes"), recorder)
+    outcome = run_seed(Request(58, 2, SECURE, "crashes"), recorder)
     document = recorder.document(outcome)
     assert len(document["tokens"]) > 10
     assert len(document["datagrams"]) > 10
