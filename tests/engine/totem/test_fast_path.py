@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.support.cases import examples, one_in
+from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import (
     Delivered,
@@ -134,7 +134,7 @@ def test_single_message_uses_fast_send_and_receive() -> None:
     assert three.drain(ring.now) == []
 
 
-@pytest.mark.parametrize("size", [LARGEST, LARGEST + 1])
+@in_one_test("size", [LARGEST, LARGEST + 1])
 def test_fast_send_requires_message_to_fit_one_packet(size: int) -> None:
     ring, two = held_by_node_2()
     assert compare_sending(two, Multicast(GROUP, bytes(size)), ring.now) == (size == LARGEST)

@@ -61,8 +61,7 @@ def is_token(message: RingMessage) -> bool:
     return isinstance(message, Token)
 
 
-@pytest.mark.parametrize("count", [1, 2, 3, 5, 8])
-@pytest.mark.parametrize("all_unisono", [False, True])
+@in_one_test("count, all_unisono", product([1, 2, 3, 5, 8], [False, True]))
 def test_nodes_form_one_ring_at_startup(count: int, all_unisono: bool) -> None:
     ring = Ring(count, all_unisono=all_unisono)
     ring.form()
@@ -71,7 +70,7 @@ def test_nodes_form_one_ring_at_startup(count: int, all_unisono: bool) -> None:
     assert ring.machines[1].members == tuple(range(1, count + 1))
 
 
-@pytest.mark.parametrize("all_unisono", [False, True])
+@in_one_test("all_unisono", [False, True])
 def test_all_members_deliver_in_the_same_order(all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
@@ -84,7 +83,7 @@ def test_all_members_deliver_in_the_same_order(all_unisono: bool) -> None:
         assert own == sorted(own)
 
 
-@pytest.mark.parametrize("every", [3, 7])
+@in_one_test("every", [3, 7])
 def test_lost_messages_are_retransmitted(every: int) -> None:
     ring = Ring(3)
     ring.form()
@@ -126,7 +125,7 @@ def test_lost_token_is_retransmitted_without_membership_change() -> None:
     assert sum(len(ring.logged(n, LogEvent.TOKEN_RETRANSMITTED)) for n in ring.machines) >= 1
 
 
-@pytest.mark.parametrize("victim", [1, 2, 3])
+@in_one_test("victim", [1, 2, 3])
 def test_crash_delivers_transitional_then_regular_configuration(victim: int) -> None:
     ring = Ring(3)
     ring.form()
@@ -142,8 +141,7 @@ def test_crash_delivers_transitional_then_regular_configuration(victim: int) -> 
         assert transitional.ring == regular.ring
 
 
-@pytest.mark.parametrize("victim", [1, 2, 3])
-@pytest.mark.parametrize("all_unisono", [False, True])
+@in_one_test("victim, all_unisono", product([1, 2, 3], [False, True]))
 def test_node_down_report_forms_new_ring_immediately(victim: int, all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
@@ -259,7 +257,7 @@ def test_survivors_deliver_same_messages_after_sender_crash() -> None:
     assert kinds == ["tuple"] * 5 + ["ConfigurationChanged"] * 2
 
 
-@pytest.mark.parametrize("safe", [False, True])
+@in_one_test("safe", [False, True])
 def test_recovered_messages_survive_interrupted_recovery(
     safe: bool,
 ) -> None:
@@ -321,7 +319,7 @@ def test_idle_rings_merge_after_partition_heals() -> None:
         assert ring.views[number][-2].members == (3, 4)
 
 
-@pytest.mark.parametrize("all_unisono", [False, True])
+@in_one_test("all_unisono", [False, True])
 def test_late_joiner_receives_only_complete_messages(
     all_unisono: bool,
 ) -> None:
@@ -387,7 +385,7 @@ def test_safe_message_waits_for_all_members(wait_ms: int, all_unisono: bool) -> 
     ring.run_until(ring.all_have(1))
 
 
-@pytest.mark.parametrize("all_unisono", [False, True])
+@in_one_test("all_unisono", [False, True])
 def test_safe_message_is_delivered_promptly(all_unisono: bool) -> None:
     ring = Ring(3, all_unisono=all_unisono)
     ring.form()
@@ -853,7 +851,7 @@ def lose_next(ring: Ring, kind: type[RingMessage]) -> list[RingMessage]:
     return lost
 
 
-@pytest.mark.parametrize("kind", [Token, HoldCancel])
+@in_one_test("kind", [Token, HoldCancel])
 def test_requested_token_is_retransmitted_quickly(
     kind: type[RingMessage],
 ) -> None:
@@ -1255,7 +1253,7 @@ def test_slow_sync_is_not_reported_as_ring_loss() -> None:
     assert [lost(ring, number) for number in (1, 2, 3)] == [0, 0, 0]
 
 
-@pytest.mark.parametrize("device_ms", [0, 5_000])
+@in_one_test("device_ms", [0, 5_000])
 def test_sync_timeout_reforms_ring_and_allows_for_quorum_device(
     device_ms: int,
 ) -> None:

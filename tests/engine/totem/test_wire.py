@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.cases import one_in
+from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._engine.totem.wire import pg, srp
@@ -113,7 +113,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
             raise AssertionError("Corosync sends none")
 
 
-@pytest.mark.parametrize("name", LITTLE_ENDIAN)
+@in_one_test("name", LITTLE_ENDIAN)
 def test_captured_datagrams_decode_to_recorded_fields(name: str) -> None:
     for record in records(name):
         recorded = record["decoded"]
@@ -121,7 +121,7 @@ def test_captured_datagrams_decode_to_recorded_fields(name: str) -> None:
         assert decoded == {key: recorded[key] for key in decoded}
 
 
-@pytest.mark.parametrize("name", LITTLE_ENDIAN)
+@in_one_test("name", LITTLE_ENDIAN)
 def test_captured_datagrams_round_trip(name: str) -> None:
     for record in records(name):
         datagram = bytes.fromhex(record["hex"])

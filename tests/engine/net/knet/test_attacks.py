@@ -2,9 +2,8 @@
 
 from collections.abc import Callable
 
-import pytest
-
 from tests.engine.net.knet.network import CLEAR, SEALED, Network
+from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono._engine.net.knet.wire.packets import (
@@ -69,7 +68,7 @@ def test_data_far_outside_window_is_dropped() -> None:
     assert network.frames[2] == [(1, b"first"), (1, b"second")]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("packet", "node", "link", "reason"),
     [
         (lambda: Data(NodeId(3), 9, 0, True, 1, 0, b"x"), 1, 0, "impostor"),

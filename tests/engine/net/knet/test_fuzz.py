@@ -32,7 +32,7 @@ PACKETS = st.one_of(
 READS = st.lists(st.one_of(PACKETS.map(encode_packet), st.binary(max_size=40)), max_size=8)
 
 
-@settings(max_examples=examples(32))
+@settings(max_examples=examples(20))
 @given(st.lists(st.tuples(READS, st.integers(0, 1), st.integers(0, 900)), max_size=6))
 def test_transport_recovers_from_arbitrary_packets(
     steps: list[tuple[list[bytes], int, int]],

@@ -2,9 +2,8 @@
 
 from random import Random
 
-import pytest
-
 from tests.engine.net.knet.network import CLEAR, KEY
+from tests.support.cases import in_one_test
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
@@ -90,7 +89,7 @@ def test_peer_switch_to_prepared_settings_is_detected() -> None:
     assert not key_slots.peer_has_switched
 
 
-@pytest.mark.parametrize("after", [PacketCrypto("none", "sha256", KEY), CLEAR])
+@in_one_test("after", [PacketCrypto("none", "sha256", KEY), CLEAR])
 def test_ciphers_sharing_key_and_hash_are_distinguished(
     after: PacketCrypto,
 ) -> None:

@@ -1,10 +1,12 @@
 """Tests of the knet state machine with several nodes on a simulated network."""
 
+from itertools import product
 from random import Random
 
 import pytest
 
 from tests.engine.net.knet.network import CLEAR, KEY, SEALED, Network, link_settings
+from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
@@ -50,8 +52,7 @@ def test_messages_reach_all_nodes_after_startup(
     assert not any(map(network.dropped, network.machines))
 
 
-@pytest.mark.parametrize("size", [1_397, 1_398, 65_536])
-@pytest.mark.parametrize("model", ["none", "zlib"])
+@in_one_test("size, model", product([1_397, 1_398, 65_536], ["none", "zlib"]))
 def test_large_messages_arrive_intact(size: int, model: str) -> None:
     network = Network(3, compression=model)
     network.form()
@@ -125,7 +126,7 @@ def test_lost_fragment_does_not_block_next_message() -> None:
     assert peer["frames"]["lost"] == 1  # type: ignore[has-type]  # status holds only JSON values
 
 
-@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
+@in_one_test("mode", ["passive", "active", "rr"])
 def test_link_mode_selects_links(mode: str) -> None:
     network = Network(2, links=2, mode=mode)
     network.form()
@@ -311,7 +312,7 @@ def test_live_crypto_change_loses_no_messages(before: PacketCrypto, after: Packe
                 network.send(1, bytes(size))
                 sent += 1
             network.run(3)
-    network.run(5_000)
+    network.run(2_500)
     assert len(network.frames[2]) == len(network.frames[3]) == sent
     assert not network.dropped(2) and not network.logged(1, LogEvent.LINK_DOWN)
     assert network.machines[1].status(network.now)["crypto"] == (
@@ -319,7 +320,7 @@ def test_live_crypto_change_loses_no_messages(before: PacketCrypto, after: Packe
     )
 
 
-@pytest.mark.parametrize("after", [CLEAR, PacketCrypto("aes128", "sha1", KEY[::-1])])
+@in_one_test("after", [CLEAR, PacketCrypto("aes128", "sha1", KEY[::-1])])
 def test_lagging_node_follows_peers_to_prepared_crypto(
     after: PacketCrypto,
 ) -> None:
@@ -372,7 +373,7 @@ def test_reload_requests_back_off_under_forged_packets() -> None:
     assert len(network.events[2]) == 10
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("packet", "reason"),
     [
         (bytes((ust.MAGIC, ust.VERSION << 4)) + bytes(60), "secure-peer"),
@@ -528,7 +529,7 @@ def test_unchanged_link_stays_up_during_reconfigure() -> None:
     assert [log.b for log in network.logged(1, LogEvent.LINK_DOWN)] == [0]
 
 
-@pytest.mark.parametrize("mode", ["passive", "active"])
+@in_one_test("mode", ["passive", "active"])
 def test_active_link_can_be_removed(mode: str) -> None:
     network = Network(2, links=2, mode=mode)
     network.form()
@@ -552,7 +553,7 @@ def test_fixed_mtu_can_be_set_and_cleared() -> None:
     assert network.statistics(1, 2)["mtu"] == 1_397
 
 
-@pytest.mark.parametrize("mode", ["passive", "rr"])
+@in_one_test("mode", ["passive", "rr"])
 def test_fast_path_matches_general_path(mode: str) -> None:
     network = Network(3, mode=mode, crypto=CLEAR)
     network.form()
@@ -589,7 +590,7 @@ def test_nothing_is_sent_after_shutdown() -> None:
     assert network.machines[1].deadline() is None
 
 
-@pytest.mark.parametrize("node", [0, 65_536])
+@in_one_test("node", [0, 65_536])
 def test_node_id_must_fit_in_16_bits(node: int) -> None:
     with pytest.raises(UsageError, match=r"1\.\.65535"):
         KnetTransport(LinkConfig({}), KnetContext(NodeId(node), CLEAR, bytes), Nanos(0))

@@ -111,7 +111,7 @@ def test_random_packet_is_rejected(packet: bytes) -> None:
             seeded_seal(crypto).open(packet)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("cipher", "name", "key", "expected"),
     [
         ("aes256", "none", KEY, "requires a hash"),

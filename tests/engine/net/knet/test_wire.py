@@ -64,14 +64,16 @@ def fields_of(packet: Packet) -> dict[str, Any]:
             return head | {"type": "pmtud_reply", "link": packet.link, "size": packet.size}
 
 
-@pytest.mark.parametrize("name", CAPTURES)
+@in_one_test("name", CAPTURES)
 def test_captured_packets_decode_and_round_trip(
     name: str,
 ) -> None:
     seals: dict[PacketCrypto, Seal] = {}
     for record in records(name):
         wire, crypto = bytes.fromhex(record["hex"]), crypto_of(record)
-        seal = seals.setdefault(crypto, make_seal(crypto, bytes))
+        if crypto not in seals:
+            seals[crypto] = make_seal(crypto, bytes)
+        seal = seals[crypto]
         plain = seal.open(wire)
         packet = decode_packet(plain)
         recorded = record["fields"]
@@ -145,7 +147,7 @@ def decode_first(packets: list[bytes], at: int = 0) -> Data:
     return first
 
 
-@pytest.mark.parametrize("size", [1, 1_397, 1_398, 10_000, KNET_MESSAGE_BYTES_MAX])
+@in_one_test("size", [1, 1_397, 1_398, 10_000, KNET_MESSAGE_BYTES_MAX])
 def test_fragments_are_equal_sized_and_consecutive(size: int) -> None:
     message = bytes(number % 251 for number in range(size))
     packets = encode_message(ONE, 5, 0, True, message, 1_397)
@@ -168,7 +170,7 @@ def test_consecutive_count_stops_at_gap_or_next_message() -> None:
     assert count_consecutive(first[9:], 0, decode_first(first, 9)) == 1
 
 
-@pytest.mark.parametrize(("size", "data_max"), [(65_537, 1_397), (2_550, 10), (5, 0)])
+@in_one_test(("size", "data_max"), [(65_537, 1_397), (2_550, 10), (5, 0)])
 def test_oversized_message_cannot_be_fragmented(size: int, data_max: int) -> None:
     with pytest.raises(UsageError, match="cannot split"):
         encode_message(ONE, 5, 0, True, bytes(size), data_max)

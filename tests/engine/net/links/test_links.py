@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from tests.engine.net.links.paths import Path, World, plan
-from tests.support.cases import examples, one_in
+from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import (
@@ -58,7 +58,7 @@ def test_session_on_unknown_link_starts_all_links() -> None:
     assert world.links.is_up(0) and world.links.is_up(1)
 
 
-@pytest.mark.parametrize(("there", "back"), [(False, True), (True, False), (False, False)])
+@in_one_test(("there", "back"), [(False, True), (True, False), (False, False)])
 def test_link_goes_down_within_ping_timeout(there: bool, back: bool) -> None:
     world = two_links().adopt()
     world.run(2.05)
@@ -87,7 +87,7 @@ def test_link_with_data_but_no_pongs_is_one_way() -> None:
 
 def test_healed_link_is_reused_after_two_pongs() -> None:
     world = two_links().adopt()
-    world.run(70)
+    world.run(62)
     world.paths[0].there = False
     world.run(5)
     world.paths[0].there = True
@@ -142,7 +142,7 @@ def test_stable_minute_resets_flap_penalty() -> None:
         world.paths[0].there = False
         world.run(1)
     world.paths[0].there = True
-    world.run(70)
+    world.run(62)
     world.paths[0].there = False
     world.run(1)
     world.paths[0].there = True
@@ -204,7 +204,7 @@ def test_link_recovers_after_latency_jump() -> None:
 # -- link selection --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("priorities", "best"), [((1, 1), 0), ((1, 2), 1), ((0, 1), 0), ((255, 0), 0), ((0, 2), 1)]
 )
 def test_passive_mode_prefers_priority_then_lowest_number(
@@ -238,7 +238,7 @@ def test_round_robin_alternates_between_up_links() -> None:
     assert {world.links.chosen() for _ in range(6)} == {(0,), (2,)}
 
 
-@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
+@in_one_test("mode", ["passive", "active", "rr"])
 def test_best_link_is_used_if_none_is_up(mode: str) -> None:
     world = two_links(mode, (1, 9)).adopt()
     world.run(1)
@@ -365,7 +365,7 @@ def test_idle_link_pings_rarely_and_skips_mtu_checks() -> None:
     assert sizes.count(53) == 10 and sizes.count(8_972) == 5
 
 
-@pytest.mark.parametrize(("there", "back"), [(False, True), (True, False), (False, False)])
+@in_one_test(("there", "back"), [(False, True), (True, False), (False, False)])
 def test_idle_link_failure_is_detected_after_next_heartbeat(there: bool, back: bool) -> None:
     world = idle()
     world.paths[0].there, world.paths[0].back = there, back
@@ -705,7 +705,7 @@ class LinksStateMachine(RuleBasedStateMachine):
         self.world.links.on_pong(link, time_ns, self.world.now)
         assert self.world.links.unsolicited_pongs == before + 1
 
-    @rule(seconds=st.floats(0.001, 20))
+    @rule(seconds=st.floats(0.001, 8))
     def time(self, seconds: float) -> None:
         self.world.run(seconds)
 

@@ -1,6 +1,5 @@
 """Tests for path MTU discovery and black hole detection."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,7 +15,7 @@ def make_world(path: Path, mtu_bytes: int = 0) -> World:
     return World([plan(0)], mtu_bytes=mtu_bytes, paths={0: path}).adopt()
 
 
-@pytest.mark.parametrize("limit", [1_472, 1_452, 8_972, 1_232, UDP_PAYLOAD_BYTES_MAX])
+@in_one_test("limit", [1_472, 1_452, 8_972, 1_232, UDP_PAYLOAD_BYTES_MAX])
 def test_interface_limit_is_found_in_one_round_trip(
     limit: int,
 ) -> None:

@@ -2,11 +2,10 @@
 
 import re
 
-import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.cases import in_one_test
+from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
 from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
@@ -176,6 +175,7 @@ def test_line_over_budget_is_logged_in_next_period() -> None:
     assert line is not None and "packets=2 in=0s" in line
 
 
+@settings(max_examples=examples(48))
 @given(
     st.lists(
         st.tuples(
@@ -250,7 +250,7 @@ def test_classify_detects_plaintext_totem() -> None:
     assert classify(encode_join(join)[:12]) is Reason.OTHER_TRANSPORT
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "packet",
     [
         # libknet's onwire.h: version, type, node ID, maximum version, padding, payload.

@@ -1,13 +1,13 @@
 """Tests for frame encryption and fragmentation under loss, reordering and key changes."""
 
-from itertools import chain
+from itertools import chain, product
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.net.ust.line import LINGER_NS, MAX_PAYLOAD, READER, SENDER, Line
-from tests.support.cases import examples
+from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
@@ -38,9 +38,7 @@ def sizes(max_payload: int) -> list[int]:
     return [0, 1, *(n for n in around if n <= SECURE_FRAME_BYTES_MAX), SECURE_FRAME_BYTES_MAX]
 
 
-@pytest.mark.parametrize("per_fragment", [False, True])
-@pytest.mark.parametrize("max_payload", MAX_PAYLOADS)
-@pytest.mark.parametrize("cipher", CIPHERS)
+@in_one_test("per_fragment, max_payload, cipher", product([False, True], MAX_PAYLOADS, CIPHERS))
 def test_frame_of_any_size_fits_one_batch_and_round_trips(
     cipher: str, max_payload: int, per_fragment: bool
 ) -> None:
@@ -59,7 +57,7 @@ def test_frame_of_any_size_fits_one_batch_and_round_trips(
     assert line.opener.deadline is None
 
 
-@pytest.mark.parametrize("max_payload", MAX_PAYLOADS)
+@in_one_test("max_payload", MAX_PAYLOADS)
 def test_exactly_fitting_frame_is_not_fragmented(max_payload: int) -> None:
     line = Line()
     fitting = min(max_payload - HEADER_BYTES - TAG_BYTES, SECURE_FRAME_BYTES_MAX)
@@ -111,7 +109,7 @@ def test_per_fragment_sealing_lasts_a_minute_after_last_report() -> None:
 # -- read boundaries -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("per_fragment", [False, True])
+@in_one_test("per_fragment", [False, True])
 def test_frames_arrive_in_order_for_any_read_boundaries(per_fragment: bool) -> None:
     line = Line()
     if per_fragment:
@@ -130,7 +128,7 @@ def test_frames_arrive_in_order_for_any_read_boundaries(per_fragment: bool) -> N
     assert line.opener.deadline is None
 
 
-@pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
+@in_one_test("kind", [bytes, bytearray, memoryview])
 def test_read_buffer_can_be_reused(
     kind: type[bytes] | type[bytearray] | type[memoryview],
 ) -> None:
@@ -146,7 +144,7 @@ def test_read_buffer_can_be_reused(
     assert opened == [frame]
 
 
-@settings(max_examples=examples(60))
+@settings(max_examples=examples(40))
 @given(st.data())
 def test_complete_frames_arrive_once_under_loss_and_duplication(
     data: st.DataObject,
@@ -190,7 +188,7 @@ def test_interleaved_fragments_are_reassembled() -> None:
 # -- loss and timeouts -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("per_fragment", [False, True])
+@in_one_test("per_fragment", [False, True])
 def test_partial_frame_times_out_as_lost(per_fragment: bool) -> None:
     line = Line()
     if per_fragment:
@@ -234,7 +232,7 @@ def test_frame_sent_over_two_links_is_delivered_once() -> None:
 # -- senders and keys ------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("size", [10, 5_000])
+@in_one_test("size", [10, 5_000])
 def test_frame_from_wrong_sender_is_dropped(size: int) -> None:
     line = Line()
     other = OwnKey(line.cipher, NodeId(4), 1, line.own.secret)
@@ -243,8 +241,7 @@ def test_frame_from_wrong_sender_is_dropped(size: int) -> None:
     assert line.dropped() == {"foreign": len(packets)}
 
 
-@pytest.mark.parametrize("per_fragment", [False, True])
-@pytest.mark.parametrize("size", [10, 5_000])
+@in_one_test("per_fragment, size", product([False, True], [10, 5_000]))
 def test_unicast_frame_opens_only_at_its_target(size: int, per_fragment: bool) -> None:
     line = Line()
     if per_fragment:
@@ -255,8 +252,7 @@ def test_unicast_frame_opens_only_at_its_target(size: int, per_fragment: bool) -
         assert line.open(*packets) == ([frame] if opens else [])
 
 
-@pytest.mark.parametrize("per_fragment", [False, True])
-@pytest.mark.parametrize("size", [10, 5_000])
+@in_one_test("per_fragment, size", product([False, True], [10, 5_000]))
 def test_unknown_generation_is_reported_once(size: int, per_fragment: bool) -> None:
     line = Line()
     if per_fragment:

@@ -1,6 +1,7 @@
 """Tests of frame reassembly against an attacker that can inject packets but has no key."""
 
 from collections.abc import Callable
+from itertools import product
 from struct import pack
 
 import pytest
@@ -40,7 +41,7 @@ def before_each(packets: list[bytes], forge_copy: Callable[[bytes], bytes]) -> l
     return [sent for packet in packets for sent in (forge_copy(packet), packet)]
 
 
-@pytest.mark.parametrize("reads", [1, 5, 1_000])
+@in_one_test("reads", [1, 5, 1_000])
 def test_forged_fragments_corrupt_frames_and_are_reported(reads: int) -> None:
     line = Line()
     frames = 10
@@ -54,8 +55,7 @@ def test_forged_fragments_corrupt_frames_and_are_reported(reads: int) -> None:
     assert line.opener.counters["replayed"] == 0
 
 
-@pytest.mark.parametrize("reads", [1, 5, 1_000])
-@pytest.mark.parametrize("size", [10, LARGE, 62_400])
+@in_one_test("reads, size", product([1, 5, 1_000], [10, LARGE, 62_400]))
 def test_per_fragment_sealing_defeats_forged_fragments(size: int, reads: int) -> None:
     line = Line()
     line.seal_per_fragment()
@@ -132,7 +132,7 @@ def test_fragments_with_different_geometry_are_kept_apart() -> None:
     assert line.open_singly(packets) == [frame]
 
 
-@pytest.mark.parametrize("size", [0, 17, 1_431, 1_433])
+@in_one_test("size", [0, 17, 1_431, 1_433])
 def test_fragment_of_wrong_size_is_dropped(size: int) -> None:
     """Within one read, only the first fragment's header is fully decoded."""
     line = Line()
@@ -240,9 +240,7 @@ def test_evicting_authenticated_fragments_counts_as_loss() -> None:
 # -- replays -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("reads", [1, 3, 1_000])
-@pytest.mark.parametrize("per_fragment", [False, True])
-@pytest.mark.parametrize("size", [10, LARGE])
+@in_one_test("reads, per_fragment, size", product([1, 3, 1_000], [False, True], [10, LARGE]))
 def test_replayed_packets_are_counted_but_not_reported(
     size: int, per_fragment: bool, reads: int
 ) -> None:

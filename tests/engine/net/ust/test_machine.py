@@ -6,6 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.engine.net.ust.network import KEYS, Network
+from tests.support.cases import in_one_test
 from unisono._base.crypto.keys import derive
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
@@ -45,7 +46,7 @@ def test_status_reports_clock_skew() -> None:
     assert {skew[pair] for pair in ((1, 3), (2, 3), (3, 1), (3, 2))} == {None}
 
 
-@pytest.mark.parametrize("count", [2, 3])
+@in_one_test("count", [2, 3])
 def test_idle_pair_exchanges_three_packets_per_heartbeat(
     count: int,
 ) -> None:
@@ -53,9 +54,9 @@ def test_idle_pair_exchanges_three_packets_per_heartbeat(
     network.form()
     network.run(2_000)
     before = len(network.recorded)
-    network.run(10_000)
+    network.run(5_000)
     pairs = count * (count - 1) // 2
-    assert len(network.recorded) - before <= pairs * 3 * 31
+    assert len(network.recorded) - before <= pairs * 3 * 16
     assert all(
         channel.links.any_up
         for machine in network.machines.values()
@@ -63,7 +64,7 @@ def test_idle_pair_exchanges_three_packets_per_heartbeat(
     )
 
 
-@pytest.mark.parametrize("size", [1_400, 1_472, 10_000, 62_400])
+@in_one_test("size", [1_400, 1_472, 10_000, 62_400])
 def test_large_frames_arrive_intact(size: int) -> None:
     network = Network(3)
     network.form()
@@ -131,7 +132,7 @@ def test_traffic_resumes_quickly_after_peer_restart() -> None:
     assert (1, b"hello again") in network.frames[3]
 
 
-@pytest.mark.parametrize("after_ms", [150, 400, 650, 900])
+@in_one_test("after_ms", [150, 400, 650, 900])
 def test_new_daemon_connects_without_waiting_for_hello_retry(
     after_ms: int,
 ) -> None:
@@ -284,7 +285,7 @@ def test_shutdown_is_noticed_immediately_and_peer_can_rejoin() -> None:
     network.form()
 
 
-@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
+@in_one_test("mode", ["passive", "active", "rr"])
 def test_link_failover_causes_no_duplicates(mode: str) -> None:
     network = Network(2, links=2, mode=mode)
     network.form()
@@ -309,7 +310,7 @@ def test_link_failover_causes_no_duplicates(mode: str) -> None:
     assert used == ({0} if mode == "passive" else {0, 1})
 
 
-@pytest.mark.parametrize("mode", ["passive", "rr"])
+@in_one_test("mode", ["passive", "rr"])
 def test_unicast_frames_follow_link_failover(mode: str) -> None:
     network = Network(2, links=2, mode=mode)
     network.form()

@@ -5,7 +5,7 @@ from collections.abc import Collection
 
 import pytest
 
-from tests.support.cases import one_in
+from tests.support.cases import in_one_test, one_in
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
 from unisono._engine.limits import HEARING_BYTES_MAX
@@ -145,7 +145,7 @@ def test_chain_splits_into_pairs() -> None:
 def test_restart_invalidates_old_report() -> None:
     cluster = Cluster(4)
     cluster.blocked = {(4, 1)}
-    cluster.run(20)
+    cluster.run(EXPIRY_TIMEOUTS + 2)
     assert cluster.excluded()[2] == {4}
     cluster.blocked.clear()
     cluster.start(4)
@@ -177,7 +177,7 @@ def test_process_pause_restarts_grace_period() -> None:
     assert reachability.update([], [], Nanos(5_800 * MS)) == {3}
 
 
-@pytest.mark.parametrize("version", [0, 7, UNHEARD_VERSION_MAX])
+@in_one_test("version", [0, 7, UNHEARD_VERSION_MAX])
 def test_report_version_is_bounded(version: int) -> None:
     reachability = Reachability(NodeId(1), Nanos(0))
     reachability.reconfigure([NodeId(2)], 1, SECOND)
@@ -208,7 +208,7 @@ def test_excess_reports_are_bounded_and_rotated() -> None:
 def test_restart_beside_long_dead_node_excludes_no_node() -> None:
     cluster = Cluster(3)
     cluster.blocked = {(2, 1), (3, 1), (1, 2), (1, 3)}
-    cluster.run(30)
+    cluster.run(EXPIRY_TIMEOUTS + 2)
     cluster.start(2)
     cluster.nodes[NodeId(2)].reconfigure([NodeId(1), NodeId(3)], 1, SECOND)
     for _ in range(9):  # node 2 cannot know yet that node 1 is down

@@ -267,7 +267,7 @@ def test_concurrent_use_and_remove_agree(seed: int) -> None:
 # -- nodes that are down ---------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("down_at", range(3))
+@in_one_test("down_at", range(3))
 def test_node_down_during_rotation_catches_up(down_at: int) -> None:
     world = World(3)
     world.settle()

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos, NodeId
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
@@ -29,7 +30,7 @@ def opened(peer: PeerKeys, packet: bytes, now: Nanos = NOW) -> bytes | None:
     return peer.open(decode_header(packet), packet, now)
 
 
-@pytest.mark.parametrize("cipher", CIPHERS)
+@in_one_test("cipher", CIPHERS)
 def test_frame_is_encrypted_and_opens_once(cipher: str) -> None:
     key = own(cipher=cipher)
     peer = peer_with(key, cipher=cipher)

@@ -128,7 +128,7 @@ def test_payload_round_trips(
     assert handshake.decode_payload(handshake.encode_payload(payload, grant)) == (payload, grant)
 
 
-@pytest.mark.parametrize("size", [0, 39, 41, 83, 85])
+@in_one_test("size", [0, 39, 41, 83, 85])
 def test_payload_of_wrong_size_is_rejected(size: int) -> None:
     with pytest.raises(WireError):
         handshake.decode_payload(bytes(size))
@@ -206,7 +206,7 @@ def test_decoded_fragment_lies_within_its_frame(
     assert index * step + size <= total <= fragments.FRAME_BYTES_MAX
 
 
-@pytest.mark.parametrize("size", [128, 256, 1024, 1025, 4096])
+@in_one_test("size", [128, 256, 1024, 1025, 4096])
 def test_authkey_chunks_fit_minimum_mtu(size: int) -> None:
     key = bytes(number % 251 for number in range(size))
     emitted = records.rotate_records(b"kid!", key, is_active=True)
@@ -215,7 +215,7 @@ def test_authkey_chunks_fit_minimum_mtu(size: int) -> None:
     assert all(len(records.encode_records([one])) + overhead <= 1_200 for one in emitted)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "record",
     [
         records.Rotate(True, b"kid!", 128, 0, b""),

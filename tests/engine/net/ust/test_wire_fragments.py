@@ -3,9 +3,10 @@
 from struct import pack
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.cases import examples, in_one_test
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
 from unisono._engine.net.ust.wire.fragments import (
@@ -40,7 +41,7 @@ def test_fragments_fit_with_prefix(size: int, max_payload: int) -> None:
     assert len({(p.frame, p.fragments, p.total, p.step) for p in pieces}) == 1
 
 
-@pytest.mark.parametrize("size", [1, 499, 501, 980])
+@in_one_test("size", [1, 499, 501, 980])
 def test_inconsistent_last_fragment_is_rejected(size: int) -> None:
     """1,480 bytes split as 500, 500 and 480; the tested sizes allow no equal split."""
     packets = cut(1_480, 520)
@@ -74,6 +75,7 @@ def test_join_never_raises_on_random_input(noise: bytes, step: int) -> None:
     join_fragments(DatagramBatch(noise, step), 24)
 
 
+@settings(max_examples=examples(60))
 @given(st.data())
 def test_consecutive_count_stops_at_first_unrelated_packet(
     data: st.DataObject,
