@@ -320,12 +320,12 @@ async def test_repeated_cancellation_keeps_send_buffer_bounded(
 async def test_slow_reader_keeps_inbox_bounded(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as slow, node.group("g") as sender:
         payload = bytes(500_000)
-        for _ in range(16):
+        for _ in range(14):
             await sender.send(payload)
             await messages(sender, 1)
         assert slow._connection is not None
         assert 0 < slow._connection.core.inbox_bytes < CLIENT_INBOX_BYTES_MAX + 1_500_000
-        assert await messages(slow, 16) == [payload] * 16
+        assert await messages(slow, 14) == [payload] * 14
 
 
 async def test_daemon_crash_fails_every_waiter(

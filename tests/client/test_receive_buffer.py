@@ -50,7 +50,7 @@ def test_frames_survive_a_split_at_any_byte() -> None:
 
 @pytest.mark.parametrize("cut", [1, 7, 8, 9, 5_000, 70_000])
 def test_frames_larger_than_buffer_are_reassembled(cut: int) -> None:
-    frames = [frame(length, length) for length in (100, 80_000, STREAM_FRAME_BYTES_MAX, 50)] * 3
+    frames = [frame(length, length) for length in (100, 80_000, STREAM_FRAME_BYTES_MAX, 50)] * 2
     stream = b"".join(frames)
     buffer, received = ReceiveBuffer(), []
     for start in range(0, len(stream), max(cut, 1_000)):

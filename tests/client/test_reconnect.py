@@ -15,8 +15,8 @@ from unisono.blocking import Gap, Group, Message
 
 PAUSE_SECONDS = 0.001
 """The pause between messages, which leaves CPU time for reconnecting."""
-TICK_SECONDS = 0.01
-STALLED_TICKS_MAX = 6_000
+TICK_SECONDS = 0.002
+STALLED_TICKS_MAX = 30_000
 """About a minute. Counting the watcher's sleeps gives a loaded machine more time."""
 END = b"end"
 
