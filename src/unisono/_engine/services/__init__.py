@@ -1,10 +1,12 @@
-"""Services: what ordered messages mean, and what local clients may ask for.
+"""The cluster services that run on top of the ring: CPG, quorum, votequorum, CMAP, CFG and stream.
 
-Interface:   base.ring_interface downwards, base.ipc_interface upwards. A service is one folder
-             with a class derived from `service.Service`, and one line in `manager.SERVICES`.
-Corosync:    corosync exec/{sync,cpg,votequorum,vsf_quorum,cmap,cfg}.c.
-Invariants:  equal messages in equal order give equal state at every node (`ServiceManager`).
-Must not:    I/O, a clock, randomness, logging; totem (base.ring_interface is between).
+Services interpret totally ordered messages and answer requests from local clients. They are
+deterministic: the same messages in the same order produce the same state on every node. They
+perform no I/O or logging, read no clock and use no randomness. They reach Totem only through
+`ring_interface`, and clients only through `ipc_interface`.
+
+To add a service, create a package with a subclass of `service.Service` and list it in
+`manager.SERVICES`. Corosync's counterparts are exec/{sync,cpg,votequorum,vsf_quorum,cmap,cfg}.c.
 """
 
 from unisono._engine.services.access import Role, is_allowed

@@ -1,7 +1,7 @@
-"""Access: which local processes may do what.
+"""Access control for local clients.
 
-Corosync:    corosync exec/ipc_glue.c (cs_ipcs_connection_accept).
-Invariants:  only effective ids count, supplementary groups do not; a grant covers every service.
+Only the effective uid and gid are checked; supplementary groups are ignored. A grant applies to all
+services. See cs_ipcs_connection_accept in Corosync's exec/ipc_glue.c.
 """
 
 from enum import Enum
@@ -11,24 +11,25 @@ from unisono._base.ipc_interface import Credentials
 
 
 class Role(Enum):
-    """What a request needs."""
+    """The privilege level that a request requires."""
 
     READ = 1
-    """Learns something."""
+    """Permission to query state."""
     WRITE = 2
-    """Takes part: joins, sends, and whatever Corosync allows to everybody who may connect."""
+    """Permission to join groups, send messages and do what Corosync allows any connected client."""
     ADMIN = 3
-    """Changes keys or settings, has files written."""
+    """Permission to change keys or settings, and to make the daemon write files."""
 
 
 def is_allowed(
     credentials: Credentials, service: int, role: Role, access: AccessSettings, owner: int
 ) -> bool:
-    """The policy: root and `owner` may all, group 0 and those with a uidgid rule read and write.
+    """Return True if a client with these credentials holds `role`.
 
-    `owner` is the daemon's own effective uid: who could end the daemon may also order it.
+    Root and `owner`, the daemon's effective uid, hold every role, since they could kill the daemon
+    anyway. Group 0 and the ids listed in uidgid rules hold READ and WRITE.
     """
-    del service  # the rules of corosync.conf(5), uidgid, name none
+    del service  # uidgid rules in corosync.conf(5) are not per service
     if credentials.uid in (0, owner):
         return True
     if role is Role.ADMIN:

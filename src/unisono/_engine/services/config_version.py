@@ -1,10 +1,10 @@
-"""Configuration version: every node tells its configuration version, and the highest survives.
+"""The exchange of config_version between nodes, which is the ring side of CMAP (service 0).
 
-Interface:   service 0, handler 0; the base of the service that clients know (cmap).
-Corosync:    corosync exec/cmap.c (cmap_sync_*).
-Invariants:  a node checks its version when it first meets others, also when it is absorbed into
-             their ring; who has been in company already goes on beside a newer one, so that a
-             new version can be rolled out node by node (corosync.conf(5), config_version).
+A node shuts down if the first peers that it meets have a higher version, even if it is merged into
+their ring. A node that has already been part of a cluster keeps running next to newer peers, so
+that a new version can be rolled out one node at a time.
+
+See config_version in corosync.conf(5) and cmap_sync_* in Corosync's exec/cmap.c.
 """
 
 from typing import TYPE_CHECKING
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @event
 class Seen:
-    """What is known of one node that is or was a member."""
+    """The join count, membership state and configuration version of a current or former member."""
 
     join_count: int
     is_member: bool
@@ -32,7 +32,7 @@ class Seen:
 
 
 class ConfigVersion(Service):
-    """The service on the ring."""
+    """The base class of `Cmap` that exchanges configuration versions and records member history."""
 
     id = ServiceId.CMAP
     has_phase = True
@@ -42,14 +42,14 @@ class ConfigVersion(Service):
         self.messages = {wire.MCAST: self.on_mcast}
         self._version = context.settings.config_version
         self._is_settled = False
-        """Whether this node has been in company with an acceptable version."""
+        """Whether this node has completed a synchronisation with at least one peer."""
         self._told: dict[NodeId, int] = {}
-        """Versions told in this configuration."""
+        """The versions announced in the current ring, by node."""
         self.seen: dict[NodeId, Seen] = {}
-        """Every node that was ever a member, at most one entry for each configured node id."""
+        """The record of every current and former member, at most one per configured node id."""
 
     def reconfigure(self) -> None:
-        """Other settings hold: the other members hear of another version."""
+        """Announce the configuration version if it has changed."""
         version = self.context.settings.config_version
         if version != self._version:
             self._version = version
@@ -57,12 +57,12 @@ class ConfigVersion(Service):
             self.context.multicast(told)
 
     def status(self) -> "Status":
-        """Whether members have told other versions than this node has; 0 takes no part."""
+        """Report whether any member has a different version. Version 0 is ignored."""
         versions = {self._version, *self._told.values()} - {0}
         return {"config_versions_differ": bool(self._version) and len(versions) > 1}
 
     def on_mcast(self, event: Delivered) -> None:
-        """A node tells its version. WireError."""
+        """Record the configuration version that a node announces."""
         origin, version = event.origin, wire.config_version(wire.decode_mcast(event.payload).items)
         if version is None:
             return
@@ -72,12 +72,12 @@ class ConfigVersion(Service):
             seen.config_version = version
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Count who joined, note who left."""
+        """Update the member records for the new membership."""
         self._told.clear()
         members = self.context.members
         for node_id, seen in self.seen.items():
             if seen.is_member and node_id in members and node_id not in survivors:
-                seen.join_count += 1  # it left and came back within one change
+                seen.join_count += 1  # it left and rejoined within one configuration change
             if seen.is_member and node_id not in members:
                 seen.is_member = False
         for node_id in members:
@@ -87,11 +87,14 @@ class ConfigVersion(Service):
                 seen.join_count += 1
 
     def sync_process(self) -> None:
-        """Tell the own version."""
+        """Announce this node's configuration version."""
         self.context.multicast(wire.encode_config_version(self._version, wire.REASON_SYNC))
 
     def sync_activate(self) -> None:
-        """Shut down if this is the first company and it is newer; version 0 takes no part."""
+        """Log version mismatches, and shut down if this node's first peers are newer.
+
+        Version 0 is never compared.
+        """
         highest = max(self._told.values(), default=0)
         is_first = not self._is_settled
         self._is_settled = self._is_settled or len(self.context.members) > 1
@@ -99,7 +102,10 @@ class ConfigVersion(Service):
             self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, highest)
             if not is_first:
                 return
-            reason = f"config_version is {self._version} here and {highest} in the ring"
+            reason = (
+                f"local config_version {self._version} is older than the cluster's {highest}: "
+                "update the configuration file"
+            )
             shut_down = ShutDown(reason=reason, clean=True, status=EXIT_KILLED)
             self.context.effects.append(shut_down)
         elif self._version and any(0 < told < self._version for told in self._told.values()):
@@ -107,5 +113,5 @@ class ConfigVersion(Service):
             self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, lowest)
 
     def sync_abort(self) -> None:
-        """What was told belongs to the configuration that is no more."""
+        """Discard the versions announced in the aborted synchronisation."""
         self._told.clear()

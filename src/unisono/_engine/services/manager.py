@@ -1,9 +1,10 @@
-"""Service manager: brings to each service what is for it, and collects what the services want.
+"""The dispatcher that routes ring events and client requests to the services.
 
-Interface:   the verbs of every machine; `SERVICES`, the list of all services.
-Corosync:    corosync exec/main.c (deliver_fn, confchg_fn), exec/service.c, exec/ipc_glue.c.
-Invariants:  one ordered list of effects; whatever a peer or a client sends, nothing raises.
-Must not:    is given requests of clients while `accepting` is False; the ring refuses no Multicast.
+The effects of all services are collected in one ordered list. Malformed input from a peer or client
+never raises an exception. The driver must not submit client requests while `accepting` is False,
+and the ring must accept every Multicast effect.
+
+See deliver_fn and confchg_fn in Corosync's exec/main.c, and exec/service.c and exec/ipc_glue.c.
 """
 
 from collections.abc import Callable, Sequence
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from unisono._base.status import Status
 
 SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum, Stream)
-"""Every service, after those that it needs."""
+"""All service classes, each listed after its dependencies."""
 Request: TypeAlias = (
     ClientConnected
     | ClientRequest
@@ -66,11 +67,11 @@ _EXTENSION_ID: Final = extension.FIRST_ID
 _CONNECTIONS: Final = "stats.ipcs."
 _read_id: Final = header.ID.unpack_from
 _BAD_INPUT: Final = (WireError, StructError, UsageError)
-"""Also what cannot be passed on or answered, since it would be too long: no node ends for that."""
+"""Errors that must not crash the daemon, including input too large to forward or answer."""
 
 
 class ServiceManager:
-    """The services of one node, with the verbs of every machine."""
+    """The sans-I/O state machine that contains all of a node's services."""
 
     __slots__ = (
         "_connections",
@@ -90,9 +91,14 @@ class ServiceManager:
         highest_expected: int = 0,
         services: Sequence[type[Service]] = SERVICES,
     ) -> None:
-        """`owner` is the daemon's own effective uid, which may give orders as root may.
+        """Create the services.
 
-        `highest_expected` is what the last StoreExpectedVotes said, in whatever life of the daemon.
+        Args:
+            settings: The initial configuration.
+            owner: The daemon's effective uid, which has the same privileges as root.
+            highest_expected: The value of the last StoreExpectedVotes effect, from any previous run
+                of the daemon.
+            services: The service classes to instantiate, in dependency order.
         """
         context = self._context = ServiceContext(settings, owner, highest_expected)
         context.status = self.status
@@ -116,16 +122,16 @@ class ServiceManager:
         self._timed += [one for one in made if type(one).deadline is not Service.deadline]
         self._connections: dict[ClientId, Connection] = {}
 
-    # -- the verbs ---------------------------------------------------------------------------------
+    # -- state machine interface -------------------------------------------------------------------
 
     def receive(self, event: Delivered | ConfigurationChanged, now: Nanos) -> None:
-        """A message or a configuration of the ring."""
+        """Process a message or configuration change from the ring."""
         context = self._context
         context.now = now
         if isinstance(event, ConfigurationChanged):
             self._sync.change(event)
             return
-        # Every message passes here: what can be done without a call is done without one.
+        # Hot path: dispatch is inlined to avoid function calls.
         try:
             group, payload = event.group, event.payload
             if group == _SERVICES:
@@ -146,9 +152,9 @@ class ServiceManager:
             context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
 
     def submit(self, request: Request, now: Nanos) -> Submitted:
-        """A local client came, asks or went, or the daemon has something to say.
+        """Process a client's connection, request or disconnection, or a report from the daemon.
 
-        Always accepted; full queues stop the drivers.
+        The request is always accepted. The drivers apply back-pressure when queues fill up.
         """
         context = self._context
         context.now = now
@@ -175,14 +181,17 @@ class ServiceManager:
     def relay(
         self, client: ClientId, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
-        """`submit` and `drain` of a message that is alone, with what the ring says; or None."""
+        """Try to send a client's message through the fast path, bypassing `submit` and `drain`.
+
+        Return the resulting effects, including the ring's, or None if the caller must use `submit`.
+        """
         connection = self._connections.get(client)
         if connection is None or self._context.effects:
             return None
         return connection.service.relay(connection, message, try_fast_send, now)
 
     def expire(self, now: Nanos) -> None:
-        """Wake the services whose time has come."""
+        """Run the timers that are due at `now`."""
         self._context.now = now
         for service in tuple(self._timed):
             due = service.deadline()
@@ -190,14 +199,14 @@ class ServiceManager:
                 service.expire(now)
 
     def deadline(self) -> Nanos | None:
-        """When to call `expire`."""
+        """Return the time at which `expire` should next be called, or None."""
         if not self._timed:
             return None
         due = [service.deadline() for service in self._timed]
         return min((one for one in due if one is not None), default=None)
 
     def drain(self) -> list[Effect]:
-        """Everything to be done since the last call, in order."""
+        """Return and clear the pending effects, oldest first."""
         effects = self._context.effects
         self._context.effects = []
         return effects
@@ -206,51 +215,51 @@ class ServiceManager:
 
     @property
     def accepting(self) -> bool:
-        """Whether clients may connect and ask: the current configuration is agreed upon."""
+        """Whether client connections and requests may be submitted."""
         return self._context.is_agreed and not self._context.holds_clients
 
     @property
     def agreed(self) -> bool:
-        """Whether application messages flow; clients may have to wait longer than that."""
+        """Whether synchronisation has finished. Clients may have to wait longer; see `accepting`."""
         return self._context.is_agreed
 
     @property
     def is_reloading(self) -> bool:
-        """Whether files are being read again: one that changes now is seen by some."""
+        """Whether a reload is in progress, so that only some nodes might see a file change."""
         return self._context.find(Cfg).reload.is_under_way
 
     @property
     def cfg(self) -> Cfg:
-        """Orders of administrators, and what they ask about nodes."""
+        """The CFG service."""
         return self._context.find(Cfg)
 
     @property
     def cmap(self) -> Cmap:
-        """The maps, for those who know more keys."""
+        """The CMAP service, with which the daemon can register more key providers."""
         return self._context.find(Cmap)
 
     @property
     def access(self) -> AccessSettings:
-        """Who may connect now."""
+        """The uids and gids that are currently allowed to connect."""
         return self._context.access
 
     @property
     def settings(self) -> Settings:
-        """Those that hold at this place of the order."""
+        """The settings in effect at the current point in the message order."""
         return self._context.settings
 
     @property
     def quorate(self) -> bool:
-        """Whether this partition has the majority, or nobody counts."""
+        """Whether this partition is quorate. Always True without a quorum provider."""
         return self._context.is_quorate
 
     def describe(self, client: ClientId) -> str:
-        """A local client in words, for the log."""
+        """Return a description of a local client, for log messages."""
         connection = self._connections.get(client)
         return "gone" if connection is None else connection.describe()
 
     def status(self) -> "Status":
-        """What `unisono status` shows; plain values only."""
+        """Return the services' part of `unisono status`, as JSON-compatible values."""
         context = self._context
         status: Status = {
             "node_id": context.node_id,
@@ -272,7 +281,9 @@ class ServiceManager:
     # -- local clients -----------------------------------------------------------------------------
 
     def _connect(self, request: ClientConnected) -> None:
-        assert request.client not in self._connections, "a client number is never used again"
+        assert request.client not in self._connections, (
+            f"client id {request.client} is already in use"
+        )
         service = self._services[request.service]
         connection = service.connection(service, request.client, request.credentials)
         self._connections[request.client] = connection
@@ -285,7 +296,7 @@ class ServiceManager:
             connection.service.dumped(connection, report)
 
     def _leave(self, request: Leave) -> None:
-        """No service has anything to say before the ring is left."""
+        """Pass the request on to the ring. This is the default if no service intercepts it."""
         self._context.effects.append(request)
 
     def _disconnected(self, request: ClientGone) -> None:

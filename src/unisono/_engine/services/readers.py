@@ -1,11 +1,11 @@
-"""Readers: which local clients leave messages unread, and who has to wait for them.
+"""Detection of slow and stalled clients from the size of their output queues.
 
-Interface:   sizes of the clients' queues in; out: who is behind, so that their groups are held, how
-             much the ring is slowed down where that is not enough, and who is asleep.
-Corosync:    none; Corosync keeps what its clients do not read.
-Invariants:  a client that reads is waited for, however slowly. One that has stopped reading holds
-             its own group for CLIENT_ASLEEP_SECONDS, then only its own queue grows. All queues
-             together are bounded, at the cost of those that are asleep.
+A *lagging* client is behind but still reading. Its group is held however slowly it reads, and the
+whole ring is throttled if that is not enough. A client that stops reading is *stalled* after
+CLIENT_ASLEEP_SECONDS: its group is released and only its own queue grows. If the total size of all
+queues exceeds the limit, stalled clients are disconnected.
+
+Corosync has no equivalent: it buffers whatever its clients do not read.
 """
 
 from collections.abc import Collection
@@ -24,23 +24,23 @@ from unisono._engine.limits import (
 
 
 class Queue(Protocol):
-    """What waits for one client."""
+    """The output queue of one client."""
 
     @property
     def client(self) -> ClientId:
-        """Its number."""
+        """The client's id."""
 
     @property
     def output_bytes(self) -> int:
-        """What it has not read yet."""
+        """The number of bytes that the client has not read yet."""
 
     @property
     def taken_bytes(self) -> int:
-        """What it has read since it connected."""
+        """The number of bytes that the client has read since it connected."""
 
 
 class Bounds(NamedTuple):
-    """Sizes and times; simulated runs are shorter."""
+    """The queue size thresholds and stall timeout. The simulator uses smaller values."""
 
     slow_bytes: int = CLIENT_OUTPUT_BYTES_SLOW
     far_bytes: int = CLIENT_OUTPUT_BYTES_FAR
@@ -51,7 +51,7 @@ class Bounds(NamedTuple):
 
 
 class _Progress(NamedTuple):
-    """When a client that is behind was last seen to read."""
+    """A lagging client's read position, and the time at which it last made progress."""
 
     taken_bytes: int
     since: int
@@ -61,7 +61,7 @@ BOUNDS: Final = Bounds()
 
 
 class Readers:
-    """The clients of one node, as far as they are behind."""
+    """The monitor that classifies slow clients and derives the ring's throttle level."""
 
     __slots__ = ("_behind", "_bounds", "asleep", "awake", "level", "surplus")
 
@@ -69,20 +69,20 @@ class Readers:
         self._bounds = bounds
         self._behind: dict[ClientId, _Progress] = {}
         self.level = 0
-        """How much the ring is to be slowed down, 0 to PACE_LEVELS."""
+        """The ring's throttle level, from 0 (none) to PACE_LEVELS."""
         self.awake: frozenset[ClientId] = frozenset()
-        """Clients that are behind and read: who sends to their groups has to wait."""
+        """The clients that are behind but still reading. Senders to their groups are paused."""
         self.asleep: dict[ClientId, int] = {}
-        """Clients that have stopped reading, and what each leaves unread."""
+        """The clients that have stopped reading, with their unread bytes."""
         self.surplus: ClientId | None = None
-        """Who has to be disconnected, since all clients together leave too much unread."""
+        """The client to disconnect because the total queue size exceeds the limit, or None."""
 
     def knows(self, client: ClientId) -> bool:
-        """Whether it was behind when the clients were looked at last."""
+        """Return True if the client was lagging or stalled at the last update."""
         return client in self._behind
 
     def look(self, queues: Collection[Queue], now: Nanos) -> None:
-        """Judge the clients again. Call it often while somebody is behind."""
+        """Reclassify the clients. Call this frequently while any client is behind."""
         bounds = self._bounds
         sizes = [queue.output_bytes for queue in queues]
         total = sum(sizes)
@@ -95,7 +95,7 @@ class Readers:
         for queue, size in zip(queues, sizes, strict=True):
             client = queue.client
             before = self._behind.get(client)
-            # A client counts as behind until it has read half of that, so as not to flutter.
+            # Hysteresis: a client stays behind until its queue is down to half the threshold.
             least = bounds.slow_bytes if before is None else bounds.slow_bytes // 2
             if size <= (0 if is_scarce else least):
                 continue
@@ -119,5 +119,5 @@ class Readers:
 
 
 def _level(size: int, least: int, most: int) -> int:
-    """1 up to `least`, PACE_LEVELS from `most` on, and even steps between."""
+    """Map `size` linearly onto levels from 1 (at `low`) to PACE_LEVELS (at `high`), clamped."""
     return max(1, min(PACE_LEVELS, 1 + (PACE_LEVELS - 1) * (size - least) // (most - least)))

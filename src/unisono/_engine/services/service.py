@@ -1,10 +1,10 @@
-"""The service interface: what a service of this node offers, and what all of them share.
+"""The base class of all services, and the context that they share.
 
-Interface:   `Service`: tables of what clients ask, other nodes say and the daemon tells; then the
-             synchronisation, time and state. Derive, fill in what is needed, add the class to
-             `manager.SERVICES`.
-Corosync:    corosync include/corosync/coroapi.h (struct corosync_service_engine).
-Invariants:  effects stay in the order in which the services asked for them.
+A service declares handler tables for client requests, ring messages and daemon reports, and
+overrides the synchronisation and timer hooks that it needs. Effects are emitted in the order in
+which the services request them. New services must be listed in `manager.SERVICES`.
+
+This corresponds to struct corosync_service_engine in Corosync's include/corosync/coroapi.h.
 """
 
 from collections.abc import Callable, Mapping
@@ -73,30 +73,29 @@ Effect: TypeAlias = (
     | CryptoStepDue
 )
 EXIT_KILLED: Final = 255
-"""Exit status of a daemon that was killed by an order, or has the wrong configuration version."""
+"""The exit status after a kill command or a configuration version mismatch."""
 Handle: TypeAlias = Callable[[Any, memoryview], Buffer | None]
-"""Takes a connection and its request; gives the answer, if that is known at once. WireError."""
+"""A request handler. It returns the reply, or None if it has none yet, and may raise WireError."""
 SendAlone: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
-"""The ring's verb for a message that is alone: its effects, the delivery first, or None."""
+"""The ring's fast-path send. It returns the effects, starting with the delivery, or None."""
 S = TypeVar("S", bound="Service")
 
 
-def _nothing(*_: object) -> None:
-    """Nobody wants to know."""
+def _nothing(*_: object) -> None: ...
 
 
 class Timed(Protocol):
-    """Has something to do at a time."""
+    """An object with a timer."""
 
     def deadline(self) -> Nanos | None:
-        """When."""
+        """Return the time at which `expire` should be called, or None."""
 
     def expire(self, now: Nanos) -> None:
-        """The deadline has come."""
+        """Handle the expiry of the deadline."""
 
 
 class ServiceContext:
-    """Shared state of the services of one node."""
+    """The state shared by all services on a node."""
 
     __slots__ = (
         "access",
@@ -129,53 +128,58 @@ class ServiceContext:
     def __init__(self, settings: Settings, owner: int = 0, highest_expected: int = 0) -> None:
         self.settings = settings
         self.settings_held = SettingsHeld(fingerprint(settings))
-        """What the others are told of them when a ring forms."""
+        """The settings fingerprints that are announced when a ring forms."""
         self.access = settings.access
-        """Who may connect: as the settings say, and whom clients have admitted since."""
+        """The ids that may connect, from the settings and from grants made through CMAP."""
         self.owner = owner
-        """The daemon's own effective uid."""
+        """The daemon's effective uid."""
         self.highest_expected = highest_expected
-        """What an earlier life of the daemon told by StoreExpectedVotes."""
+        """The highest expected votes stored by a previous run of the daemon."""
         self.services: list[Service] = []
-        """All of this node, in the order in which they are made."""
+        """All services, in creation order."""
         self.timed: list[Timed] = []
-        """Those that may have a deadline: each costs every message a look."""
+        """The objects that may have a deadline. Keep this short: it is scanned for every message.
+        """
         self.key: Callable[[str], float | str | bytes | None] = _nothing
-        """The value of a key of CMAP as it is now; None where there is none."""
+        """A function that returns the current value of a CMAP key, or None if it does not exist."""
         self.keys_changed: Callable[[str], None] = _nothing
-        """Other values may stand under the keys of CMAP that begin so; for those who track them."""
+        """A function that tells CMAP that the keys with a given prefix may have changed."""
         self.status: Callable[[], Status] = lambda: {}  # noqa: PIE807  # `dict` is not a Status
-        """The whole daemon's status."""
+        """A function that returns the status of the whole daemon."""
         self.end_phase: Callable[[], None] = _nothing
-        """For a service that `holds_phase`: it holds it no more."""
+        """A function that ends a synchronisation phase that was kept open with `holds_phase`."""
         self.now = Nanos(0)
-        """When this call of the manager came."""
+        """The time passed to the current call of the manager."""
         self.node_id = settings.node_id
         self.ring: RingId = NO_RING
-        """The regular configuration installed last."""
+        """The id of the most recent regular configuration."""
         self.members: tuple[NodeId, ...] = ()
-        """Its members, ascending."""
+        """The members of `ring`, in ascending order."""
         self.is_agreed = False
-        """Whether the services agree in it: application messages flow."""
+        """Whether synchronisation has finished on this ring, so that application messages flow."""
         self.holds_clients = False
-        """Whether clients have to wait although the services agree."""
+        """Whether client requests are paused even though synchronisation has finished."""
         self.all_unisono = False
-        """Whether every member is Unisono, as the last complete synchronisation found."""
+        """Whether all members ran Unisono at the last complete synchronisation."""
         self.hellos: Agreement[Hello] = Agreement()
-        """What each Unisono member said when the ring formed."""
+        """The hello messages that Unisono members sent when the ring formed."""
         self.all_unisono_ring: RingId = NO_RING
-        """The ring on which private batches are valid; the last one that was found all-Unisono."""
+        """The last synchronised ring if it was all-Unisono. Batches are valid only on this ring."""
         self.is_transitional = False
-        """Whether a broken ring's last messages are being delivered: not every member gets them."""
+        """Whether delivery is in a transitional configuration, where not all members get a message.
+        """
         self.is_quorate = not settings.quorum.votequorum
-        """Whether this partition has the majority, or nobody counts; told in every VIEW."""
+        """Whether this partition is quorate. Always True without a quorum provider."""
         self.effects: list[Effect] = []
         self.counters: dict[LogEvent, int] = {}
         self.has_keyring = settings.transport.secure is not None
-        """Whether there are authkeys, and somebody who takes effects about them."""
+        """Whether the transport uses authkeys, so that the daemon handles keyring effects."""
 
     def find(self, kind: type[S]) -> S:
-        """Another service, which stands before the caller in the list."""
+        """Return the service of the given class.
+
+        During construction, only services that precede the caller in `SERVICES` are available.
+        """
         return next(service for service in self.services if isinstance(service, kind))
 
     def on_log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
@@ -184,20 +188,20 @@ class ServiceContext:
         self.effects.append(Log(event, a, b, text))
 
     def multicast(self, payload: Buffer, guarantee: Guarantee = Guarantee.AGREED) -> None:
-        """Send a service message to every member."""
+        """Multicast a service message to all members."""
         self.effects.append(Multicast(GROUP_SERVICES, payload, guarantee))
 
     def reply(self, client: ClientId, message: Buffer) -> None:
-        """Answer the client's oldest unanswered request."""
+        """Reply to the client's oldest outstanding request."""
         self.effects.append(Reply(client, message))
 
     def notify(self, client: ClientId, message: Buffer) -> None:
-        """Tell the client something that it did not ask for just now."""
+        """Send a notification to a client."""
         self.effects.append(Notify(client, [message]))
 
 
 class Connection:
-    """One local client; a service that keeps state for each derives its own class."""
+    """A local client's connection to a service. Services subclass it to keep per-client state."""
 
     __slots__ = ("client", "credentials", "handlers", "read_header", "roles", "service")
 
@@ -211,11 +215,11 @@ class Connection:
             role for role in Role if is_allowed(credentials, service.id, role, access, owner)
         }
         self.handlers: dict[int, Handle] = {}
-        """Of what it may ask at present, so that no message is checked again."""
+        """The handlers that the client may use, precomputed to avoid per-request access checks."""
         self.offer(service.requests)
 
     def offer(self, requests: Mapping[int, "Handler"]) -> None:
-        """From now on it may ask these, as far as its roles go."""
+        """Replace the client's handlers with those of `requests` that its roles permit."""
         self.handlers = {
             ident: handler.handle
             for ident, handler in requests.items()
@@ -223,43 +227,43 @@ class Connection:
         }
 
     def describe(self) -> str:
-        """Who it is, for the log."""
+        """Return a description of the client, for log messages."""
         return "no member of a group"
 
 
 class Handler(NamedTuple):
-    """Takes one kind of request of those connections that have `role`."""
+    """A request handler and the role that it requires."""
 
     handle: Handle
     role: Role = Role.READ
     response: int = 0
-    """Id of the status that tells others that they may not."""
+    """The id of the ACCESS response that is sent to clients without the role."""
 
 
 def always(response: int, error: CsError) -> Handler:
-    """For a request that has the same answer for everybody."""
+    """Return a handler that always replies with the given status."""
     answer = encode_status(response, error)
     return Handler(lambda _connection, _message: answer)
 
 
 class Service:
-    """One service of this node. What is not overridden does nothing."""
+    """The base class of services. All hooks do nothing by default."""
 
     id: ClassVar[int]
-    """Its number for clients and on the ring."""
+    """The service id, used both over IPC and on the ring."""
     header: ClassVar[Struct] = REQUEST_HEADER
-    """Of every request; begins with the id."""
+    """The layout of the request header, whose first field is the request id."""
     connection: ClassVar[type[Connection]] = Connection
     requests: Mapping[int, Handler] = {}
-    """What local clients ask, by the id of the request."""
+    """The handlers of client requests, by request id."""
     messages: Mapping[int, Callable[[Delivered], None]] = {}
-    """What every node's copy says over the ring, by the id of the message. WireError."""
+    """The handlers of ring messages, by message id. They raise WireError on malformed input."""
     reports: Mapping[type, Callable[[Any], None]] = {}
-    """What the daemon tells, by type."""
+    """The handlers of reports from the daemon, by report type."""
     has_phase = False
-    """Whether it tells the others something when the ring has changed."""
+    """Whether the service has a phase in synchronisation."""
     holds_phase = False
-    """Whether its phase cannot end yet after `sync_process`: `context.end_phase` ends it."""
+    """Whether the phase stays open after `sync_process`, until `context.end_phase` is called."""
 
     def __init__(self, context: ServiceContext) -> None:
         self.context = context
@@ -267,63 +271,67 @@ class Service:
     # -- local clients -----------------------------------------------------------------------------
 
     def connected(self, connection: Any) -> None:
-        """A client came."""
+        """Handle a new client connection."""
 
     def gone(self, connection: Any) -> None:
-        """It is no more."""
+        """Clean up after a client has disconnected."""
 
     def relay(
         self, connection: Any, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
-        """A request that is one message for a group: `try_fast_send`, and what follows from it.
+        """Try to send a group message through the ring's fast path, and return the effects.
 
-        None: nothing has happened, since it is another request, or others have to come first.
+        Return None, without side effects, if the request is not a group message or must wait for
+        earlier ones.
         """
         del connection, message, try_fast_send, now
         return None
 
     def refuse(self, connection: Connection, ident: int) -> Buffer:
-        """The answer to a request that is unknown, or not for this client. WireError."""
+        """Return the error reply to an unknown or unauthorised request.
+
+        Overrides may raise WireError to disconnect the client instead.
+        """
         if ident in self.requests:
             return encode_status(self.requests[ident].response, CsError.ACCESS)
         self.context.on_log(LogEvent.CLIENT_REQUEST_UNKNOWN, connection.client, ident)
         return encode_status(0, CsError.INVALID_PARAM)
 
     def dumped(self, connection: Any, report: DumpReport) -> None:
-        """The blackbox is in a file, for which this client has asked, or cannot be."""
+        """Handle the result of a blackbox dump that this client requested."""
 
-    # -- the ring changes --------------------------------------------------------------------------
+    # -- synchronisation ---------------------------------------------------------------------------
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """A regular configuration came; `survivors` stayed with us since the one before."""
+        """Prepare for a new regular configuration. `survivors` were also in the previous one."""
 
     def sync_process(self) -> None:
-        """This service's phase begins: tell the others what they must know."""
+        """Start this service's phase by multicasting the state that other nodes need."""
 
     def sync_activate(self) -> None:
-        """Every member's messages of this phase are delivered."""
+        """Complete this service's phase, once all members' messages have been delivered."""
 
     def sync_abort(self) -> None:
-        """The configuration is no more; forget what was told in it. Called in every phase."""
+        """Discard the state of an interrupted synchronisation, whichever phase it had reached."""
 
     def quorum_known(self) -> None:
-        """All services agree, and `is_quorate` holds; again whenever that changes."""
+        """Handle the quorum state. Called after synchronisation and whenever `is_quorate` changes."""
 
     def resumed(self) -> None:
-        """Application messages flow again: what is multicast now does not overtake others."""
+        """Resume after synchronisation. Messages sent from now on do not overtake queued ones."""
 
     # -- time and state ----------------------------------------------------------------------------
 
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """Return the time at which `expire` should be called, or None."""
         return None
 
     def expire(self, now: Nanos) -> None:
-        """The deadline has come."""
+        """Handle the expiry of the deadline."""
 
     def reconfigure(self) -> None:
-        """Other settings hold, for every member from this place of the order on."""
+        """Apply the new `context.settings`."""
 
     def status(self) -> "Status":
-        """Its part of what `unisono status` shows; plain values only."""
+        """Return this service's part of `unisono status`, as JSON-compatible values."""
         return {}

@@ -1,10 +1,11 @@
-"""Sync: after a configuration change the services agree one after the other, barriers between.
+"""Service synchronisation after a configuration change (Corosync: exec/sync.c).
 
-Interface:   service_build and barrier of the group "sync"; our hello of the group "unisono".
-Corosync:    corosync exec/sync.c.
-Invariants:  everything is keyed by the ring id; a new configuration aborts every service in any
-             phase; all are initialised when the configuration comes, not when their phase does.
-Must not:    waits for anybody who is not a member; has a time-out (the ring finds the dead).
+The members first exchange their service lists. Each service then runs one phase, which ends when
+every member's barrier has been delivered. Unisono members also send a hello to identify themselves.
+
+All messages carry the ring id, and a new configuration aborts all services in any phase. Services
+are initialised when the configuration arrives, not when their phase starts. There is no timeout:
+only members are waited for, and the ring detects their failure.
 """
 
 from enum import Enum
@@ -34,19 +35,19 @@ if TYPE_CHECKING:
 
 
 class SyncState(Enum):
-    """Where the synchronisation of the current configuration stands."""
+    """The progress of synchronisation in the current configuration."""
 
     WAITING = "waiting"
     """No regular configuration is installed."""
     BUILDING = "building"
-    """Service lists are coming in."""
+    """Service lists are being collected."""
     RUNNING = "running"
-    """A service's phase is on; its barriers are coming in."""
+    """A service's phase is running and its barriers are being collected."""
     FINISHED = "finished"
 
 
 class Sync:
-    """The synchronisation of one node."""
+    """The state machine that runs the services' synchronisation phases."""
 
     __slots__ = (
         "_context",
@@ -64,9 +65,9 @@ class Sync:
         context.end_phase = self.end_phase
         self._parts = {service.id: service for service in context.services if service.has_phase}
         self._services: list[int] = []
-        """The union of all members' services, ascending once the phases run."""
+        """The union of all members' service ids, sorted once the phases start."""
         self._heard: set[NodeId] = set()
-        """Members whose service list or barrier of the current phase is in."""
+        """The members whose service list or barrier for the current phase has arrived."""
         self._survivors: frozenset[NodeId] = frozenset()
         self._phase = 0
         self.state = SyncState.WAITING
@@ -74,11 +75,11 @@ class Sync:
 
     @property
     def phase_service(self) -> int | None:
-        """The service whose phase runs now, if any."""
+        """The id of the service whose phase is running, or None."""
         return self._services[self._phase] if self.state is SyncState.RUNNING else None
 
     def status(self) -> "SyncStatus":
-        """Plain values."""
+        """Return the state, the current service and the number of aborted synchronisations."""
         return {
             "state": self.state.value,
             "service": self.phase_service,
@@ -88,7 +89,7 @@ class Sync:
     # -- configurations ----------------------------------------------------------------------------
 
     def change(self, event: ConfigurationChanged) -> None:
-        """Abort what runs (transitional), or begin anew (regular)."""
+        """Abort any running synchronisation, and start a new one if the configuration is regular."""
         self._context.is_agreed = False
         self._context.is_transitional = event.kind is ConfigurationKind.TRANSITIONAL
         self._abort()
@@ -128,7 +129,7 @@ class Sync:
     # -- messages ----------------------------------------------------------------------------------
 
     def receive(self, event: Delivered) -> None:
-        """One message of the group "sync"; those of other rings are of the past. WireError."""
+        """Handle a service list or barrier, ignoring those from other rings."""
         message, origin = decode_sync(event.payload), event.origin
         if message.ring != self._context.ring or origin not in self._context.members:
             return
@@ -147,7 +148,7 @@ class Sync:
                 self._next_phase()
 
     def hello(self, event: Delivered) -> None:
-        """A member says, within the synchronisation of a ring, that it is Unisono. WireError."""
+        """Record that a member runs Unisono, if its hello belongs to the current synchronisation."""
         context, hello = self._context, decode_hello(event.payload)
         if hello.ring == context.ring and not context.is_agreed:
             context.hellos.report(event.origin, hello)
@@ -169,7 +170,7 @@ class Sync:
         if self._phase == len(self._services):
             self._finish()
             return
-        # A service that only others have is a phase without messages of ours: its barrier alone.
+        # For a service that only other members have, just send the barrier.
         part = self._parts.get(self._services[self._phase])
         if part is not None:
             part.sync_process()
@@ -177,7 +178,7 @@ class Sync:
             self.end_phase()
 
     def end_phase(self) -> None:
-        """This node has said all that it has to say in the phase that runs."""
+        """Send this node's barrier for the current phase."""
         self._context.effects.append(Multicast(GROUP_SYNC, encode_barrier(self._context.ring)))
 
     def _finish(self) -> None:

@@ -1,4 +1,4 @@
-"""CFG: orders of administrators, and the reload of the configuration on all nodes."""
+"""The CFG service: administrative commands and cluster-wide configuration reload."""
 
 from unisono._engine.services.cfg.service import Cfg
 

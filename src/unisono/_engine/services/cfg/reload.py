@@ -1,11 +1,15 @@
-"""Reload: the configuration is read again on every node, and holds everywhere from one place on.
+"""Cluster-wide reload of the configuration.
 
-Interface:   kind reload of the group "unisono" (wire.service.reload); Corosync's reload_config.
-Corosync:    corosync exec/cfg.c, where each node reloads for itself and nobody hears of failures.
-Invariants:  on a ring of Unisono members all files are good, or nothing changes anywhere; what
-             changes does so where the last member's report is delivered. Where a ring forms, its
-             members come to hold the same, or say who does not. Whoever asked hears from all.
-Must not:    reads a file: the daemon does, away from the ring's path.
+If all members run Unisono, a reload is atomic. One node proposes it (see `wire.service.reload`),
+and every member reads its file and multicasts a report. If all reports are good, each member
+applies the new settings when the last report is delivered; otherwise nothing changes anywhere. The
+requester receives every member's report. When a ring forms, the members compare fingerprints and
+either converge on the same settings or log which nodes differ.
+
+With Corosync members, its reload_config message is used instead (exec/cfg.c): each node reloads
+independently and failures are not reported to the others.
+
+The daemon reads the files, so that disk I/O never blocks the ring.
 """
 
 from collections import Counter, deque
@@ -38,11 +42,11 @@ _CRYPTO_SALT: Final = b"unisono/reload/knet"
 _CRYPTO_BYTES: Final = 8
 _UNCHANGED: Final = "nothing was changed on any node"
 Answer: TypeAlias = Callable[[CsError, dict[str, Any]], None]
-"""Takes how a reload ended: OK, INVALID_PARAM or TRY_AGAIN, and what each node reported."""
+"""A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
 
 
 class _Proposed(Agreement[Report]):
-    """A reload that a member has proposed: equal everywhere, but for what was read here."""
+    """A proposed reload. All fields except `ticket` and `changes` are identical on every member."""
 
     __slots__ = ("changes", "number", "ticket")
 
@@ -50,26 +54,26 @@ class _Proposed(Agreement[Report]):
         super().__init__(members)
         self.number = number
         self.ticket = ticket
-        """Of the reading of this node's file."""
+        """The id of the local configuration read for this proposal."""
         self.changes: Changes | None = None
-        """What it gave, if the file is good."""
+        """The result of the local read, or None if it is pending or the file is invalid."""
 
 
 class _Asked:
-    """A reload that somebody of this node wants."""
+    """A reload that was requested on this node."""
 
     __slots__ = ("answers", "number", "reports", "tries")
 
     def __init__(self, answers: list[Answer]) -> None:
         self.answers = answers
         self.number = 0
-        """Under which it was proposed; 0: it is to be, once the services agree."""
+        """The proposal number, or 0 while the request waits for synchronisation to finish."""
         self.reports: dict[NodeId, Report] = {}
         self.tries = 1
 
 
 class _Write(NamedTuple):
-    """A client of this node sets a key that the daemon goes by, or deletes it (None)."""
+    """A local client's write to a CMAP key that backs a setting. A `text` of None deletes the key."""
 
     name: str
     text: str | None
@@ -77,7 +81,7 @@ class _Write(NamedTuple):
 
 
 class Reload:
-    """Reloads of one node: those that it proposes and those that it follows."""
+    """The coordinator of the reloads that this node proposes or takes part in."""
 
     __slots__ = (
         "_answers", "_asked", "_context", "_in_doubt", "_lone", "_number", "_proposed", "_ticket",
@@ -87,44 +91,48 @@ class Reload:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._answers: list[Answer] = []
-        """Who waits for the next reload."""
+        """The callbacks that wait for the next reload to start."""
         self._asked: _Asked | None = None
         self._number = 0
         self._proposed: dict[NodeId, _Proposed] = {}
-        """By the node that proposed it."""
+        """The open proposals, by proposing node."""
         self._in_doubt: Changes | None = None
-        """Found good before the ring broke: the last report may have come to others only."""
+        """Changes validated before the ring broke, which other members may already have applied."""
         self._ticket = 0
         self._lone: set[int] = set()
-        """Readings for a Corosync member's order, on which nobody reports."""
+        """The tickets of reads triggered by Corosync's reload_config, which produce no report."""
         self._written: dict[str, str | None] = {}
-        """What clients have set since the file was read: it goes before the file."""
+        """The values that clients have set since the last reload. They override the file."""
         self._writes: deque[_Write] = deque()
-        """One after the other, at most one of each client."""
+        """The pending key writes, at most one per client. They are processed one at a time."""
         self._writing = 0
-        """The ticket of the reading for the first of them."""
+        """The read ticket of the write in progress, or 0."""
         self.differing: list[NodeId] = []
-        """Members whose settings were others than the rest's when all were compared last."""
+        """The members whose settings differed from the rest at the last comparison."""
 
-    # -- what local people want --------------------------------------------------------------------
+    # -- local requests ----------------------------------------------------------------------------
 
     @property
     def is_under_way(self) -> bool:
-        """Whether somebody wants one, or a file is being read for one."""
+        """Whether a reload has been requested or is reading a file."""
         return bool(self._asked or self._proposed or self._lone)
 
     @property
     def is_known(self) -> bool:
-        """Whether the file was ever read again since the start."""
+        """Whether a reload has been attempted since the daemon started."""
         return bool(self._ticket or self._asked)
 
     def ask(self, answer: Answer) -> None:
-        """Begin a reload, or have one follow the one that runs: files may have changed since."""
+        """Start a reload, or queue one if a reload is already running.
+
+        The request cannot share a running reload, because the files may have changed since that one
+        read them.
+        """
         self._answers.append(answer)
         self._propose()
 
     def _propose(self) -> None:
-        """Propose what was asked for, perhaps once more, if the members agree."""
+        """Propose the pending request, unless the services are still synchronising."""
         if not self._context.is_agreed:
             return
         if self._asked is None and self._answers:
@@ -140,11 +148,16 @@ class Reload:
             self._context.multicast(encode_reload_config(self._context.node_id))
 
     def _propose_anew(self, asked: _Asked) -> None:
-        """The membership has changed, or another node's settings have come to hold meanwhile."""
+        """Retry a proposal that a membership change or a concurrent reload has invalidated."""
         asked.number = 0
         asked.tries += 1
         if asked.tries > RELOAD_TRIES_MAX:
-            self._end(asked, CsError.TRY_AGAIN, "something else changed again and again")
+            self._end(
+                asked,
+                CsError.TRY_AGAIN,
+                f"gave up after {RELOAD_TRIES_MAX} attempts, each interrupted by a membership "
+                "change or another reload",
+            )
         else:
             self._propose()
 
@@ -156,12 +169,14 @@ class Reload:
             answer(error, outcome)
         self._propose()
 
-    # -- keys that clients write -------------------------------------------------------------------
+    # -- key writes --------------------------------------------------------------------------------
 
     def write(self, name: str, text: str | None, answer: Callable[[CsError], None]) -> None:
-        """Let the key's value (None: its default) hold on this node until the next reload.
+        """Override a setting on this node until the next reload.
 
-        It is checked as if it stood in the file. INVALID_PARAM when it cannot be; the log says why.
+        A `text` of None selects the default. The value is validated as if it were in the
+        configuration file. If it is invalid, the callback receives INVALID_PARAM and the reason is
+        logged.
         """
         self._writes.append(_Write(name, text, answer))
         self._write_next()
@@ -176,16 +191,16 @@ class Reload:
         self._writing = 0
         if found.changes is None:
             answer(CsError.INVALID_PARAM)
-        else:  # what the files want changed by a restart was told when they were read
+        else:  # changes that need a restart were already reported when the files were read
             changes = replace(found.changes, refused=())
             self._apply(changes, self._written | {name: text})
             answer(CsError.OK)
         self._write_next()
 
-    # -- another ring ------------------------------------------------------------------------------
+    # -- membership changes ------------------------------------------------------------------------
 
     def change(self) -> None:
-        """Another configuration: nobody goes on with what was proposed in the one before."""
+        """Abandon all proposals of the previous membership, and retry this node's own."""
         good = [each for each in self._proposed.values() if each.changes is not None]
         if good:
             self._in_doubt = max(good, key=lambda each: len(each.reports)).changes
@@ -195,7 +210,7 @@ class Reload:
             self._propose_anew(self._asked)
 
     def resume(self) -> None:
-        """The services agree: members that were apart get the same settings, or are named."""
+        """Reconcile settings after synchronisation, then propose any pending reload."""
         context = self._context
         self.differing = []
         if context.all_unisono:
@@ -208,7 +223,7 @@ class Reload:
         self._propose()
 
     def _compare(self, held: Mapping[NodeId, extension.SettingsHeld]) -> int:
-        """Name the members that differ from the rest; the fingerprint that prevails."""
+        """Return the prevailing fingerprint, and log the members that differ from it."""
         active: int = prevailing(held.values())
         self.differing = sorted(
             node for node, its in held.items() if active not in (its.active, its.next)
@@ -220,7 +235,7 @@ class Reload:
     # -- messages ----------------------------------------------------------------------------------
 
     def on_extension(self, event: Delivered) -> None:
-        """A proposal or a report. WireError."""
+        """Handle a reload proposal or report, raising WireError if it is malformed."""
         origin, message = event.origin, decode_reload(extension.decode_body(event.payload))
         if isinstance(message, Report):
             proposed = self._proposed.get(message.leader)
@@ -233,7 +248,7 @@ class Reload:
             self._proposed[origin] = _Proposed(members, message.number, ticket)
 
     def _decide(self, leader: NodeId, proposed: _Proposed) -> None:
-        """All have reported: every member is here at the same place of the order."""
+        """Apply or drop a proposal after its last report. Every member decides the same way."""
         del self._proposed[leader]
         asked, me = self._asked, self._context.node_id
         is_own = leader == me and asked is not None and asked.number == proposed.number
@@ -248,7 +263,7 @@ class Reload:
                 text = f"{apart}; {_UNCHANGED}" if apart else _UNCHANGED
                 self._end(asked, CsError.INVALID_PARAM, text)
             return
-        # What was read for other proposals may be older than this: all nodes read it again.
+        # Concurrent proposals may have read older files, so they have to start over.
         is_void = me in self._proposed
         self._proposed.clear()
         if proposed.changes is not None:
@@ -266,33 +281,36 @@ class Reload:
             self._propose_anew(asked)
 
     def on_reload_config(self, origin: NodeId) -> None:
-        """Corosync's order: each node reads and changes for itself."""
+        """Handle Corosync's reload_config by reloading this node independently."""
         self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
-        # One that is under way may have read too early; one that waits will not.
+        # A running read may have missed the change, but a queued read will see it.
         if len(self._lone) < LONE_READINGS_MAX:
             self._lone.add(self._read())
 
     def _say(self, body: bytes) -> None:
-        # Safe: nobody goes ahead with a report that the others may never get.
+        # Use safe delivery, so that no member acts on a report that others may never receive.
         message = Multicast(GROUP_EXTENSION, extension.encode_reload(body), Guarantee.SAFE)
         self._context.effects.append(message)
 
-    # -- the file ----------------------------------------------------------------------------------
+    # -- reading and applying ----------------------------------------------------------------------
 
     def _read(self, written: dict[str, str | None] | None = None) -> int:
-        """Have the files read, or put what was `written` on top of what holds."""
+        """Ask the daemon to read the configuration, and return the ticket of the request.
+
+        If `overrides` is given, it is applied to the running settings instead.
+        """
         self._ticket += 1
         running = None if written is None else self._context.settings
         self._context.effects.append(ReadConfiguration(self._ticket, written or {}, running))
         return self._ticket
 
     def read(self, found: ConfigurationRead) -> None:
-        """The daemon has read the file."""
+        """Handle the result of a configuration read."""
         ticket = found.ticket
         reading = [each for each in self._proposed.items() if each[1].ticket == ticket]
         is_write = ticket == self._writing
         if not reading and ticket not in self._lone and not is_write:
-            return  # another configuration came, or another proposal of that node
+            return  # superseded by a membership change or a newer proposal from the same node
         for problem in found.problems:
             self._context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
         if is_write:
@@ -308,18 +326,18 @@ class Reload:
             self._on_own_end(found)
 
     def _on_own_end(self, found: ConfigurationRead) -> None:
-        """Among Corosync members the own file is all that a node knows of."""
+        """Complete a local request in a mixed ring, where only this node's result is known."""
         asked = self._asked
         if asked is None or not asked.number or self._context.all_unisono:
             return
         me = self._context.node_id
         asked.reports = {me: _report(me, asked.number, found)}
         good = found.changes is not None
-        text = "what the other nodes did is in their logs: not all of them are Unisono"
+        text = "some members do not run Unisono; see their logs for the result on those nodes"
         self._end(asked, CsError.OK if good else CsError.INVALID_PARAM, text)
 
     def _apply(self, changes: Changes, written: dict[str, str | None] | None = None) -> None:
-        # Others may have come to hold since these were read, by a client's hand: that ends here.
+        # Recompute the difference: a client may have changed settings since the read.
         found = compare(self._context.settings, changes.settings)
         changes = replace(found, refused=changes.refused)
         former, knet = self._context.settings.transport.knet, changes.settings.transport.knet
@@ -332,12 +350,12 @@ class Reload:
         self._context.effects.append(SettingsChanged(changes))
         if former is not None and knet is not None and former.crypto != knet.crypto:
             self._context.multicast(encode_crypto_reconfig(CryptoStep.SWITCH), Guarantee.SAFE)
-        if self._writing:  # it was read with the texts of before
+        if self._writing:  # that read used the old overrides, so repeat it
             self._writing = 0
             self._write_next()
 
     def _note_held(self) -> None:
-        """What the others are told when the next ring forms."""
+        """Update the settings fingerprints that are announced when the next ring forms."""
         held = self._context.settings_held
         active = fingerprint(self._context.settings)
         previous = held.active if active != held.active else held.previous
@@ -346,24 +364,24 @@ class Reload:
 
 
 def _cut_off(reports: Mapping[NodeId, Report]) -> str:
-    """Whose packets the others could not read any more, in words; empty if all could go on."""
+    """Return an error that names the nodes whose knet crypto settings differ, or "" if none do."""
     crypto = {node: its for node, report in reports.items() if (its := report.body["crypto"])}
     if len(set(crypto.values())) < 2:
         return ""
     usual = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__)
     nodes = ", ".join(str(node) for node in sorted(crypto) if crypto[node] != usual)
     return (
-        "crypto_cipher, crypto_hash or the key of knet would not be the same on all nodes; "
-        f"different: {nodes}"
+        "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster on "
+        f"nodes {nodes}"
     )
 
 
 def _crypto_fingerprint(settings: Settings) -> str:
-    """Equal where nodes can read each other's packets over knet; empty with other transports."""
+    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
     knet = settings.transport.knet
     if knet is None:
         return ""
-    from unisono._base.crypto.hashing import hmac_sha256  # with `cryptography`, as knet itself
+    from unisono._base.crypto.hashing import hmac_sha256  # needs `cryptography`, as knet does
 
     return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
 

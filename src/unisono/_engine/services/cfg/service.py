@@ -1,9 +1,7 @@
-"""CFG: an administrator's orders to nodes, and what tools ask about nodes and their addresses.
+"""The CFG service (id 1): administrative commands and queries about nodes and links.
 
-Interface:   service 1 on the ring; CFG requests of local clients.
-Corosync:    corosync exec/cfg.c.
-Invariants:  only the node that an order names obeys it; the others note that it was given.
-Must not:    re-enables links (answered "not supported", as Corosync does).
+A command that names a node is executed by that node alone; the others only log it. As in Corosync
+(exec/cfg.c), requests to re-enable a ring fail with NOT_SUPPORTED.
 """
 
 from collections.abc import Callable, Mapping
@@ -49,14 +47,14 @@ _BY_WILL: Final = ShutDown(reason="shut down by the administrator", clean=True, 
 
 
 class LinkState(NamedTuple):
-    """A link to another node."""
+    """The state of one link to another node."""
 
     is_up: bool
     mtu_bytes: int
 
 
 class Cfg(Service):
-    """The service."""
+    """The service behind libcfg: reload, shutdown, killing nodes and link status."""
 
     id = ServiceId.CFG
 
@@ -64,7 +62,8 @@ class Cfg(Service):
         super().__init__(context)
         self.reload = Reload(context)
         self.link_states: Callable[[], Mapping[tuple[NodeId, int], LinkState]] = dict
-        """By node and link, as the transport sees them; empty with one that does not know."""
+        """A callback that returns link states by (node, link). Empty if the transport tracks none.
+        """
         self._shutdown = Shutdown(context, self._stop)
         unsupported, admin = CsError.NOT_SUPPORTED, Role.ADMIN
         self.requests = {
@@ -95,34 +94,34 @@ class Cfg(Service):
         }
 
     def status(self) -> "Status":
-        """Members whose settings of the ring or the votes are not those of the rest."""
+        """Return the members whose Totem or quorum settings differ from the rest."""
         return {"settings_differ": self.reload.differing}
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """A reload that runs is begun anew."""
+        """Restart any reload that is in progress."""
         self.reload.change()
 
     def resumed(self) -> None:
-        """Members that were apart compare their settings; a reload that waits is begun."""
+        """Compare settings with the other members and start any pending reload."""
         self.reload.resume()
 
     def deadline(self) -> Nanos | None:
-        """When the vote about a shutdown is over."""
+        """Return the time at which the shutdown vote expires, if one is running."""
         return self._shutdown.deadline
 
     def expire(self, now: Nanos) -> None:
-        """Time is up for those who have not voted."""
+        """Time out the shutdown vote."""
         del now
         self._shutdown.expire()
 
     def gone(self, connection: Connection) -> None:
-        """Who has gone does not mind."""
+        """Remove the client from the shutdown voters, which counts as consent."""
         self._shutdown.untrack(connection)
 
-    # -- the ring ----------------------------------------------------------------------------------
+    # -- ring messages -----------------------------------------------------------------------------
 
     def on_killnode(self, event: Delivered) -> None:
-        """A node must end at once. WireError."""
+        """Log a kill command, and exit immediately if it names this node."""
         order, origin = wire.decode_killnode(event.payload), event.origin
         reason = order.reason.decode(errors="replace")
         self.context.on_log(LogEvent.NODE_KILLED, order.node_id, origin, reason)
@@ -132,23 +131,23 @@ class Cfg(Service):
             self.context.effects.append(effect)
 
     def on_shutdown(self, event: Delivered) -> None:
-        """The sender leaves by its administrator's will. WireError."""
+        """Exit cleanly if the shutdown announcement is this node's own."""
         wire.decode_shutdown(event.payload)
         if event.origin == self.context.node_id:
             self.context.effects.append(_BY_WILL)
 
     def on_reload_config(self, event: Delivered) -> None:
-        """Every node reads its configuration again, and changes for itself. WireError."""
+        """Reload the local configuration without coordinating with other nodes."""
         wire.decode_sourced(event.payload)
         self.reload.on_reload_config(event.origin)
 
     def on_sourced(self, event: Delivered) -> None:
-        """Ringreenable: noted only. WireError."""
+        """Log and ignore a request to re-enable the ring."""
         wire.decode_sourced(event.payload)
         self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin)
 
     def on_crypto_reconfig(self, event: Delivered) -> None:
-        """A step in the change of knet's keys: each node goes by its own messages. WireError."""
+        """Advance the knet key change. Each node acts only on its own messages."""
         step = wire.decode_crypto_reconfig(event.payload)
         is_own = event.origin == self.context.node_id
         if not is_own or self.context.settings.transport.knet is None or step not in _CRYPTO_STEPS:
@@ -161,7 +160,7 @@ class Cfg(Service):
     # -- local clients -----------------------------------------------------------------------------
 
     def _stop(self) -> None:
-        """Tell the other nodes that this one leaves by will; alone, leave at once."""
+        """Announce the shutdown to the other nodes, or exit immediately if still synchronising."""
         if self.context.is_agreed:
             self.context.multicast(wire.encode_shutdown())
         else:
@@ -208,7 +207,7 @@ class Cfg(Service):
         self.reload.ask(answer)
 
     def _log_reload(self, error: CsError, outcome: dict[str, Any]) -> None:
-        """Whoever asked by a signal reads the log."""
+        """Log the result of a reload that was triggered by a signal."""
         done = "done" if error is CsError.OK else "failed"
         text = f"{done}; {outcome['text']}" if outcome["text"] else done
         self.context.on_log(LogEvent.RELOAD_ENDED, error, text=text)
@@ -238,7 +237,7 @@ class Cfg(Service):
         return cfg_status.encode_ring_status_reply(rings)
 
     def _letters(self, link: int, states: Mapping[tuple[NodeId, int], LinkState]) -> str:
-        """A letter for each node, as Corosync has them over knet: n for this one, 3 for up."""
+        """Return Corosync's knet status string: per node, "n" (local), "3" (up) or "1" (down)."""
         return "".join(
             "n" if node == self.context.node_id else "3" if state and state.is_up else "1"
             for node in sorted(node.node_id for node in self.context.settings.nodes)

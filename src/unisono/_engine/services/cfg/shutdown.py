@@ -1,9 +1,11 @@
-"""Shutdown vote: an administrator asks the daemon to stop, and local programs may say no.
+"""The shutdown vote, in which local clients may veto a request to stop the daemon.
 
-Interface:   CFG requests TRYSHUTDOWN, REPLYTOSHUTDOWN, TRACKSTART, TRACKSTOP; event TESTSHUTDOWN.
-Corosync:    corosync exec/cfg.c (message_handler_req_lib_cfg_tryshutdown, check_shutdown_status).
-Invariants:  one vote at a time, and it ends: who has not answered in time has said no, who has gone
-             has said yes. Nobody is asked about a shutdown that cannot be refused.
+Only one vote runs at a time, and it always ends: a client that does not answer in time vetoes, and
+one that disconnects consents. An immediate shutdown skips the vote.
+
+This implements the CFG requests TRYSHUTDOWN, REPLYTOSHUTDOWN, TRACKSTART and TRACKSTOP and the
+TESTSHUTDOWN event. See message_handler_req_lib_cfg_tryshutdown and check_shutdown_status in
+Corosync's exec/cfg.c.
 """
 
 from collections.abc import Callable
@@ -18,11 +20,11 @@ from unisono._engine.services.service import Connection, ServiceContext
 
 TIMEOUT_MS: Final = 5_000
 _TIMEOUT: Final = "cfg.shutdown_timeout"
-"""The key of CMAP that may say otherwise."""
+"""The CMAP key that overrides `TIMEOUT_MS`."""
 
 
 class _Vote:
-    """Who asked, in which way, and who has not answered yet."""
+    """A vote in progress: its requester, flags and outstanding voters."""
 
     __slots__ = ("client", "deadline", "flags", "waits_for")
 
@@ -36,7 +38,7 @@ class _Vote:
 
 
 class Shutdown:
-    """The votes of one node; `stop` is called when one is won."""
+    """The coordinator of shutdown votes. It calls `stop` when a vote passes."""
 
     __slots__ = ("_context", "_stop", "_vote", "_voters")
 
@@ -48,11 +50,11 @@ class Shutdown:
 
     @property
     def deadline(self) -> Nanos | None:
-        """When the vote is over."""
+        """The time at which the current vote expires, or None if there is no vote."""
         return self._vote.deadline if self._vote is not None else None
 
     def expire(self) -> None:
-        """Time is up: who has not answered hears that, and has said no."""
+        """Count outstanding voters as vetoes and notify them of the timeout."""
         vote = self._vote
         if vote is None:
             return
@@ -62,20 +64,20 @@ class Shutdown:
         self._end(is_agreed=False)
 
     def track(self, client: Connection) -> None:
-        """The client will be asked."""
+        """Register a client as a voter."""
         self._voters[client] = None
 
     def untrack(self, client: Connection) -> None:
-        """It will not be, and does not mind; also when it has gone."""
+        """Unregister a voter, counting its outstanding vote as consent."""
         self._voters.pop(client, None)
         if self._vote is not None:
             if self._vote.client is client:
-                self._vote = None  # nobody is there to be told
+                self._vote = None  # the requester is gone, so cancel the vote
             else:
                 self.answer(client, agrees=True)
 
     def ask(self, client: Connection, flags: int) -> CsError | None:
-        """Begin a vote; None: the answer comes when it has ended."""
+        """Start a vote. Return the result, or None if the reply is deferred until the vote ends."""
         if self._vote is not None:
             return CsError.EXIST
         voters = [voter for voter in self._voters if voter is not client]
@@ -92,7 +94,7 @@ class Shutdown:
         return None
 
     def answer(self, client: Connection, *, agrees: bool) -> CsError:
-        """A voter has answered, or is of no matter any more."""
+        """Record a client's vote. Return ACCESS if no vote is expected from it."""
         vote = self._vote
         if vote is None or client not in vote.waits_for:
             return CsError.ACCESS

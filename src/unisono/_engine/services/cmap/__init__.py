@@ -1,6 +1,6 @@
-"""CMAP: the maps of this node, read by local clients: its configuration, and its statistics.
+"""The CMAP service: key-value maps of this node's configuration and statistics.
 
-Corosync:    corosync exec/cmap.c, exec/icmap.c, exec/stats.c; man page cmap_keys(7).
+See cmap_keys(7) and Corosync's exec/cmap.c, exec/icmap.c and exec/stats.c.
 """
 
 from unisono._engine.services.cmap.computed import Keys, Provider

@@ -1,7 +1,6 @@
-"""One client of the maps.
+"""Per-connection state of CMAP clients (Corosync: exec/cmap.c).
 
-Corosync:    corosync exec/cmap.c.
-Invariants:  an iteration is a snapshot, ascending by key.
+An iteration returns a snapshot of the map, in ascending key order.
 """
 
 from itertools import count
@@ -13,7 +12,7 @@ from unisono._engine.services.service import Connection, Service
 
 
 class CmapClient(Connection):
-    """One connection."""
+    """A libcmap connection, with its selected map and open iterations."""
 
     __slots__ = ("handles", "iterations", "map")
 
@@ -21,5 +20,5 @@ class CmapClient(Connection):
         super().__init__(service, client, credentials)
         self.map = Map.ICMAP
         self.iterations: dict[int, list[tuple[str, ValueType, int]]] = {}
-        """What is still to be told: keys with types and lengths, the next one last."""
+        """The remaining (key, type, length) entries of each iteration, in reverse order."""
         self.handles = count(1)

@@ -1,8 +1,7 @@
-"""Computed keys: what follows from the settings in force, the members and the services.
+"""CMAP keys that are derived from the active settings, the membership and the services.
 
-Corosync:    corosync exec/totemconfig.c, exec/main.c (member_object_joined), exec/service.c,
-             exec/cfg.c; man page cmap_keys(7).
-Invariants:  nothing is kept: a key is worked out whenever somebody reads it.
+Nothing is cached: each key is computed when it is read. The names follow cmap_keys(7) and
+Corosync's exec/totemconfig.c, exec/main.c (member_object_joined), exec/service.c and exec/cfg.c.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,21 +19,21 @@ from unisono._engine.services.service import Service
 from unisono._engine.services.votequorum import Votequorum
 
 Keys: TypeAlias = Iterable[tuple[str, ValueType, float | str]]
-"""Names, types and values as they are now."""
+"""CMAP entries as (name, type, value) tuples."""
 Provider: TypeAlias = Callable[[], Keys]
 _OK: Final = 1
 _CLIENT_SERVICES_MAX: Final = 100
-"""Numbers from here on are ours: Corosync's tools would not know them."""
+"""The first service id that is specific to Unisono and hidden from Corosync's tools."""
 _ORDERS: Final = (
     "runtime.blackbox.dump_flight_data",
     "runtime.blackbox.dump_state",
     "runtime.force_gather",
 )
-"""Keys that read "no"; whoever writes them gives an order."""
+"""Keys that always read "no" and trigger an action when they are written."""
 
 
 def _knet_constants(knet: KnetSettings) -> Keys:
-    """What Corosync shows of knet in force, in the units of the file."""
+    """Yield the active knet settings that Corosync exposes, in configuration file units."""
     prefix = "runtime.config.totem."
     yield prefix + "knet_compression_model", STRING, knet.compression_model
     yield prefix + "knet_compression_threshold", U32, knet.compression_threshold
@@ -48,7 +47,7 @@ def _knet_constants(knet: KnetSettings) -> Keys:
 
 
 class ComputedKeys:
-    """The providers of one node, by the beginning of their keys' names."""
+    """The built-in providers of computed keys, indexed by key prefix."""
 
     def __init__(self, service: ConfigVersion) -> None:
         self._service = service
@@ -68,7 +67,7 @@ class ComputedKeys:
         }
 
     def _reload(self) -> Keys:
-        """How the last reload went, and whether one is under way; nothing before the first."""
+        """Yield the reload status keys, which exist only after the first reload."""
         reload = self._context.find(Cfg).reload
         if not reload.is_known:
             return
@@ -81,7 +80,7 @@ class ComputedKeys:
         yield "resources.watchdog_timeout", U32, seconds
 
     def _services(self) -> Keys:
-        """The table of services, in the order in which they are made."""
+        """Yield the service table, in creation order."""
         for place, service in enumerate(self._corosync_services()):
             prefix = f"internal_configuration.service.{place}."
             yield prefix + "name", STRING, f"corosync_{type(service).__name__.lower()}"
@@ -99,14 +98,14 @@ class ComputedKeys:
         return ((name, STRING, "no") for name in _ORDERS)
 
     def _transport(self) -> Keys:
-        """Also when the file does not say it: the default is not Corosync's."""
+        """Yield the transport even if the file omits it, since our default differs from Corosync's."""
         transport = self._context.settings.transport
         yield "totem.transport", STRING, transport.kind
         if transport.kind != UST:
             yield "totem.interface.0.bindnetaddr", STRING, transport.bind_address
 
     def _nodes(self) -> Keys:
-        """The node list in force, with the ids that the file may leave out."""
+        """Yield the active node list, including node ids that the file omits."""
         for position, node in enumerate(self._context.settings.nodes):
             prefix = f"nodelist.node.{position}."
             yield prefix + "nodeid", U32, node.node_id
@@ -119,31 +118,31 @@ class ComputedKeys:
                 yield "nodelist.local_node_pos", U32, position
 
     def _access(self) -> Keys:
-        """Who may connect."""
+        """Yield the uids and gids that the configuration allows to connect."""
         access = self._context.settings.access
         for kind, numbers in (("uid", access.uids), ("gid", access.gids)):
             for number in numbers:
                 yield f"uidgid.config.{kind}.{number}", U8, 1
 
     def _timers(self) -> Keys:
-        """The constants of the ring in force, in the units of the file."""
+        """Yield the active Totem settings, in configuration file units."""
         settings = self._context.settings
         prefix = "runtime.config."
         yield prefix + "totem.block_unlisted_ips", U32, int(settings.transport.block_unlisted_ips)
         told = set()
         for field in fields(settings.ring):
             path: str = field.metadata.get("directive", "")
-            # The first field of a directive is what Corosync members go by, too.
+            # If a directive sets several fields, the first is the one that Corosync also uses.
             is_new = path.startswith("totem.") and path not in told
             if is_new and (row := directive(path)).reload:
                 told.add(path)
-                one = row.setting(1)  # what a 1 in the file stands for
+                one = row.setting(1)  # the internal value of one unit in the file
                 yield prefix + path, U32, getattr(settings.ring, field.name) // one
         if settings.transport.knet is not None:
             yield from _knet_constants(settings.transport.knet)
 
     def _members(self) -> Keys:
-        """Every node that was ever a member."""
+        """Yield the keys of every current and former member."""
         addresses = {node.node_id: node.addresses for node in self._context.settings.nodes}
         for node_id, seen in self._service.seen.items():
             prefix = f"runtime.members.{node_id}."
@@ -154,5 +153,4 @@ class ComputedKeys:
             yield prefix + "config_version", U64, seen.config_version
 
     def _votes(self) -> Keys:
-        """What votequorum counts with."""
         return self._context.find(Votequorum).cmap_keys()

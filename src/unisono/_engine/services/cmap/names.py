@@ -1,10 +1,11 @@
-"""Names of keys: which ones exist, which ones a client may write, and what role that takes.
+"""Validation of CMAP key names, and the role required to write each key.
 
-Corosync:    corosync exec/icmap.c (icmap_is_valid_name_char), exec/cmap.c and exec/votequorum.c
-             (icmap_set_ro_access); man page cmap_keys(7).
-Invariants:  what is read-only in Corosync is so here, and what a watchdog goes by: no client can
-             reset the host. A key through which the daemon does something takes the role ADMIN;
-             Corosync lets everybody write it who may connect.
+Keys that are read-only in Corosync are read-only here. So are the watchdog keys, so that no client
+can reset the host. Keys that affect the daemon require the ADMIN role, whereas Corosync lets any
+connected client write them.
+
+See cmap_keys(7), icmap_is_valid_name_char in Corosync's exec/icmap.c, and the calls of
+icmap_set_ro_access in exec/cmap.c and exec/votequorum.c.
 """
 
 from typing import Final
@@ -62,12 +63,12 @@ _OF_ADMINISTRATORS: Final = (
 
 
 def is_valid(name: bytes) -> bool:
-    """Whether a key can have this name."""
+    """Return True if `name` has a valid length and only permitted characters."""
     return NAME_BYTES_MIN <= len(name) <= KEY_BYTES_MAX and _CHARACTERS.issuperset(name)
 
 
 def role_to_write(name: str) -> Role | None:
-    """What a client needs to set or delete this key; None when nobody may."""
+    """Return the role required to set or delete a key, or None if it is read-only."""
     if name in _READ_ONLY or name.startswith(_READ_ONLY_PREFIXES):
         return None
     return Role.ADMIN if name.startswith(_OF_ADMINISTRATORS) else Role.WRITE

@@ -1,10 +1,10 @@
-"""The maps that clients read and write: the configuration, what follows from it, and other keys.
+"""Request handling for the CMAP service.
 
-Interface:   CMAP requests; `read` for other services; `statistics`, the second map.
-Corosync:    corosync exec/cmap.c, exec/icmap.c, exec/stats.c; exec/main.c (main_dump...).
-Invariants:  a key that the daemon goes by is checked as if it stood in the configuration file, and
-             holds when the client gets its answer. What a provider says goes before what the file
-             says, and what a client wrote before both. Nothing that a client writes ends a node.
+Values written by clients take precedence over computed keys, which take precedence over the
+configuration file. A write to a key that backs a setting is validated as if it were in the file,
+and is in effect by the time the client gets its reply. No write can terminate the daemon.
+
+See Corosync's exec/cmap.c, exec/icmap.c, exec/stats.c and the dump functions in exec/main.c.
 """
 
 from collections import Counter
@@ -44,7 +44,7 @@ _TRACK_FLAGS: Final = int(Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX
 
 
 class Cmap(ConfigVersion):
-    """The maps of this node."""
+    """The service behind libcmap, which serves the configuration and statistics maps."""
 
     connection = CmapClient
 
@@ -65,18 +65,21 @@ class Cmap(ConfigVersion):
         self._providers = ComputedKeys(self).providers
         self._written = Written()
         self._listed: Counter[int] = Counter()
-        """Keys that open iterations have still to tell, by uid."""
+        """The number of entries buffered in open iterations, by uid."""
         self._trackers = Trackers(lambda: self.read(Map.ICMAP, ""))
         self.statistics = Statistics(context)
         context.key = self._key
         context.keys_changed = self._keys_changed
 
     def provide(self, prefix: str, provider: Provider) -> None:
-        """Ask `provider` for the keys that begin with `prefix`."""
+        """Register `provider` as the source of the keys that start with `prefix`."""
         self._providers[prefix] = provider
 
     def read(self, which: Map, prefix: str) -> dict[str, Value]:
-        """The keys of one map that begin with `prefix`; only those who know them are asked."""
+        """Return the entries of a map whose keys start with `prefix`.
+
+        Only the providers whose prefix overlaps with `prefix` are called.
+        """
         if which is Map.STATS:
             return self.statistics.read(prefix)
         keys = self.context.settings.keys.items()
@@ -99,31 +102,31 @@ class Cmap(ConfigVersion):
         return None if found is None else found[1]
 
     def gone(self, connection: CmapClient) -> None:
-        """Nobody hears of changes any more, nor asks for the rest of a list."""
+        """Release the client's iterations and trackers."""
         self._listed[connection.credentials.uid] -= sum(map(len, connection.iterations.values()))
         trackers = self._trackers_for(connection)
         for handle in trackers.of(connection):
             trackers.remove(handle)
 
-    # -- what may change keys ----------------------------------------------------------------------
+    # -- change notifications ----------------------------------------------------------------------
 
     def _keys_changed(self, prefix: str) -> None:
-        if prefix.startswith("stats."):  # a client came or went; values are compared in time
+        if prefix.startswith("stats."):  # a client (dis)connected; values are polled by a timer
             self.statistics.trackers.tell(Track.ADD | Track.DELETE)
         else:
             self._trackers.tell()
 
     def sync_init(self, survivors: frozenset[int]) -> None:
-        """Members came and went."""
+        """Notify trackers of the changed membership keys."""
         super().sync_init(survivors)  # type: ignore[arg-type]  # node ids
         self._trackers.tell()
 
     def quorum_known(self) -> None:
-        """Votes and versions are known."""
+        """Notify trackers of the changed vote and version keys."""
         self._trackers.tell()
 
     def reconfigure(self) -> None:
-        """The file was read again: what it says holds, and no longer what clients made of it."""
+        """Discard client overrides of keys in the reloaded file, and notify trackers."""
         super().reconfigure()
         self._written.forget(set(self.context.settings.keys))
         self._grant()
@@ -178,7 +181,10 @@ class Cmap(ConfigVersion):
     def _write(
         self, client: CmapClient, name: str, value: Value | None, response: Response
     ) -> CsError | None:
-        """Set a key, or delete it (None); None when the client is answered later."""
+        """Set a key, or delete it if `value` is None.
+
+        Return the result, or None if the reply is deferred.
+        """
         role = role_to_write(name)
         if role not in client.roles:
             return CsError.ACCESS
@@ -194,7 +200,7 @@ class Cmap(ConfigVersion):
         if name == _GATHER:
             self.context.effects.append(FormAnew())
             return CsError.OK
-        if name == _CANCEL_WAITING and value is not None and value[1]:  # an order, nothing to keep
+        if name == _CANCEL_WAITING and value is not None and value[1]:  # a trigger, never stored
             self.context.find(Votequorum).cancel_wait_for_all()
             return CsError.OK
         row = written_row(name)
@@ -219,11 +225,11 @@ class Cmap(ConfigVersion):
         self.context.reply(client.client, encode_status(response, error))
 
     def dumped(self, client: CmapClient, report: DumpReport) -> None:
-        """The blackbox is in a file now, or cannot be."""
+        """Send the result of a blackbox dump to the client that requested it."""
         self.context.reply(client.client, encode_status(report.request, report.error))
 
     def _grant(self) -> None:
-        """Who may connect from now on: as the file says, and `uidgid.uid.N` and `uidgid.gid.N`."""
+        """Recompute client access from the file and the `uidgid.uid.N` and `uidgid.gid.N` keys."""
         numbers: dict[str, set[int]] = {"uid": set(), "gid": set()}
         for name, value in self._written.values.items():
             kind, _, number = name.removeprefix(_GRANTS).partition(".")
@@ -237,7 +243,7 @@ class Cmap(ConfigVersion):
     # -- tracking ----------------------------------------------------------------------------------
 
     def _trackers_for(self, client: CmapClient) -> Trackers:
-        """Those of the map that the client looks at; it cannot change it while it tracks."""
+        """Return the trackers of the client's map. A client cannot switch maps while it tracks."""
         return self.statistics.trackers if client.map is Map.STATS else self._trackers
 
     def _on_track_add(self, client: CmapClient, message: memoryview) -> bytes:

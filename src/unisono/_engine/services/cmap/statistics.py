@@ -1,9 +1,7 @@
-"""Statistics: the second map, of what this node has counted, and who hears when it changes.
+"""The CMAP statistics map (stats.* in cmap_keys(7); Corosync: exec/stats.c).
 
-Interface:   `sources`, by what `stats.clear.` calls them; `read`, `write`, `trackers`.
-Corosync:    corosync exec/stats.c; man page cmap_keys(7), stats.*.
-Invariants:  a value is worked out when it is read, and compared only while somebody tracks it.
-             Counting never stops or starts again: who clears, remembers where it stood.
+Values are computed on demand, and polled for changes only while a client tracks them. The
+underlying counters are never reset: clearing records a baseline that later reads subtract.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,25 +17,25 @@ from unisono._engine.services.cmap.written import Value
 from unisono._engine.services.service import ServiceContext
 
 INTERVAL_NS: Final = 1_500 * MS
-"""How often tracked values are compared, as Corosync does."""
+"""The interval at which tracked statistics are polled, as in Corosync."""
 CLEAR: Final = "stats.clear."
 _PARTS: Final = ("totem", "ipc", "knet", "schedmiss")
 _CONSENSUS_TIMEOUTS_MAX: Final = 3
-"""In a row: then something keeps the nodes from hearing each other (MAX_NO_CONT_GATHER)."""
+"""More consecutive timeouts than this indicate a firewall or NIC failure (MAX_NO_CONT_GATHER)."""
 
 
 class Source(Protocol):
-    """Knows some of the statistics."""
+    """A provider of one part of the statistics map."""
 
     def keys(self, prefix: str) -> Keys:
-        """At least those that begin with `prefix`, as they are now."""
+        """Return the current entries that start with `prefix`, and possibly others."""
 
     def clear(self) -> None:
-        """Tell from now on what is counted from now on."""
+        """Reset the reported counters to zero."""
 
 
 class Statistics:
-    """The map of one node."""
+    """The statistics map. `sources` is indexed by the names used in `stats.clear.*` keys."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -46,7 +44,7 @@ class Statistics:
         self.trackers = Trackers(lambda: self.read("stats."))
 
     def read(self, prefix: str) -> dict[str, Value]:
-        """The keys that begin with `prefix`."""
+        """Return the statistics whose keys start with `prefix`."""
         return {
             name: (kind, value)
             for source in self.sources.values()
@@ -55,7 +53,7 @@ class Statistics:
         }
 
     def write(self, name: str) -> CsError:
-        """Whatever the value: the only keys that can be written are orders to clear."""
+        """Clear the counters named by a `stats.clear.*` key. All other keys are read-only."""
         if not name.startswith(CLEAR):
             return CsError.ACCESS
         part = name.removeprefix(CLEAR)
@@ -69,7 +67,10 @@ class Statistics:
     # -- tracking ----------------------------------------------------------------------------------
 
     def track(self, tracker: Tracker) -> int | None:
-        """As `Trackers.add`. Who tracks a prefix hears which keys come and go, not each count."""
+        """Add a tracker and start polling. Return its handle, or None if it is a duplicate.
+
+        Prefix trackers are notified of added and deleted keys, but not of changed values.
+        """
         if tracker.flags & Track.PREFIX:
             tracker = tracker._replace(flags=tracker.flags & ~Track.MODIFY)
         handle = self.trackers.add(tracker)
@@ -79,11 +80,11 @@ class Statistics:
         return handle
 
     def deadline(self) -> Nanos | None:
-        """When to compare next."""
+        """Return the time of the next poll."""
         return self._due
 
     def expire(self, now: Nanos) -> None:
-        """Compare, unless nobody tracks any more."""
+        """Notify trackers of changes, or stop polling if there are no trackers left."""
         if self.trackers:
             self.trackers.tell()
             self._due = Nanos(now + INTERVAL_NS)
@@ -91,7 +92,7 @@ class Statistics:
             self._context.timed.remove(self)
 
 
-# -- the ring --------------------------------------------------------------------------------------
+# -- ring statistics -------------------------------------------------------------------------------
 
 _COUNTS: Final = {
     "commit_entered": "commit_entered",
@@ -118,18 +119,18 @@ _COUNTS: Final = {
     "token_hold_cancel_rx": "hold_cancels_received",
     "token_hold_cancel_tx": "hold_cancels_sent",
 }
-"""Corosync's names, and those of the ring's counters."""
+"""The ring's counter for each of Corosync's stats.srp keys."""
 
 
 class RingStatistics:
-    """What the ring has counted; `facts` are `Totem.statistics`."""
+    """The source of the stats.srp keys, backed by `Totem.statistics`."""
 
     def __init__(self, facts: Callable[[], Mapping[str, int]]) -> None:
         self._facts = facts
         self._cleared: Mapping[str, int] = dict.fromkeys(_COUNTS.values(), 0)
 
     def keys(self, prefix: str) -> Keys:
-        """All, or none."""
+        """Yield all stats.srp entries if any of them can match `prefix`."""
         start = "stats.srp."
         if not (prefix.startswith(start) or start.startswith(prefix)):
             return
@@ -144,5 +145,5 @@ class RingStatistics:
         yield start + "time_since_token_last_received", U64, facts["token_silence_ns"] // MS
 
     def clear(self) -> None:
-        """What the ring is like now remains: that is no count."""
+        """Reset the reported counters to zero. Gauges are not affected."""
         self._cleared = self._facts()

@@ -1,10 +1,10 @@
-"""Trackers: who wants to hear of which keys, and what has changed since they heard last.
+"""Change notifications for CMAP keys.
 
-Interface:   `add`, `remove`; `tell` after anything that may have changed a key.
-Corosync:    corosync exec/icmap.c (icmap_notify, icmap_track_add).
-Invariants:  a key that changes and changes back between two calls of `tell` has not changed.
-             Trackers of the key itself hear before those of a prefix, long prefixes before short
-             ones, and of equals the newest first.
+Changes are detected by comparing snapshots, so `notify_changes` must be called after anything that
+may have changed a key. A key that changes and reverts between two calls produces no event.
+
+Trackers of an exact key are notified first, then prefix trackers from longest to shortest, and the
+newest first among equals. See icmap_notify and icmap_track_add in Corosync's exec/icmap.c.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -17,29 +17,29 @@ from unisono._engine.services.cmap.client import CmapClient
 from unisono._engine.services.cmap.written import Value
 
 Read = Callable[[], Mapping[str, Value]]
-"""Every key of one map as it is now."""
+"""A function that returns the current contents of a map."""
 _NOTHING: Final = (0, b"")
 _ALL: Final = Track.ADD | Track.MODIFY | Track.DELETE
 
 
 class Tracker(NamedTuple):
-    """One request to hear of keys; equal ones of a client are one."""
+    """A client's subscription to a key or prefix. Duplicates are rejected."""
 
     client: CmapClient
     name: str
     flags: Track
     token: int
-    """What the client gets back in each event."""
+    """An opaque value that is returned to the client in each event."""
 
     def wants(self, name: str, event: Track) -> bool:
-        """Whether this change is for it."""
+        """Return True if this tracker subscribes to `event` on the key `name`."""
         if not self.flags & event:
             return False
         return name.startswith(self.name) if self.flags & Track.PREFIX else name == self.name
 
 
 class Trackers:
-    """Those of one map."""
+    """The trackers registered on one map."""
 
     __slots__ = ("_by_handle", "_handles", "_known", "_read")
 
@@ -48,24 +48,26 @@ class Trackers:
         self._by_handle: dict[int, Tracker] = {}
         self._handles = count(1)
         self._known: dict[str, tuple[int, bytes]] = {}
-        """Every key as it was told last; nothing while nobody tracks."""
+        """The snapshot taken at the last notification. It is maintained only while there are
+        trackers.
+        """
 
     def __bool__(self) -> bool:
         return bool(self._by_handle)
 
     def of(self, client: CmapClient) -> list[int]:
-        """Handles of one client's trackers."""
+        """Return the handles of a client's trackers."""
         return [handle for handle, one in self._by_handle.items() if one.client is client]
 
     def is_full(self, client: CmapClient) -> bool:
-        """Whether the client, or its user with all clients, has as many as it may have."""
+        """Return True if the client or its user has reached the tracker limit."""
         uid = client.credentials.uid
         of_user = sum(one.client.credentials.uid == uid for one in self._by_handle.values())
         of_client = len(self.of(client))
         return of_client >= CMAP_TRACKERS_PER_CLIENT_MAX or of_user >= CMAP_TRACKERS_PER_USER_MAX
 
     def add(self, tracker: Tracker) -> int | None:
-        """The handle of a new tracker; None when the client has the same one already."""
+        """Register a tracker and return its handle, or None if it is a duplicate."""
         if tracker in self._by_handle.values():
             return None
         if not self._by_handle:
@@ -75,11 +77,11 @@ class Trackers:
         return handle
 
     def remove(self, handle: int) -> Tracker | None:
-        """Forget a tracker; None if there is none with this handle."""
+        """Remove and return a tracker, or return None if the handle is unknown."""
         return self._by_handle.pop(handle, None)
 
     def tell(self, kinds: Track = _ALL) -> None:
-        """Send an event for each key that is not as it was; changes of other `kinds` wait."""
+        """Send an event for each changed key, deferring changes that are not among `kinds`."""
         if not self._by_handle:
             return
         before, now = self._known, self._values()
@@ -96,7 +98,7 @@ class Trackers:
                     tracker.client.service.context.notify(tracker.client.client, event)
 
     def _rank(self, handle: int) -> tuple[bool, int, int]:
-        """Lower ones hear first."""
+        """Return the sort key that determines the notification order."""
         tracker = self._by_handle[handle]
         return bool(tracker.flags & Track.PREFIX), -len(tracker.name), -handle
 

@@ -1,8 +1,7 @@
-"""Written keys: what clients have set and deleted since the daemon started.
+"""The CMAP keys that clients have set or deleted since the daemon started.
 
-Corosync:    corosync exec/icmap.c.
-Invariants:  what one user has written is bounded, in keys and in bytes; who deletes or replaces a
-             key frees its space.
+Each user has a quota of keys and bytes. Deleting or replacing a key returns its space to the user
+that wrote it. See Corosync's exec/icmap.c.
 """
 
 from collections import Counter
@@ -16,21 +15,21 @@ Value = tuple[ValueType, float | str | bytes]
 
 
 class Written:
-    """Goes before what the configuration file says, until the file is read again."""
+    """Client-written values, which override the configuration file until it is reloaded."""
 
     __slots__ = ("_bytes", "_keys", "_owners", "deleted", "values")
 
     def __init__(self) -> None:
         self.values: dict[str, Value] = {}
         self.deleted: set[str] = set()
-        """Keys of the configuration file that were deleted."""
+        """The keys from the configuration file that clients have deleted."""
         self._owners: dict[str, tuple[int, int]] = {}
-        """The uid that pays for a key, and its bytes."""
+        """For each key, the uid that it is charged to and its size in bytes."""
         self._keys: Counter[int] = Counter()
         self._bytes: Counter[int] = Counter()
 
     def put(self, name: str, value: Value, uid: int) -> CsError:
-        """Keep a value, or say why not."""
+        """Store a value. Return INVALID_PARAM if it is too large, or NO_SPACE if over quota."""
         size = len(name) + len(encode_value(*value))
         if size - len(name) > CMAP_VALUE_BYTES_MAX:
             return CsError.INVALID_PARAM
@@ -48,14 +47,14 @@ class Written:
         return CsError.OK
 
     def delete(self, name: str, *, in_file: bool) -> None:
-        """Forget a value; hide the one that the configuration file has, until it is read again."""
+        """Delete a value, and hide the configuration file's value until the next reload."""
         self._free(name)
         self.values.pop(name, None)
         if in_file:
             self.deleted.add(name)
 
     def forget(self, names: set[str]) -> None:
-        """The configuration file, which has these, was read again: what it says holds."""
+        """Drop the overrides for `names`, the keys in a reloaded file, and undo all deletions."""
         for name in names & self.values.keys():
             self._free(name)
             del self.values[name]

@@ -1,4 +1,4 @@
-"""CPG: closed process groups, for the clients of libcpg and for our own."""
+"""The CPG service: closed process groups for libcpg and Unisono clients."""
 
 from unisono._engine.services.cpg.service import Cpg
 

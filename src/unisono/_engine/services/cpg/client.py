@@ -1,7 +1,4 @@
-"""CPG clients: what is kept of one libcpg connection, and what it is told.
-
-Corosync:    corosync exec/cpg.c (struct cpg_pd).
-"""
+"""Per-connection state of libcpg clients (struct cpg_pd in Corosync's exec/cpg.c)."""
 
 from itertools import count
 
@@ -14,7 +11,7 @@ from unisono._engine.services.service import Service
 
 
 class CpgClient(LocalMember):
-    """One libcpg connection."""
+    """A libcpg connection."""
 
     __slots__ = ("changes", "changes_at_first", "handles", "iterations")
 
@@ -23,28 +20,29 @@ class CpgClient(LocalMember):
         self.iterations: dict[int, list[tuple[bytes, NodeId, Pid]]] = {}
         self.handles = count(1)
         self.changes = 0
-        """Group changes that the client was told of; a message in fragments must not span one."""
+        """The number of group changes sent to the client. A fragmented message must not span one.
+        """
         self.changes_at_first = 0
 
     def attach(self, group: Group) -> None:
-        """Deliveries as DELIVER events."""
+        """Start delivering the group's messages as DELIVER events."""
         group.libcpg.append(self.client)
 
     def detach(self, group: Group) -> None:
-        """No more of them."""
+        """Stop delivering the group's messages."""
         if self.client in group.libcpg:
             group.libcpg.remove(self.client)
 
     def group_changed(self, change: GroupChange) -> None:
-        """A CONFCHG event."""
+        """Send a CONFCHG event."""
         self.changes += 1
         self.context.notify(self.client, change.as_confchg())
 
     def ring_changed(self, *, joined: bool) -> None:
-        """A TOTEM_CONFCHG event: after a join when asked for, after a synchronisation always."""
+        """Send a TOTEM_CONFCHG event: always after synchronisation, and on request after a join."""
         if self.wants_rings or not joined:
             context = self.context
             context.notify(self.client, encode_totem_confchg(context.ring, context.members))
 
     def tell_changes(self, quorate: bool | None) -> None:
-        """Nothing waits: libcpg's views have no verdict."""
+        """Do nothing: libcpg views carry no quorum state, so they are never deferred."""

@@ -1,9 +1,10 @@
-"""Groups: which processes of the ring are in which process group, equal at every node.
+"""The table of process groups and their members, which is identical on every node.
 
-Corosync:    corosync exec/cpg.c (process_info list).
-Invariants:  members are sorted by (node id, pid); a group without members does not exist;
-             the number of processes is bounded, and the bound hits at every node alike.
-Must not:    messages, client connections' states (member, service).
+Members are sorted by (node id, pid), and empty groups are removed. The total number of processes is
+limited, and every node reaches the limit at the same point in the message order.
+
+This corresponds to the process_info list in Corosync's exec/cpg.c. Messages and connection states
+are handled in `service` and `member`.
 """
 
 from bisect import bisect_left, insort
@@ -17,11 +18,11 @@ from unisono._base.wire.ipc.fragments import Assembler
 from unisono._engine.limits import CPG_PROCESSES_MAX
 
 _FIELDS_MAX: Final = 4_096
-"""Raw name fields remembered; beyond that the memory starts anew."""
+"""The size at which the cache of raw name fields is cleared."""
 
 
 class Group:
-    """One group: all its members, and those of this node to whom its messages go."""
+    """A process group: its members, and the local clients that receive its messages."""
 
     __slots__ = ("assembler", "headers", "libcpg", "members", "name", "nodes", "stream")
 
@@ -29,33 +30,33 @@ class Group:
         self.name = name
         self.members: list[Member] = []
         self.nodes: dict[NodeId, int] = {}
-        """Number of members on each node that has any."""
+        """The number of members on each node. Nodes without members are omitted."""
         self.libcpg: list[ClientId] = []
         self.stream: list[ClientId] = []
         self.headers = DeliverHeaders(name)
         self.assembler = Assembler(bytes_max=MESSAGE_BYTES_MAX, senders_max=CPG_PROCESSES_MAX)
-        """Fragments on their way to stream members."""
+        """The reassembly buffers for fragmented messages to stream clients."""
 
     def has(self, node_id: NodeId, pid: Pid) -> bool:
-        """Whether the process is a member."""
+        """Return True if the process is a member of this group."""
         at = bisect_left(self.members, (node_id, pid))
         return at < len(self.members) and self.members[at][:2] == (node_id, pid)
 
 
 class Groups:
-    """All groups of the ring."""
+    """All process groups in the ring."""
 
     __slots__ = ("by_field", "by_name", "count")
 
     def __init__(self) -> None:
         self.by_name: dict[bytes, Group] = {}
         self.by_field: dict[bytes, Group] = {}
-        """Raw name fields as seen in messages, to save their decoding."""
+        """A cache of groups by raw name field, which avoids decoding the name of each message."""
         self.count = 0
-        """Processes in all groups together."""
+        """The total number of members across all groups."""
 
     def find_field(self, field: bytes) -> Group | None:
-        """The group of a raw name field, remembered for `by_field`. WireError."""
+        """Look up a group by raw name field and cache it. Raise WireError if the field is invalid."""
         group = self.by_name.get(decode_name(field))
         if group is not None:
             if len(self.by_field) >= _FIELDS_MAX:
@@ -64,12 +65,15 @@ class Groups:
         return group
 
     def has(self, name: bytes, node_id: NodeId, pid: Pid) -> bool:
-        """Whether the process is in the group `name`."""
+        """Return True if the process is a member of the group `name`."""
         group = self.by_name.get(name)
         return group is not None and group.has(node_id, pid)
 
     def add(self, name: bytes, node_id: NodeId, pid: Pid) -> Group | None:
-        """The group with the new member; None when it is one already, or the bound is reached."""
+        """Add a process to a group and return the group.
+
+        Return None if the process is already a member or the process limit has been reached.
+        """
         assert len(name) <= GROUP_NAME_BYTES_MAX
         group = self.by_name.get(name)
         if self.count >= CPG_PROCESSES_MAX or (group is not None and group.has(node_id, pid)):
@@ -82,7 +86,7 @@ class Groups:
         return group
 
     def remove(self, name: bytes, node_id: NodeId, pid: Pid) -> Group | None:
-        """The group without the member (it may be empty now); None when it was none."""
+        """Remove a process and return its group, now possibly empty, or None if it was no member."""
         group = self.by_name.get(name)
         if group is None or not group.has(node_id, pid):
             return None
@@ -100,7 +104,10 @@ class Groups:
         return group
 
     def processes(self) -> Iterator[tuple[bytes, Member]]:
-        """Every (group name, member), by name, then node id, then pid; a snapshot."""
+        """Yield (group name, member) pairs, sorted by name, node id and pid.
+
+        The caller may remove the yielded member while iterating.
+        """
         for name in sorted(self.by_name):
             for member in self.by_name[name].members[:]:
                 yield name, member

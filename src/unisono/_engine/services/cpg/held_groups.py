@@ -1,11 +1,11 @@
-"""Held groups: who sends to a group has to wait while a member, on any node, is behind.
+"""Per-group back-pressure: senders are paused while any member of the group is lagging.
 
-Interface:   `report` the local clients that are behind; `learn` what other nodes say; `names` are
-             the groups that are held, `hold` a local client that sends to one.
-Corosync:    none; Corosync keeps what its clients do not read.
-Invariants:  a client is held after the message with which it was found out, so that none is kept
-             here; nobody is held for a node that has left the ring; who is behind is not held, for
-             it may have to send all before it reads.
+Each node announces the groups in which it has lagging clients; such a group is *held*. A local
+client that sends to a held group is paused after that message, so no messages are buffered here. A
+node's holds end when it leaves the ring. A lagging client is never paused itself, because it may
+need to finish sending before it reads.
+
+Corosync has no equivalent: it buffers whatever its clients do not read.
 """
 
 from collections.abc import Mapping
@@ -21,23 +21,23 @@ from unisono._engine.services.service import ServiceContext
 
 
 class HeldGroups:
-    """One for a node."""
+    """The set of held groups, and the local clients that are paused because of them."""
 
     __slots__ = ("_behind", "_by_node", "_clients", "_context", "_own", "names")
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._behind: Mapping[ClientId, bytes] = {}
-        """Local clients that are behind, and their groups."""
+        """The lagging local clients and their groups."""
         self._own: frozenset[bytes] = frozenset()
-        """What this node said last."""
+        """The groups in which this node has lagging clients."""
         self._by_node: dict[NodeId, frozenset[bytes]] = {}
         self._clients: dict[ClientId, bytes] = {}
-        """Local clients that are held, and the group to which they send."""
+        """The paused local clients, and the group that each one sends to."""
         self.names: frozenset[bytes] = frozenset()
 
     def report(self, behind: Mapping[ClientId, bytes]) -> None:
-        """These clients are behind, members of these groups, and no others."""
+        """Replace the set of lagging local clients, and announce any change in their groups."""
         self._behind = behind
         self._release()
         own = frozenset(islice(sorted({*behind.values()}), HELD_GROUPS_MAX))
@@ -47,33 +47,33 @@ class HeldGroups:
                 self.tell()
 
     def tell(self) -> None:
-        """Say so to all nodes, this one included."""
+        """Multicast the groups that this node holds."""
         held = extension.encode_held(sorted(self._own))
         self._context.effects.append(Multicast(GROUP_EXTENSION, held))
 
     def learn(self, node: NodeId, names: frozenset[bytes]) -> None:
-        """What a node says."""
+        """Record the groups that `node` holds."""
         self._by_node[node] = names
         self._release()
 
     def begin(self) -> None:
-        """There is another ring: everybody who still has something to say says it again."""
+        """Clear all holds for a new ring. Nodes announce theirs again after synchronisation."""
         self._by_node.clear()
         self._release()
 
     def resumed(self) -> None:
-        """Messages flow again."""
+        """Announce this node's holds again after synchronisation."""
         if self._own:
             self.tell()
 
     def hold(self, client: ClientId, name: bytes) -> None:
-        """The client has sent to a group that is held."""
+        """Pause a client that has sent to a held group, unless it is lagging itself."""
         if client not in self._clients and client not in self._behind:
             self._clients[client] = name
             self._context.effects.append(HoldClient(client))
 
     def forget(self, client: ClientId) -> None:
-        """It is gone."""
+        """Remove a disconnected client."""
         self._clients.pop(client, None)
 
     def _release(self) -> None:

@@ -1,9 +1,10 @@
-"""Joinlists: what the other nodes say of their processes during one synchronisation.
+"""The join lists that nodes exchange during CPG synchronisation.
 
-Corosync:    corosync exec/cpg.c (joinlist_messages, my_old_member_list).
-Invariants:  lists count only between the beginning of the phase and its end or abort: those of an
-             aborted synchronisation never come back; who was lost in any configuration since the
-             last complete synchronisation is lost, even if it is back.
+Lists are accepted only while the phase is open, and those of an aborted phase are discarded. A node
+that was missing from any configuration since the last complete synchronisation counts as down, even
+if it has since returned.
+
+See joinlist_messages and my_old_member_list in Corosync's exec/cpg.c.
 """
 
 from unisono._base.ids import NodeId
@@ -12,36 +13,39 @@ from unisono._engine.limits import CPG_PROCESSES_MAX
 
 
 class Joinlists:
-    """Collects within one phase, and remembers across aborted ones who stayed."""
+    """The join lists of the current phase, and the nodes that survived any aborted phases."""
 
     __slots__ = ("_is_open", "_left", "_told", "old_members", "survivors")
 
     def __init__(self) -> None:
         self.old_members: frozenset[NodeId] = frozenset()
-        """Members of the last configuration whose synchronisation was complete."""
+        """The members at the last complete synchronisation."""
         self.survivors: frozenset[NodeId] = frozenset()
-        """Those of `old_members` that stayed with us in every configuration since."""
+        """The `old_members` that have been in every configuration since then."""
         self._told: dict[NodeId, set[Process]] = {}
         self._left: set[tuple[NodeId, Process]] = set()
-        """Leaves since the phase began: a list that was made before must not bring them back."""
+        """The leaves delivered in this phase. An older join list must not revive these processes.
+        """
         self._is_open = False
 
     @property
     def down(self) -> frozenset[NodeId]:
-        """Who left since the last complete synchronisation."""
+        """The nodes that have left since the last complete synchronisation."""
         return self.old_members - self.survivors
 
     def begin(self, survivors: frozenset[NodeId]) -> None:
-        """A regular configuration was installed."""
-        assert not self._is_open, "an abort or an end comes before the next configuration"
+        """Update the survivors for a new regular configuration."""
+        assert not self._is_open, (
+            "the previous phase must be finished or aborted before a new configuration"
+        )
         self.survivors &= survivors
 
     def open(self) -> None:
-        """The phase begins."""
+        """Start accepting join lists."""
         self._is_open = True
 
     def close(self) -> dict[NodeId, set[Process]]:
-        """The phase is over or aborted: what was told; the next one begins with nothing."""
+        """End the phase and return the collected processes, by node."""
         told = self._told
         self._told = {}
         self._left = set()
@@ -49,12 +53,12 @@ class Joinlists:
         return told
 
     def install(self, members: frozenset[NodeId]) -> None:
-        """The synchronisation is complete with these members."""
+        """Record the membership of a completed synchronisation."""
         self.old_members = members
         self.survivors = members
 
     def listed(self, origin: NodeId, processes: list[Process]) -> bool:
-        """A node's list; False when it is stale, or there are too many."""
+        """Add a node's join list. Return False if it is stale or exceeds the process limit."""
         count = sum(map(len, self._told.values())) + len(processes)
         if not self._is_open or count > CPG_PROCESSES_MAX:
             return False
@@ -63,13 +67,13 @@ class Joinlists:
         return True
 
     def joined(self, origin: NodeId, process: Process) -> None:
-        """A join was delivered; within the phase it adds to the node's list."""
+        """Add a process to its node's list if the phase is open."""
         if self._is_open:
             self._left.discard((origin, process))
             self._told.setdefault(origin, set()).add(process)
 
     def left(self, origin: NodeId, process: Process) -> None:
-        """A leave was delivered; within the phase it takes from the node's list."""
+        """Remove a process from its node's list if the phase is open."""
         if self._is_open:
             self._left.add((origin, process))
             self._told.get(origin, set()).discard(process)

@@ -1,8 +1,7 @@
-"""Member: one local client that is, was or wants to be in a group; and what such a client is told.
+"""The group membership state that libcpg and stream connections share.
 
-Corosync:    corosync exec/cpg.c (struct cpg_pd, enum cpd_state).
-Invariants:  one group a connection; a change is encoded once, however many clients hear of it.
-Must not:    decides about joins and leaves (cpg.service).
+A connection belongs to at most one group. Joins and leaves are decided in `cpg.service`. See struct
+cpg_pd and enum cpd_state in Corosync's exec/cpg.c.
 """
 
 from abc import ABC, abstractmethod
@@ -23,7 +22,7 @@ from unisono._engine.services.service import Connection, Service
 
 
 class MemberState(Enum):
-    """Where a connection stands; a leave that was delivered leads back to UNJOINED."""
+    """The join state of a connection. It returns to UNJOINED when its leave is delivered."""
 
     UNJOINED = "unjoined"
     JOIN_STARTED = "join started"
@@ -32,7 +31,7 @@ class MemberState(Enum):
 
 
 class GroupChange:
-    """A change of one group, encoded at most once in each form."""
+    """A change in a group's membership, encoded at most once per client protocol."""
 
     __slots__ = ("_confchg", "_group", "_joined", "_left", "_members", "_view")
 
@@ -45,7 +44,7 @@ class GroupChange:
         self._view: bytes | None = None
 
     def as_confchg(self) -> bytes:
-        """For libcpg: lists are cut at what its arrays hold."""
+        """Return the change as a libcpg CONFCHG event, with lists truncated to libcpg's limit."""
         if self._confchg is None:
             lists = (self._members, self._left, self._joined)
             cut = [part[:CPG_MEMBERS_MAX] for part in lists]
@@ -53,7 +52,11 @@ class GroupChange:
         return self._confchg
 
     def as_view(self, *, quorate: bool) -> bytes:
-        """For stream clients, who all hear of it at the same moment: with the same verdict."""
+        """Return the change as a VIEW frame.
+
+        The frame is cached, which is safe because all stream clients are notified together, with
+        the same value of `quorate`.
+        """
         if self._view is None:
             parts = (self._members, self._joined, self._left)
             lists = ([StreamMember(*one) for one in part] for part in parts)
@@ -62,7 +65,7 @@ class GroupChange:
 
 
 class LocalMember(Connection, ABC):
-    """The part of a client connection that concerns its group."""
+    """The base class of connections that can join a process group."""
 
     __slots__ = (
         "batches",
@@ -82,22 +85,24 @@ class LocalMember(Connection, ABC):
         self.pid = credentials.pid
         self.state = MemberState.UNJOINED
         self.name = b""
-        """The group, unless UNJOINED."""
+        """The group name, or empty while UNJOINED."""
         self.headers: McastHeaders | None = None
-        """Headers of the client's messages; None when it may not send."""
+        """The headers for the client's messages, or None if it may not send."""
         self.wants_rings = False
         self.batches: deque[Guarantee] = deque()
-        """Batches of ours that are not yet ordered; a leave must not overtake them."""
+        """The guarantees of the client's in-flight batches. A leave must not overtake these
+        batches.
+        """
         self.leave_reason: int | None = None
-        """The reason of a leave that waits for `batches`."""
+        """The reason code of a leave that is deferred until `batches` is empty."""
         self.is_gone = False
 
     def describe(self) -> str:
-        """Process and group."""
+        """Return the client's pid and group, for log messages."""
         return f"pid {self.pid}, group {self.name.decode('utf-8', 'backslashreplace') or 'none'}"
 
     def reset(self) -> None:
-        """The leave is delivered: the connection is as new, and may join any group."""
+        """Return to the UNJOINED state, in which the client may join any group."""
         self.state = MemberState.UNJOINED
         self.name = b""
         self.headers = None
@@ -105,20 +110,26 @@ class LocalMember(Connection, ABC):
 
     @abstractmethod
     def attach(self, group: Group) -> None:
-        """Messages of the group go to this client from now on."""
+        """Start delivering the group's messages to this client."""
 
     @abstractmethod
     def detach(self, group: Group) -> None:
-        """Messages of the group no longer go to this client."""
+        """Stop delivering the group's messages to this client."""
 
     @abstractmethod
     def group_changed(self, change: GroupChange) -> None:
-        """Tell the client of a change of its group."""
+        """Notify the client of a change in its group's membership."""
 
     @abstractmethod
     def ring_changed(self, *, joined: bool) -> None:
-        """Tell the client, if it wants to know, which ring there is; `joined`: after its join."""
+        """Notify the client of the current ring, if it has subscribed.
+
+        `joined` is True if the call follows the client's own join.
+        """
 
     @abstractmethod
     def tell_changes(self, quorate: bool | None) -> None:
-        """The verdict on quorum, and what waited for it; None: the ring broke before it came."""
+        """Send the notifications that were waiting for the quorum state.
+
+        `quorate` is None if the ring broke before the quorum state was known.
+        """

@@ -1,12 +1,12 @@
-"""CPG: process groups over the ring; joins, leaves and messages in one order at every node.
+"""The CPG service (id 2): totally ordered joins, leaves and messages for process groups.
 
-Interface:   service 2: procjoin, procleave, mcast, partial_mcast, joinlist, downlist; the requests
-             of libcpg, of which the IPC server serves those about zero-copy buffers.
-Corosync:    corosync exec/cpg.c.
-Invariants:  joinlists are the truth about other nodes' processes, whatever was known before them;
-             a join and a leave take effect when they are delivered, at every node alike;
-             a client joins as the process that the kernel says it is, and sends what is there.
-Must not:    stream frames (stream).
+Joins and leaves take effect on delivery, so every node applies them in the same order. After a
+membership change, the join lists are authoritative and replace whatever was known about other
+nodes' processes. A client can join only under the pid that the kernel reports for it, and cannot
+claim more payload than it has sent.
+
+This module handles libcpg's requests as in Corosync's exec/cpg.c. The IPC server manages zero-copy
+buffers, and the `stream` package handles Unisono's own protocol.
 """
 
 from collections import Counter
@@ -48,7 +48,7 @@ _Listed = tuple[bytes, NodeId, Pid]
 
 
 class Cpg(Service):
-    """The service; its `members` are the local clients of every kind."""
+    """The service that maintains process groups for both libcpg and stream clients."""
 
     id = ServiceId.CPG
     connection = CpgClient
@@ -58,19 +58,21 @@ class Cpg(Service):
         super().__init__(context)
         self.groups = Groups()
         self.members: dict[int, LocalMember] = {}
-        """Every CPG and stream connection, by client."""
+        """All libcpg and stream connections, by client id."""
         self._keyed: dict[tuple[bytes, Pid], LocalMember] = {}
-        """Local members from the request to join until the leave is delivered."""
+        """Local members by (group, pid), from the join request until the leave is delivered."""
         self._joinlists = Joinlists()
         self._leaves: list[bytes] = []
-        """Leaves that wait for the end of a synchronisation: what is sent during one overtakes all
-        that the ring has not sent before, and so would the leave overtake its own join."""
+        """Leaves deferred until synchronisation ends. Messages sent during synchronisation overtake
+        those already queued, so a leave could otherwise overtake its own join.
+        """
         self.held = HeldGroups(context)
-        """To which nobody may send at present."""
+        """The groups that are under back-pressure."""
         self._listed: Counter[int] = Counter()
-        """Processes that open iterations have still to tell, by uid."""
+        """The number of entries buffered in open iterations, by uid."""
         self.delivered = 0
-        """Messages of groups seen, whether or not a local member got them."""
+        """The number of group messages received from the ring, with or without a local recipient.
+        """
         self.requests = {
             Request.JOIN: Handler(self._on_join, Role.WRITE, Response.JOIN),
             Request.LEAVE: Handler(self._on_leave, Role.WRITE, Response.LEAVE),
@@ -98,18 +100,18 @@ class Cpg(Service):
         self.reports = {ReadersBehind: self._on_readers_behind}
 
     def connected(self, connection: LocalMember) -> None:
-        """A client may join."""
+        """Register a new connection."""
         self.members[connection.client] = connection
 
     def gone(self, connection: LocalMember) -> None:
-        """It leaves, if it had not, and does not ask for the rest of a list."""
+        """Remove the client from its group and release its iterations."""
         self.depart(connection)
         if isinstance(connection, CpgClient):
             listed = sum(map(len, connection.iterations.values()))
             self._listed[connection.credentials.uid] -= listed
 
     def status(self) -> "Status":
-        """Groups and their processes."""
+        """Return the members of each group and the names of the held groups."""
         groups: dict[str, list[GroupMember]] = {
             name.decode("utf-8", "backslashreplace"): [
                 {"node": member.node_id, "pid": member.pid} for member in group.members
@@ -122,8 +124,8 @@ class Cpg(Service):
     # -- joins and leaves of local clients ---------------------------------------------------------
 
     def join(self, member: LocalMember, name: bytes) -> CsError:
-        """Start to join; OK means that a change which contains the client follows."""
-        if member.is_gone:  # it has said FINALIZE, and speaks on
+        """Start a join. If this returns OK, the client will receive a view that includes it."""
+        if member.is_gone:  # a request after FINALIZE
             return CsError.BAD_HANDLE
         key = (name, member.pid)
         other = self._keyed.get(key)
@@ -145,7 +147,7 @@ class Cpg(Service):
         return CsError.OK
 
     def leave(self, member: LocalMember) -> CsError:
-        """Start to leave; OK means that a change which shows the leave follows."""
+        """Start a leave. If this returns OK, the client will receive a view that shows it leaving."""
         if member.state is MemberState.JOIN_STARTED:
             return CsError.BUSY
         if member.state is not MemberState.JOINED:
@@ -154,7 +156,7 @@ class Cpg(Service):
         return CsError.OK
 
     def depart(self, member: LocalMember) -> None:
-        """The client is gone without a leave, or says that it goes."""
+        """Remove a client that has disconnected or finalised, leaving its group if necessary."""
         if member.is_gone:
             return
         member.is_gone = True
@@ -182,10 +184,10 @@ class Cpg(Service):
         else:
             self._leaves.append(leave)
 
-    # -- requests of libcpg ------------------------------------------------------------------------
+    # -- libcpg requests ---------------------------------------------------------------------------
 
     def _on_send(self, client: CpgClient, message: memoryview) -> None:
-        # Every message passes here; Corosync answers none.
+        # Hot path. As in Corosync, this request has no reply.
         guarantee, payload = ipc.decode_mcast(message)
         headers = client.headers
         if headers is not None:
@@ -197,7 +199,7 @@ class Cpg(Service):
                 self.held.hold(client.client, client.name)
 
     def _on_zc_send(self, client: CpgClient, message: memoryview) -> bytes:
-        """A message that waited in a buffer of the client; unlike others it is answered."""
+        """Send a message from a zero-copy buffer. Unlike an ordinary send, this has a reply."""
         guarantee, payload = ipc.decode_zc_send(message)
         if client.headers is None:
             return encode_status(Response.MCAST, CsError.NOT_EXIST)
@@ -299,21 +301,21 @@ class Cpg(Service):
         error = CsError.OK if found is not None else CsError.LIBRARY
         return encode_status(Response.ITERATION_FINALIZE, error)
 
-    # -- batches on their way (stream) -------------------------------------------------------------
+    # -- in-flight stream batches ------------------------------------------------------------------
 
     def local(self, name: bytes, pid: Pid) -> LocalMember | None:
-        """The local client behind a member of this node, from its join to its last word."""
+        """Return the local client that is joining, in or leaving a group, or None."""
         return self._keyed.get((name, pid))
 
     def batch_ordered(self, member: LocalMember) -> None:
-        """A batch of the client is ordered, and taken off its list; a leave may have waited."""
+        """Send the client's deferred leave once its last batch has been ordered."""
         if member.leave_reason is not None and not member.batches:
             self._send_leave(member, member.leave_reason)
 
     # -- joins and leaves on the ring --------------------------------------------------------------
 
     def on_procjoin(self, event: Delivered) -> None:
-        """A process joined. WireError."""
+        """Add a process to its group and notify the local members."""
         origin, change = event.origin, wire.decode_process(event.payload)
         name, pid = change.name, change.pid
         self._joinlists.joined(origin, wire.Process(name, pid))
@@ -331,7 +333,7 @@ class Cpg(Service):
             own.ring_changed(joined=True)
 
     def on_procleave(self, event: Delivered) -> None:
-        """A process left, or its connection died. WireError."""
+        """Remove a process that left or disconnected, and notify the local members."""
         origin, change = event.origin, wire.decode_process(event.payload)
         self._joinlists.left(origin, wire.Process(change.name, change.pid))
         own = self._own(origin, change.name, change.pid, MemberState.LEAVE_STARTED)
@@ -345,7 +347,7 @@ class Cpg(Service):
             own.reset()
 
     def _own(self, origin: NodeId, name: bytes, pid: Pid, state: MemberState) -> LocalMember | None:
-        """The local client that waits in `state` for this delivery."""
+        """Return the local client that this message is about, provided that it is in `state`."""
         if origin != self.context.node_id:
             return None
         own = self._keyed.get((name, pid))
@@ -361,7 +363,7 @@ class Cpg(Service):
     # -- messages ----------------------------------------------------------------------------------
 
     def on_mcast(self, event: Delivered) -> None:
-        """A message, for local members if the sender's node has a member. WireError."""
+        """Deliver a message to local members, unless the sender's node has no member in the group."""
         origin = event.origin
         field, pid, payload = wire.decode_mcast(event.payload)
         group = self.groups.by_field.get(field) or self.groups.find_field(field)
@@ -377,7 +379,7 @@ class Cpg(Service):
     def deliver_libcpg(
         self, group: Group, origin: NodeId, pid: Pid, payload: bytes | memoryview
     ) -> None:
-        """One message to the group's libcpg members, one list of pieces for all."""
+        """Deliver a message to the group's libcpg clients, sharing the buffers among them."""
         effects = self.context.effects
         pieces: list[Buffer] = [group.headers.header(origin, pid, len(payload)), payload]
         for client in group.libcpg:
@@ -393,7 +395,7 @@ class Cpg(Service):
             self.context.effects.append(Notify(client, pieces))
 
     def on_partial_mcast(self, event: Delivered) -> None:
-        """A fragment: libcpg members get it as it is, stream ones the whole. WireError."""
+        """Forward a fragment to libcpg clients, and reassemble the message for stream clients."""
         origin, partial = event.origin, wire.decode_partial_mcast(event.payload)
         group = self.groups.find_field(partial.name_field)
         self.delivered += 1
@@ -413,7 +415,7 @@ class Cpg(Service):
                 self._deliver_to_stream(group, origin, partial.pid, whole)
 
     def deliver_partial(self, group: Group, origin: NodeId, partial: wire.PartialMcast) -> None:
-        """One fragment to the group's libcpg members."""
+        """Deliver a fragment to the group's libcpg clients."""
         head = ipc.partial_deliver_header(
             ipc.encode_name(group.name),
             origin,
@@ -425,47 +427,47 @@ class Cpg(Service):
         for client in group.libcpg:
             self.context.effects.append(Notify(client, [head, partial.payload]))
 
-    # -- members that are behind -------------------------------------------------------------------
+    # -- back-pressure -----------------------------------------------------------------------------
 
     def _on_readers_behind(self, report: ReadersBehind) -> None:
         members = (self.members.get(client) for client in sorted(report.clients))
         self.held.report({one.client: one.name for one in members if one is not None and one.name})
 
     def on_held(self, event: Delivered) -> None:
-        """The groups in which members of another node, or of this one, are behind. WireError."""
+        """Record the groups in which the sending node has lagging clients."""
         self.held.learn(event.origin, extension.decode_held(event.payload))
 
     # -- synchronisation ---------------------------------------------------------------------------
 
     def on_joinlist(self, event: Delivered) -> None:
-        """The processes of another node; outside the phase it is stale. WireError."""
+        """Record a node's join list, or log it as stale if it arrives outside the CPG phase."""
         processes = wire.decode_joinlist(event.payload)
         if not self._joinlists.listed(event.origin, processes):
             self.context.on_log(LogEvent.JOINLIST_STALE, event.origin)
 
     def on_downlist(self, event: Delivered) -> None:
-        """What another node believes left: every node knows that by itself. WireError."""
+        """Validate and ignore a down list, since each node works out for itself which nodes left."""
         wire.decode_downlist(event.payload)
 
     def quorum_known(self) -> None:
-        """Members hear of the verdict, and of the changes that waited for it."""
+        """Send clients the quorum state and the views that were waiting for it."""
         for member in self.members.values():
             member.tell_changes(self.context.is_quorate)
 
     def resumed(self) -> None:
-        """Send the leaves that waited."""
+        """Send the deferred leaves and announce held groups."""
         for leave in self._leaves:
             self.context.multicast(leave)
         self._leaves = []
         self.held.resumed()
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Remember who stayed with us."""
+        """Clear the holds and record which nodes survived the change."""
         self.held.begin()
         self._joinlists.begin(survivors)
 
     def sync_process(self) -> None:
-        """Tell who left, and which processes are here."""
+        """Multicast this node's down list and join list."""
         down = sorted(self._joinlists.down)
         self.context.multicast(wire.encode_downlist(len(self._joinlists.old_members), down))
         self._joinlists.open()
@@ -479,13 +481,16 @@ class Cpg(Service):
             self.context.multicast(wire.encode_joinlist(processes))
 
     def sync_abort(self) -> None:
-        """Forget the joinlists of the configuration that is no more."""
+        """Discard the collected join lists and flush deferred views."""
         self._joinlists.close()
         for member in self.members.values():
-            member.tell_changes(None)  # nobody knows whether that ring was quorate
+            member.tell_changes(None)  # that ring's quorum state is unknown
 
     def sync_activate(self) -> None:
-        """Node-downs, node-ups, process-downs, then the ring, to local members in this order."""
+        """Apply the join lists and notify local clients.
+
+        Clients see failed nodes first, then new nodes, then dead processes, and finally the ring.
+        """
         members = frozenset(self.context.members)
         told = self._joinlists.close()
         self._remove_downs(members)

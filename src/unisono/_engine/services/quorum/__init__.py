@@ -1,4 +1,4 @@
-"""QUORUM: whether this partition is quorate, for those who ask and those who track it."""
+"""The quorum service, through which clients query and track the quorum state."""
 
 from unisono._engine.services.quorum.service import Quorum
 

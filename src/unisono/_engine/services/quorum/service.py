@@ -1,8 +1,8 @@
-"""QUORUM: tells local clients whether this partition is quorate, and who is in it.
+"""The service behind libquorum, which reports the quorum state and membership to clients.
 
-Interface:   requests 0-4 and events 3, 6, 7 of the quorum service; on the ring only barriers.
-Corosync:    corosync exec/vsf_quorum.c.
-Invariants:  without a provider the partition is always quorate and the type is "free".
+Without a quorum provider, the partition is always quorate and the quorum type is "free". The
+service sends no ring messages of its own, but has a synchronisation phase. See Corosync's
+exec/vsf_quorum.c.
 """
 
 from typing import Final
@@ -22,11 +22,11 @@ _VERDICTS: Final = {
     True: "This node is within the primary component and will provide service.",
     False: "This node is within the non-primary component and will NOT provide any services.",
 }
-"""Corosync's own lines: monitoring looks for them in logs."""
+"""Corosync's exact log lines, which monitoring tools search for."""
 
 
 class QuorumClient(Connection):
-    """One connection."""
+    """A libquorum connection."""
 
     __slots__ = ("model", "tracks")
 
@@ -37,7 +37,7 @@ class QuorumClient(Connection):
 
 
 class Quorum(Service):
-    """The service: the verdict, the membership, and who tracks them."""
+    """The service that publishes the provider's quorum state and the membership."""
 
     id = ServiceId.QUORUM
     connection = QuorumClient
@@ -48,12 +48,13 @@ class Quorum(Service):
         self.clients: dict[ClientId, QuorumClient] = {}
         self.provided = context.settings.quorum.votequorum
         self.members: tuple[NodeId, ...] = ()
-        """Members of the last configuration that was agreed upon."""
+        """The members of the last synchronised configuration."""
         self._judged: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
-        """The ring that the verdict is about, and its members: while another one forms, clients who
-        ask hear of this one."""
+        """The ring and members that the quorum state applies to. Clients see these until the next
+        ring has a quorum state of its own.
+        """
         self._stayed: frozenset[NodeId] = frozenset()
-        """Those of them that were with this node in every configuration since."""
+        """The `members` that have been in every configuration since the last synchronisation."""
         self.requests = {
             Request.GETQUORATE: Handler(self._on_getquorate),
             Request.TRACKSTART: Handler(self._on_trackstart),
@@ -65,19 +66,19 @@ class Quorum(Service):
 
     @property
     def type(self) -> int:
-        """Type of the provider."""
+        """The quorum type reported to clients: TYPE_SET with a provider, otherwise TYPE_FREE."""
         return ipc.TYPE_SET if self.provided else ipc.TYPE_FREE
 
     def connected(self, connection: QuorumClient) -> None:
-        """A client may track."""
+        """Register a new connection."""
         self.clients[connection.client] = connection
 
     def gone(self, connection: QuorumClient) -> None:
-        """It tracks no more."""
+        """Unregister a closed connection."""
         del self.clients[connection.client]
 
     def set_quorate(self, quorate: bool) -> None:
-        """The provider's verdict; every tracker hears of it, and the log when it is another."""
+        """Publish the provider's quorum state to all trackers, and log it if it has changed."""
         self._judged = self.context.ring, self.members
         self._take_verdict(quorate)
 
@@ -89,25 +90,26 @@ class Quorum(Service):
         for client in self.clients.values():
             if client.tracks:
                 self._tell_quorum(client)
-        if context.is_agreed:  # else they all hear of it then
+        if context.is_agreed:  # otherwise they are notified when synchronisation ends
             for service in context.services:
                 service.quorum_known()
 
     def _on_ring_lost(self, _report: RingLost) -> None:
-        """Others may be quorate by now: so is nobody here, until the services agree once more."""
+        """Give up quorum until the next synchronisation, as another partition may have it by now."""
         if self.provided and self.context.is_quorate:
             self._take_verdict(False)
 
     # -- synchronisation ---------------------------------------------------------------------------
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Whoever was away is another daemon now, or knows nothing of what happened here."""
+        """Treat absent nodes as having left, since they have restarted or missed events."""
         self._stayed &= survivors
 
     def sync_activate(self) -> None:
-        """The new membership, for trackers; without a provider that is the verdict as well.
+        """Notify trackers of the new membership, and declare quorum if there is no provider.
 
-        A node that went and came since the last one has both left and joined.
+        A node that has left and returned since the last notification is listed as both left and
+        joined.
         """
         members = self.context.members
         joined = tuple(node for node in members if node not in self._stayed)
@@ -137,7 +139,7 @@ class Quorum(Service):
 
     def _on_trackstart(self, client: QuorumClient, message: memoryview) -> bytes:
         flags = ipc.decode_trackstart(message)
-        # The events of the current state come before the answer, even when that is a refusal.
+        # The current state is sent before the reply, even if the request fails.
         if flags & (ipc.TRACK_CURRENT | ipc.TRACK_CHANGES):
             if client.model:
                 self._tell_nodes(client, (), ())
@@ -153,7 +155,7 @@ class Quorum(Service):
         return encode_status(Response.TRACKSTOP, CsError.OK)
 
     def _tell_quorum(self, client: QuorumClient) -> None:
-        """The event of the connection's model: the verdict, and the ring that it is about."""
+        """Send the quorum state and its ring, in the format of the client's API model."""
         ring, members = self._judged
         if client.model:
             event = ipc.encode_v1_quorum(self.context.is_quorate, ring, members)
@@ -164,7 +166,7 @@ class Quorum(Service):
     def _tell_nodes(
         self, client: QuorumClient, joined: tuple[NodeId, ...], left: tuple[NodeId, ...]
     ) -> None:
-        """The membership event of model 1."""
+        """Send a node list event (API model 1 only)."""
         context = self.context
         event = ipc.encode_v1_nodelist(context.ring, context.members, joined, left)
         self.context.notify(client.client, event)

@@ -1,4 +1,4 @@
-"""Our own clients, with batches, on the same groups as those of libcpg."""
+"""The stream service: Unisono's batched client protocol, sharing process groups with libcpg."""
 
 from unisono._engine.services.stream.service import Stream
 

@@ -1,6 +1,7 @@
-"""Stream clients: what is kept of one connection of our own library, and what it is told.
+"""Per-connection state of stream clients.
 
-Invariants:  a view is told together with the verdict on quorum that holds for it.
+Each view is sent together with the quorum state that applies to it, so views are deferred while the
+services synchronise.
 """
 
 from unisono._base.ids import ClientId
@@ -12,48 +13,48 @@ from unisono._engine.services.service import Service
 
 
 class StreamClient(LocalMember):
-    """One stream connection."""
+    """A connection that speaks the stream protocol."""
 
     __slots__ = ("_told_quorate", "_untold", "group")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
         self.group: Group | None = None
-        """Whose messages it gets."""
+        """The group whose messages the client receives, or None."""
         self._untold: list[GroupChange | bytes] = []
-        """Changes of the group, and RING frames, that wait for the verdict on quorum."""
+        """The group changes and RING frames that are waiting for the quorum state."""
         self._told_quorate: bool | None = None
-        """The verdict that the client heard last."""
+        """The quorum state that was last sent to the client."""
 
     def attach(self, group: Group) -> None:
-        """Deliveries as BATCH frames."""
+        """Start delivering the group's messages as BATCH frames."""
         group.stream.append(self.client)
         self.group = group
 
     def detach(self, group: Group) -> None:
-        """No more of them."""
+        """Stop delivering the group's messages."""
         if self.client in group.stream:
             group.stream.remove(self.client)
         self.group = None
 
     def group_changed(self, change: GroupChange) -> None:
-        """A VIEW frame; after a change of the ring, once it is known whether it is quorate."""
+        """Send a VIEW frame as soon as the quorum state is known."""
         self._tell(change)
 
     def ring_changed(self, *, joined: bool) -> None:
-        """A RING frame, to who asked for it and is in its group."""
+        """Send a RING frame if the client subscribed to them when it joined."""
         del joined
         if self.wants_rings:
             self._tell(stream.encode_ring(self.context.ring, self.context.members))
 
     def _tell(self, change: GroupChange | bytes) -> None:
         self._untold.append(change)
-        # What the broken ring left is in one order with its messages, which do not wait.
+        # Transitional changes must stay in order with messages, which are never deferred.
         if self.context.is_agreed or self.context.is_transitional:
             self.tell_changes(self.context.is_quorate)
 
     def tell_changes(self, quorate: bool | None) -> None:
-        """VIEW and RING frames; a VIEW without a change if only the verdict is another."""
+        """Send the deferred frames, adding an unchanged VIEW if only the quorum state has changed."""
         changes, self._untold = self._untold, []
         group = self.group
         is_news = quorate is not None and quorate is not self._told_quorate

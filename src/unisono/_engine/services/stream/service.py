@@ -1,9 +1,10 @@
-"""Stream clients: our own protocol with batches, on the same groups as libcpg's clients.
+"""The service for clients that speak Unisono's batched stream protocol.
 
-Interface:   wire.stream_protocol; the group "unisono" on the ring (wire.service.extension).
-Corosync:    corosync exec/cpg.c, for the meaning.
-Invariants:  a batch is not looked into as long as every member of the ring is Unisono; all ignore
-             one that was ordered on any other ring, and its sender sends the messages as CPG.
+While all members run Unisono, a batch crosses the ring as one opaque message. If a batch is ordered
+on any other ring, all nodes ignore it and the sender resends its contents as CPG messages. Group
+semantics are those of Corosync's exec/cpg.c.
+
+The formats are defined in `wire.stream_protocol` and `wire.service.extension`.
 """
 
 from collections.abc import Callable
@@ -36,14 +37,14 @@ if TYPE_CHECKING:
     from unisono._base.status import Status
 
 _BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - HEADER_BYTES) // WORD_BYTES
-"""More do not fit the largest batch, however short they are."""
+"""The largest number of messages that fit in a batch, even if all are empty."""
 _KEYS_REFUSED: Final = b'{"text":"only root and the daemon\'s own user may change keys"}'
 _Query: TypeAlias = Callable[[StreamClient, stream.Query], bytes | None]
-"""Gives the answer, if that is known at once."""
+"""A query handler. It returns the response body, or None if the response is deferred."""
 
 
 class Stream(Service):
-    """The service, and the batches of this node that are on their way."""
+    """The service that handles stream clients and tracks this node's in-flight batches."""
 
     id = ServiceId.STREAM
     header = stream.KIND_HEADER
@@ -54,11 +55,11 @@ class Stream(Service):
         self._cpg = context.find(Cpg)
         self._reload = context.find(Cfg).reload
         self.in_flight = 0
-        """Own batches that are not yet ordered."""
+        """The number of this node's batches that have not been ordered yet."""
         self.delivered = 0
-        """Batches of groups seen."""
+        """The number of batches received from the ring."""
         self.requests = {stream.Kind.HELLO: Handler(self._on_hello)}
-        """Until a client has said who it is."""
+        """The requests allowed before the handshake."""
         self._greeted = self.requests | {
             stream.Kind.SEND: Handler(self._on_send, Role.WRITE),
             stream.Kind.JOIN: Handler(self._on_join, Role.WRITE),
@@ -78,38 +79,38 @@ class Stream(Service):
         }
 
     def connected(self, connection: StreamClient) -> None:
-        """A client may join once it has said HELLO."""
+        """Register the connection with the CPG service."""
         self._cpg.connected(connection)
 
     def gone(self, connection: StreamClient) -> None:
-        """It leaves, if it had not."""
+        """Remove the client from its group."""
         self._cpg.gone(connection)
 
     def refuse(self, connection: Connection, ident: int) -> Buffer:
-        """No answer would be understood. WireError."""
+        """Disconnect the client by raising WireError, as the protocol has no generic error reply."""
         if stream.Kind.SEND not in connection.handlers:
-            raise WireError("the first frame must be HELLO")
-        raise WireError(f"a client sent a frame of kind {ident}")
+            raise WireError(f"the first frame must be HELLO, got frame kind {ident}")
+        raise WireError(f"unexpected frame kind {ident} from client")
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Keys are for the members."""
+        """Report the new membership to the keyring."""
         if self.context.has_keyring:
             self.context.effects.append(KeyringView(self.context.members))
 
     def quorum_known(self) -> None:
-        """Batches that were queued on an all-Unisono ring may have to be sent again first."""
+        """Pause clients on a mixed ring until the in-flight batches have been resent."""
         self.context.holds_clients = self.in_flight > 0 and not self.context.all_unisono
 
     def status(self) -> "Status":
-        """Messages of either kind."""
+        """Return the numbers of CPG messages and batches received."""
         return {"messages": {"cpg": self._cpg.delivered, "batches": self.delivered}}
 
-    # -- out ---------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     def relay(
         self, connection: StreamClient, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
-        """A SEND while none of the client's is on its way: ordered, and delivered here, at once."""
+        """Order and locally deliver a SEND in one step, if the client has no batch in flight."""
         batch = stream.split_send(message)
         group = connection.group
         context = self.context
@@ -136,7 +137,7 @@ class Stream(Service):
         return effects
 
     def _on_send(self, client: StreamClient, frame: memoryview) -> None:
-        # Every batch of a client passes here, whole or as CPG messages.
+        # Hot path: send the batch whole, or as separate CPG messages on a mixed ring.
         sent = stream.decode_send(frame)
         if client.headers is None:
             return
@@ -144,8 +145,8 @@ class Stream(Service):
         guarantee = Guarantee.SAFE if sent.safe else Guarantee.AGREED
         count = count_batch(batch)
         if count > _BATCH_MESSAGES_MAX:
-            # Each message may have to leave alone: no client makes too many at once.
-            raise WireError(f"batch of {count} messages")
+            # Each message may have to be sent separately, so limit the work per request.
+            raise WireError(f"too many messages in batch: {count} (maximum {_BATCH_MESSAGES_MAX})")
         if not self.context.all_unisono:
             self._send_cpg(client.headers, decode_batch(batch), guarantee)
         elif count:
@@ -168,16 +169,18 @@ class Stream(Service):
                 head = headers.partial_header(length, len(piece), fragment)
                 self.context.multicast(head + piece, guarantee)
 
-    # -- in ----------------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     def on_keyring(self, event: Delivered) -> None:
-        """A message about authkeys, for those who hold them. WireError."""
+        """Forward a key management message to the keyring, if there is one."""
         if self.context.has_keyring:
             body = bytes(ring.decode_body(event.payload))
             self.context.effects.append(KeyringDelivered(event.origin, body))
 
     def on_batch(self, event: Delivered) -> None:
-        """A batch, for local members if the sender's node has a member. WireError."""
+        """Deliver a batch to local members, unless it was ordered on a mixed or unsynchronised
+        ring.
+        """
         message = ring.decode_batch(event.payload)
         is_valid = event.ring == self.context.all_unisono_ring
         if event.origin == self.context.node_id:
@@ -188,7 +191,7 @@ class Stream(Service):
             self.context.on_log(LogEvent.BATCH_STALE, event.origin, message.pid)
 
     def _settle(self, message: ring.Batch, is_valid: bool) -> None:
-        """An own batch is ordered; when the ring had a Corosync member by then, send it again."""
+        """Retire one of this node's batches, resending it as CPG messages if it is not valid."""
         member = self._cpg.local(message.name, message.pid)
         if member is None or not member.batches:
             return
@@ -236,7 +239,9 @@ class Stream(Service):
     def _on_hello(self, client: StreamClient, frame: memoryview) -> bytes:
         hello = stream.decode_hello(frame)
         if hello.version != stream.VERSION:
-            raise WireError(f"stream protocol version {hello.version} is not {stream.VERSION}")
+            raise WireError(
+                f"unsupported stream protocol version {hello.version}: expected {stream.VERSION}"
+            )
         client.offer(self._greeted)
         return stream.encode_welcome(self.context.node_id, client.pid, self.context.ring)
 
@@ -252,7 +257,7 @@ class Stream(Service):
         return stream.encode_reply(stream.Kind.LEAVE, self._cpg.leave(client))
 
     def _on_keyring(self, client: StreamClient, frame: memoryview) -> bytes | None:
-        """Those who hold the keys answer."""
+        """Check a keyring request's permissions and forward it to the keyring, which replies."""
         asked = stream.decode_keyring(frame)
         if not self.context.has_keyring:
             return stream.encode_answer(asked.request, b"", CsError.NOT_SUPPORTED)
@@ -281,7 +286,7 @@ class Stream(Service):
         return None if body is None else stream.encode_answer(query.request, body)
 
     def _on_status(self, _client: StreamClient, _query: stream.Query) -> bytes:
-        """With as many groups as fit into the answer."""
+        """Return the status as JSON, omitting groups until it fits in one response."""
         status = self.context.status()
         body, groups = _encode(status), status["groups"]
         shown = len(groups)
@@ -299,7 +304,7 @@ class Stream(Service):
         return stream.view_body([stream.Member(*one) for one in members])
 
     def dumped(self, connection: StreamClient, report: DumpReport) -> None:
-        """The answer to a DUMP query."""
+        """Send the response to a DUMP query."""
         answer = stream.encode_answer(report.request, report.text, report.error)
         self.context.reply(connection.client, answer)
 
@@ -310,7 +315,7 @@ class Stream(Service):
     def _on_reload(self, client: StreamClient, query: stream.Query) -> None:
         def answer(error: CsError, outcome: dict[str, Any]) -> None:
             body = dumps(outcome).encode()
-            if len(body) > stream.ANSWER_BYTES_MAX:  # what very many nodes say is in their logs
+            if len(body) > stream.ANSWER_BYTES_MAX:  # too many reports; each node logs its own
                 body = dumps({**outcome, "nodes": {}}).encode()
             self.context.reply(client.client, stream.encode_answer(query.request, body, error))
 
@@ -322,7 +327,7 @@ def _encode(status: "Status") -> bytes:
 
 
 def _fragments(payload: memoryview) -> list[tuple[Fragment, memoryview]]:
-    """Pieces of at most CPG_ATOMIC_BYTES_MAX of a payload that is longer than that."""
+    """Split a payload that exceeds CPG_ATOMIC_BYTES_MAX into fragments of at most that size."""
     step: Final = CPG_ATOMIC_BYTES_MAX
     pieces = [payload[at : at + step] for at in range(0, len(payload), step)]
     kinds = [Fragment.FIRST] + [Fragment.CONTINUED] * (len(pieces) - 2) + [Fragment.LAST]

@@ -1,7 +1,7 @@
-"""VOTEQUORUM: votes of the nodes, and the quorum.
+"""The votequorum service, which decides whether a partition is quorate by counting votes.
 
-Interface:   the service; below it `state` (votes and verdicts of one node), `calculation`, `device`
-             (quorum device), `orders` and `trackers` (requests of local clients).
+`state` tracks the votes, `calculation` holds the quorum rules and `device` models the quorum
+device. `commands` and `trackers` serve local clients, and `service` ties them to the ring.
 """
 
 from unisono._engine.services.votequorum.service import PREFIX, Votequorum

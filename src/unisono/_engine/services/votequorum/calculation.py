@@ -1,8 +1,7 @@
-"""Calculation: how many votes a partition needs, and when fewer are enough.
+"""The rules that decide whether a partition is quorate.
 
-Interface:   `majority`; `Count.judge` to `Verdict`, with the reason in words; `wins_tie`.
-Corosync:    corosync exec/votequorum.c, calculate_quorum and are_we_quorate; votequorum(5).
-Invariants:  two partitions without a common node are never both quorate by the votes alone.
+By simple majority alone, two disjoint partitions are never both quorate. See votequorum(5), and
+calculate_quorum and are_we_quorate in Corosync's exec/votequorum.c.
 """
 
 from collections.abc import Collection, Mapping
@@ -13,12 +12,12 @@ from unisono._base.ids import NodeId
 
 
 def majority(votes: int) -> int:
-    """The smallest number that is more than half of `votes`."""
+    """Return the smallest number of votes that is more than half of `votes`."""
     return votes // 2 + 1
 
 
 class Verdict(NamedTuple):
-    """Whether a partition is quorate, with how many votes it would be, and why."""
+    """The result of a quorum calculation: the outcome, the votes required and an explanation."""
 
     quorate: bool
     quorum: int
@@ -27,23 +26,23 @@ class Verdict(NamedTuple):
 
 @event
 class Count:
-    """One partition as a member sees it."""
+    """The inputs to the quorum calculation for one partition."""
 
     total: int
-    """Votes that are present."""
+    """The votes present in the partition."""
     expected: int
-    """Votes of the whole cluster; never less than `total`."""
+    """The votes of the whole cluster, never less than `total`."""
     is_pair: bool = False
-    """One node of two is enough (two_node)."""
+    """Whether one of two nodes is enough (two_node)."""
     waits: bool = False
-    """Nobody here was quorate before, and all votes have to be present (wait_for_all)."""
+    """Whether all votes must be present because no member was quorate before (wait_for_all)."""
     has_tie_breaker: bool = False
-    """Half of the votes is enough (auto_tie_breaker)."""
+    """Whether exactly half of the votes is enough (auto_tie_breaker)."""
     has_master: bool = False
-    """A member with the vote of the quorum device decides for all (master_wins)."""
+    """Whether a member with the quorum device's vote makes the partition quorate (master_wins)."""
 
     def judge(self) -> Verdict:
-        """The verdict."""
+        """Decide whether the partition is quorate."""
         total, expected = self.total, self.expected
         quorum = 1 if self.is_pair else majority(expected)
         votes = f"{total} of {expected} votes present"
@@ -66,10 +65,10 @@ def wins_tie(
     expected: int,
     breaker: str | tuple[NodeId, ...],
 ) -> bool:
-    """Whether `left`, who stayed together of the quorate partition `before`, win with half.
+    """Return True if `survivors` have half of the votes and the tie-breaker node.
 
-    `before` has the votes of its members. The others must not have the majority, as they could
-    with an odd number of votes.
+    `previous` maps the members of the last quorate partition to their votes. The other side must
+    not have a majority, which is possible if the number of votes is odd.
     """
     present = sum(before[node] for node in left)
     others = sum(before.values()) - present
@@ -87,5 +86,5 @@ def _has_breaker(
         return min(before) in left
     if breaker == "highest":
         return max(before) in left
-    # Of a list the first that was there decides: one that was not can be on no side.
+    # The first listed node that was a member decides; any other node is on neither side.
     return next((node in left for node in breaker if node in before), False)

@@ -1,9 +1,8 @@
-"""The quorum device of this node: a local program that polls, and votes or does not.
+"""The state of the local quorum device, a client that polls the daemon to cast its vote.
 
-Interface:   `register`, `poll`, `unregister` for its requests; `ring_changed`, `expire` for time.
-Corosync:    corosync exec/votequorum.c, message_handler_req_lib_votequorum_qdevice_*;
-             corosync-qdevice(8).
-Invariants:  its vote counts from a poll that names the present ring until no other came in time.
+The vote counts from a poll that names the current ring until the next poll is overdue. See
+corosync-qdevice(8) and message_handler_req_lib_votequorum_qdevice_* in Corosync's
+exec/votequorum.c.
 """
 
 from typing import Final
@@ -19,7 +18,7 @@ MASTER_WINS: Final = int(NodeFlag.QDEVICE_MASTER_WINS)
 
 
 class QuorumDevice:
-    """What is known of it; `flags` are those of this node's nodeinfo."""
+    """The local quorum device. Its `flags` are included in this node's nodeinfo messages."""
 
     __slots__ = ("_settings", "due", "flags", "is_awaited", "name", "votes")
 
@@ -27,16 +26,16 @@ class QuorumDevice:
         self._settings = settings
         self.votes = settings.device_votes
         self.name = b""
-        """The same on all nodes, from the first that registered on."""
+        """The cluster-wide device name, set by the first registration."""
         self.flags = 0
         self.due: Nanos | None = None
-        """When it counts as silent."""
+        """The deadline for the next poll, or None."""
         self.is_awaited = False
-        """Whether a membership change waits for its poll."""
+        """Whether synchronisation is waiting for the device to poll."""
 
     @property
     def is_allowed(self) -> bool:
-        """Whether no option in force excludes one; it may come before its votes are configured."""
+        """Whether the quorum options permit a device. It may register before it is given votes."""
         settings = self._settings
         return not (
             settings.two_node
@@ -47,12 +46,12 @@ class QuorumDevice:
 
     @property
     def votes_cast(self) -> int:
-        """The votes that it adds to those of the nodes here."""
+        """The votes that the device currently adds to this partition."""
         return self.votes if self.flags & CASTS_VOTE else 0
 
     @property
     def standing(self) -> str:
-        """What it does, in a word: for people."""
+        """The state shown in `unisono status`: absent, silent, votes or abstains."""
         if not self.flags & REGISTERED:
             return "absent"
         if not self.flags & ALIVE:
@@ -60,7 +59,7 @@ class QuorumDevice:
         return "votes" if self.flags & CASTS_VOTE else "abstains"
 
     def reconfigure(self, settings: QuorumSettings) -> None:
-        """Other settings hold."""
+        """Apply new settings, and unregister the device if they no longer permit one."""
         if settings.device_votes != self._settings.device_votes:
             self.votes = settings.device_votes
         self._settings = settings
@@ -68,30 +67,30 @@ class QuorumDevice:
             self.unregister()
 
     def register(self, name: bytes) -> None:
-        """The program is there."""
+        """Mark the device as registered, keeping any name that the cluster already uses."""
         self.name = self.name or name
         self.flags |= REGISTERED
 
     def unregister(self) -> None:
-        """It is gone on purpose."""
+        """Mark the device as unregistered and withdraw its vote."""
         self.flags = 0
         self.due = None
         self.is_awaited = False
 
     def poll(self, now: Nanos, *, casts_vote: bool) -> None:
-        """It is alive, knows the present ring, and votes or not."""
+        """Record a poll for the current ring and restart the timeout."""
         self.flags = self.flags & ~CASTS_VOTE | ALIVE | (CASTS_VOTE if casts_vote else 0)
         self.due = Nanos(now + self._settings.device_timeout_ns)
         self.is_awaited = False
 
     def ring_changed(self, now: Nanos) -> None:
-        """Its vote was for a ring that is no more: the next poll decides."""
+        """Wait for a live device to poll again, since its vote applied to the previous ring."""
         if self.flags & ALIVE:
             self.due = Nanos(now + self._settings.device_sync_timeout_ns)
             self.is_awaited = True
 
     def expire(self) -> None:
-        """No poll came in time."""
+        """Withdraw the vote of a device that has not polled in time."""
         self.flags &= ~(ALIVE | CASTS_VOTE)
         self.due = None
         self.is_awaited = False

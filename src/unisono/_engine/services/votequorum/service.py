@@ -1,10 +1,9 @@
-"""VOTEQUORUM: who has how many votes, and whether this partition has the quorum.
+"""The votequorum service (id 5): vote exchange between nodes and libvotequorum requests.
 
-Interface:   service 5: messages nodeinfo, reconfigure, qdevice_reg and qdevice_reconfigure, ten
-             requests of libvotequorum; `cmap_keys`, `cancel_wait_for_all`.
-Corosync:    corosync exec/votequorum.c; man page votequorum(5).
-Invariants:  the own nodeinfo leaves before any with node id 0 (stock peers abort otherwise); a
-             verdict is told when the services agree, never while votes are still coming in.
+A node must send its own nodeinfo before any nodeinfo for node 0, the quorum device; otherwise
+Corosync peers abort. The quorum state is never published while votes are still being collected.
+
+See votequorum(5) and Corosync's exec/votequorum.c.
 """
 
 from collections.abc import Iterator
@@ -26,8 +25,8 @@ from unisono._base.wire.service.votequorum import NodeInfo, Parameter
 from unisono._engine.services.access import Role
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
+from unisono._engine.services.votequorum.commands import Orders
 from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED
-from unisono._engine.services.votequorum.orders import Orders
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import Trackers, VotequorumClient
 
@@ -36,11 +35,11 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "runtime.votequorum."
 _DEVICE_FLAGS: Final = 0xF0
-"""Of a nodeinfo; four times as much in the reply to GETINFO."""
+"""The device bits of the nodeinfo flags. GETINFO reports them shifted left by two."""
 
 
 class Votequorum(Service):
-    """The service; without a configured quorum provider it keeps silent."""
+    """The quorum provider. It is inactive unless the configuration selects it."""
 
     id = ServiceId.VOTEQUORUM
     connection = VotequorumClient
@@ -48,12 +47,17 @@ class Votequorum(Service):
     def __init__(self, context: ServiceContext) -> None:
         super().__init__(context)
         self.state = QuorumState(context.node_id, context.settings, context.highest_expected)
-        self.orders = Orders(self)
+        self.orders = Orders(
+            context,
+            self.state,
+            on_registered=self._device_registered,
+            on_device_changed=self.device_changed,
+        )
         self.trackers = Trackers(context, self._node_states)
         self.has_phase = context.settings.quorum.votequorum
         self._has_announced = False
         self._is_announcing = False
-        """Whether a nodeinfo of this node is under way, outside of a synchronisation."""
+        """Whether a nodeinfo sent outside synchronisation is in flight."""
         self._told_quorate = False
         self._told_shortage = ""
         self._told_expected = self.state.expected_votes
@@ -69,7 +73,7 @@ class Votequorum(Service):
             self.reports = {Leave: self._on_leave}
 
     def _requests(self) -> dict[int, Handler]:
-        """What moves the quorum is for administrators; a quorum device is one."""
+        """Build the request table. Anything that affects quorum requires the ADMIN role."""
         orders, trackers = self.orders, self.trackers
         return {
             Request.GETINFO: Handler(self._on_getinfo),
@@ -87,16 +91,16 @@ class Votequorum(Service):
     # -- local clients -----------------------------------------------------------------------------
 
     def connected(self, connection: VotequorumClient) -> None:
-        """It may track."""
+        """Register a new connection."""
         self.trackers.clients[connection.client] = connection
 
     def gone(self, connection: VotequorumClient) -> None:
-        """It does nothing any more; a quorum device that was its own falls silent."""
+        """Clean up after a client. If it was the quorum device, its vote is left to time out."""
         del self.trackers.clients[connection.client]
         self.orders.gone(connection)
 
     def refuse(self, connection: Connection, ident: int) -> Buffer:
-        """Without a provider there is nothing to ask for."""
+        """Reject a request, with NOT_SUPPORTED if votequorum is not configured."""
         if not self.has_phase:
             return encode_status(Response.STATUS, CsError.NOT_SUPPORTED)
         return super().refuse(connection, ident)
@@ -134,21 +138,21 @@ class Votequorum(Service):
         )
 
     def _node_states(self) -> list[tuple[NodeId, int]]:
-        """All nodes that were ever seen, and a quorum device as node 0, which has no state."""
+        """Return the state of each known node, plus (0, 0) if a quorum device is registered."""
         voters = self.state.voters
         nodes = [(node, int(voters[node].state)) for node in sorted(voters)]
         is_registered = self.state.device.flags & REGISTERED
         return [*nodes, (wire.QDEVICE_NODE, 0)] if is_registered else nodes
 
-    # -- for people and for CMAP -------------------------------------------------------------------
+    # -- status and CMAP ---------------------------------------------------------------------------
 
     def status(self) -> "Status":
-        """The votes, and why they do or do not suffice."""
+        """Return the vote counts and the reason why the partition is or is not quorate."""
         if not self.has_phase:
             return {}
         state = self.state
         is_lost = state.verdict.quorate and not self.context.is_quorate
-        reason = "the ring is lost, and no other has formed yet" if is_lost else self._reason()
+        reason = "the ring was lost and a new one has not formed yet" if is_lost else self._reason()
         status: Status = {
             "votes": {
                 "expected": state.expected_votes,
@@ -166,10 +170,10 @@ class Votequorum(Service):
         state = self.state
         if not state.waits_for_all or state.total_votes < state.verdict.quorum:
             return state.verdict.reason
-        return f"{state.verdict.reason}; quorum.cancel_wait_for_all ends the waiting"
+        return f"{state.verdict.reason}; set quorum.cancel_wait_for_all to stop waiting"
 
     def cmap_keys(self) -> Iterator[tuple[str, ValueType, int]]:
-        """What CMAP shows below runtime.votequorum; `context.keys_changed` tells of changes."""
+        """Yield the runtime.votequorum keys. Changes are signalled with `context.keys_changed`."""
         if not self.has_phase:
             return
         state, options = self.state, self.state.options
@@ -192,18 +196,18 @@ class Votequorum(Service):
             yield PREFIX + "qdevice_master_wins", U8, wins
 
     def cancel_wait_for_all(self) -> None:
-        """Somebody wrote quorum.cancel_wait_for_all: no member waits for absent ones any more."""
+        """Make all members stop waiting for absent nodes (quorum.cancel_wait_for_all)."""
         self.orders.change(Parameter.CANCEL_WAIT_FOR_ALL, 0, self.state.node_id)
 
     def reconfigure(self) -> None:
-        """Other settings hold, for every member from this place of the order on."""
+        """Apply new settings, announce this node's votes and publish the result."""
         if self.has_phase:
             self.state.reconfigure(self.context.settings)
             self.announce()
             self._tell_changes()
 
     def _on_leave(self, leave: Leave) -> None:
-        """This daemon ends: with allow_downscale the others need fewer votes from now on."""
+        """Leave the ring, first announcing it if allow_downscale lets peers expect fewer votes."""
         context = self.context
         if self.state.options.allow_downscale and context.is_agreed and not self.state.is_leaving:
             self.state.is_leaving = True
@@ -212,15 +216,19 @@ class Votequorum(Service):
             context.effects.append(leave)
 
     def _leave(self) -> None:
-        """The others know, if this daemon wants to leave at all."""
+        """Complete a leave that was waiting for its announcement, if there is one."""
         if self.state.is_leaving:
             self.state.is_leaving = False
             self.context.effects.append(Leave())
 
     # -- the quorum device -------------------------------------------------------------------------
 
+    def _device_registered(self) -> None:
+        self.tell_device()
+        self.announce()
+
     def device_changed(self) -> None:
-        """It votes now, or does not, is silent or gone: others must know, and the phase can end."""
+        """Announce changed device flags, and end the phase if it was waiting for the device."""
         told = self.state.voters[self.state.node_id].flags
         if (told ^ self.state.device.flags) & _DEVICE_FLAGS:
             self.announce()
@@ -229,17 +237,17 @@ class Votequorum(Service):
             self.context.end_phase()
 
     def tell_device(self) -> None:
-        """Tell the votes of the quorum device."""
+        """Multicast the quorum device's votes."""
         info = NodeInfo(wire.QDEVICE_NODE, self.state.device.votes, 0, 0)
         self.context.multicast(wire.encode_nodeinfo(info))
 
     def deadline(self) -> Nanos | None:
-        """Whichever comes first: the device is silent, or absent nodes are expected no more."""
+        """Return the earlier of the device timeout and the end of the last_man_standing window."""
         due = (self.state.device.due, self.state.deadline())
         return min((one for one in due if one is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
-        """One of them, or both."""
+        """Handle the device timeout and the end of the last_man_standing window, if due."""
         state, device = self.state, self.state.device
         if device.due is not None and device.due <= now:
             device.expire()
@@ -254,7 +262,10 @@ class Votequorum(Service):
     # -- messages ----------------------------------------------------------------------------------
 
     def announce(self) -> None:
-        """Tell the own votes outside of a phase; one message at a time, the last one says all."""
+        """Multicast this node's votes, unless an announcement is already in flight.
+
+        If the votes change in the meantime, they are announced again when it is delivered.
+        """
         if not self._is_announcing:
             self._is_announcing = True
             self._tell_votes()
@@ -263,7 +274,7 @@ class Votequorum(Service):
         self.context.multicast(wire.encode_nodeinfo(self.state.own_info()))
 
     def on_nodeinfo(self, event: Delivered) -> None:
-        """Votes of the sender, or of its quorum device. WireError."""
+        """Record the votes of the sending node or its quorum device."""
         origin, info = event.origin, wire.decode_nodeinfo(event.payload)
         state = self.state
         if info.node_id == wire.QDEVICE_NODE:
@@ -283,7 +294,7 @@ class Votequorum(Service):
         self._tell_changes()
 
     def on_reconfigure(self, event: Delivered) -> None:
-        """An administrator changed votes, at whatever node. WireError."""
+        """Apply a vote change that an administrator made on any node."""
         change = wire.decode_reconfigure(event.payload)
         state, is_known = self.state, True
         match change.parameter:
@@ -302,7 +313,7 @@ class Votequorum(Service):
             self.orders.changed()
 
     def on_qdevice_reg(self, event: Delivered) -> None:
-        """A node's quorum device registers, or is gone: all have one name. WireError."""
+        """Update the cluster-wide device name when a device registers or unregisters."""
         change, device = wire.decode_qdevice_reg(event.payload), self.state.device
         if change.operation:
             if event.origin == self.state.node_id:
@@ -312,7 +323,7 @@ class Votequorum(Service):
             device.name = b""
 
     def on_qdevice_reconfigure(self, event: Delivered) -> None:
-        """The quorum device has a new name. WireError."""
+        """Rename the quorum device."""
         change, device = wire.decode_qdevice_reconfigure(event.payload), self.state.device
         if change.old_name == device.name:
             device.name = change.new_name
@@ -322,20 +333,20 @@ class Votequorum(Service):
     # -- synchronisation ---------------------------------------------------------------------------
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Who is not a survivor has no vote until it speaks again."""
+        """Suspend the votes of all nodes but `survivors` until they are announced again."""
         if not self.has_phase:
             return
         if not self._has_announced:
-            # A peer that knows our votes before it hears of our quorum device does not stop.
+            # Corosync aborts if it hears of our quorum device before our own votes.
             self._has_announced = True
             self._tell_votes()
-        self._leave()  # whoever has not heard that it was on purpose will expect this node
+        self._leave()  # peers that missed the announcement will keep expecting this node
         self.holds_phase = False
         self.state.install(survivors, frozenset(self.context.members))
         self.state.device.ring_changed(self.context.now)
 
     def sync_process(self) -> None:
-        """Tell the own votes, then those of the quorum device; wait for its vote on this ring."""
+        """Announce the node's and the device's votes, and hold the phase until the device polls."""
         self._tell_votes()
         self.tell_device()
         device = self.state.device
@@ -345,25 +356,25 @@ class Votequorum(Service):
         self.holds_phase = device.is_awaited
 
     def sync_activate(self) -> None:
-        """The verdict for this configuration."""
+        """Calculate and publish the quorum state of the new configuration."""
         self.holds_phase = False
         self.state.judge(self.context.now)
-        self._told_quorate = not self.state.verdict.quorate  # there is a verdict on every ring
+        self._told_quorate = not self.state.verdict.quorate  # force a notification on every ring
         self._tell_changes()
 
     def sync_abort(self) -> None:
-        """There is no phase to hold any more."""
+        """Stop holding the phase open."""
         self.holds_phase = False
 
     def quorum_known(self) -> None:
-        """The services agree, or have another verdict."""
+        """Send the quorum state to trackers."""
         if self.has_phase:
             self.trackers.tell_quorum()
 
-    # -- what follows from a change ----------------------------------------------------------------
+    # -- publishing changes ------------------------------------------------------------------------
 
     def _tell_changes(self) -> None:
-        """Tell whoever has to know of the present votes and the verdict."""
+        """Publish changed votes and quorum state to the daemon, trackers and other services."""
         state, context = self.state, self.context
         if state.is_changing:
             return
@@ -380,7 +391,7 @@ class Votequorum(Service):
         context.keys_changed(PREFIX)
 
     def _tell_shortage(self) -> None:
-        """Log why there is no quorum, once for each reason."""
+        """Log why the partition is not quorate, whenever the reason changes."""
         state = self.state
         shortage = "" if state.verdict.quorate else state.verdict.reason
         if shortage and shortage != self._told_shortage:

@@ -1,11 +1,12 @@
-"""State: whose votes count, how many the whole cluster has, and what the members make of it.
+"""One node's view of the votes in the cluster.
 
-Interface:   `install` a ring, `hear` what its members tell, `judge` when all have; `set_expected`,
-             `set_votes`, `cancel_waiting`, `reconfigure`, `expire` at any time after that.
-Corosync:    corosync exec/votequorum.c.
-Invariants:  the members of a ring judge from the same messages, so that they agree; a node was
-             quorate before only for those who could have gone on without newcomers. Fewer votes
-             than a majority of all count for nobody else.
+For each new ring, call `install`, then `record_votes` for each member's nodeinfo, then `evaluate`.
+Administrative changes and timeouts can be applied at any time after that.
+
+All members evaluate the same messages and so reach the same result. A node claims to have been
+quorate only if its surviving peers could have stayed quorate without the newcomers. A quorum of
+less than a majority of all votes is never extended to other nodes. See Corosync's
+exec/votequorum.c.
 """
 
 from typing import Final
@@ -30,87 +31,87 @@ _TWO_NODES: Final = 2
 
 @event
 class Voter:
-    """One node that ever told its votes."""
+    """A node that has announced its votes at least once."""
 
     votes: int
     expected_votes: int
     flags: int
     state: NodeState
     has_told: bool = False
-    """In the present ring."""
+    """Whether the node has announced its votes in the current ring."""
 
     @property
     def was_quorate(self) -> bool:
-        """Whether it says so, and does not wait for others."""
+        """Whether the node reported that it is quorate and not waiting for all nodes."""
         return bool(self.flags & _QUORATE) and not self.flags & _WAITS
 
 
 class QuorumState:
-    """The votes as one node knows them."""
+    """The votes of all known nodes, and the resulting quorum state."""
 
     def __init__(self, node_id: NodeId, settings: Settings, highest_expected: int = 0) -> None:
-        """`highest_expected` is what an earlier life remembered, with expected_votes_tracking."""
+        """Initialise the state, with `highest_expected` as stored by a previous run."""
         self.node_id = node_id
         self.settings = settings
         self.options = settings.quorum
         self.device = QuorumDevice(settings.quorum)
         self.highest_expected = highest_expected if self.options.expected_votes_tracking else 0
-        """The most that was ever expected; only kept with expected_votes_tracking."""
+        """The highest expected votes so far, or 0 without expected_votes_tracking."""
         self.all_votes = 0
-        """What the whole cluster has, also while fewer are expected by those who stayed quorate."""
+        """The votes of the whole cluster, even while a quorate partition expects fewer."""
         self.expected_votes = 0
         self.voters = {node_id: Voter(self._own_votes(), 0, 0, NodeState.MEMBER)}
         self.members: frozenset[NodeId] = frozenset((node_id,))
         self.shrinks_at: Nanos | None = None
-        """When those who are left are all that is expected (last_man_standing)."""
+        """The time at which last_man_standing lowers the expected votes, or None."""
         self._is_first = True
         self.is_changing = False
-        """Whether members still tell their votes."""
+        """Whether the votes of a new ring are still being collected."""
         self.is_leaving = False
-        """Whether this daemon ends in good order."""
+        """Whether this daemon is shutting down cleanly."""
         self._had_third = len(settings.nodes) > _TWO_NODES
         self._before: dict[NodeId, int] = {}
-        """The last quorate partition with this node, and its votes."""
+        """The votes of each member of this node's last quorate partition."""
         self._left: frozenset[NodeId] = frozenset()
-        """Who of these has been with this node ever since."""
+        """The members of that partition that have stayed with this node ever since."""
         self._has_tie_breaker = False
         self._is_cancelled = False
-        """Whether somebody cancelled the waiting while the members told their votes."""
+        """Whether wait_for_all was cancelled while votes were being collected."""
         self._expect(max(self.configured_votes, self.highest_expected))
         self.verdict = self._count(waits=self.options.wait_for_all).judge()._replace(quorate=False)
 
-    # -- facts -------------------------------------------------------------------------------------
+    # -- derived values ----------------------------------------------------------------------------
 
     @property
     def configured_votes(self) -> int:
-        """What the whole cluster has, as the configuration says."""
+        """The votes of the whole cluster according to the configuration."""
         return self.options.expected_votes or sum(node.votes for node in self.settings.nodes)
 
     @property
     def total_votes(self) -> int:
-        """Votes that are present, as this node counts them."""
+        """The votes present in this partition, including the quorum device's."""
         votes = sum(one.votes for one in self.voters.values() if one.state is NodeState.MEMBER)
         return min(votes + self.device.votes_cast, U32_MAX)
 
     @property
     def waits_for_all(self) -> bool:
-        """Whether a majority is not enough, because nobody here was quorate before."""
+        """Whether wait_for_all currently requires all votes rather than a majority."""
         return self.options.wait_for_all and not self.verdict.quorate
 
     @property
     def is_pair(self) -> bool:
-        """Whether one of two may go on alone: asked for, and there never was a third node."""
+        """Whether two_node is in effect: it is configured and no third node has been seen."""
         return self.options.two_node and not self._had_third
 
     @property
     def shrinks(self) -> bool:
-        """Whether last_man_standing is in force: only as long as no node has several votes."""
+        """Whether last_man_standing is in effect: it is configured and no node has several votes."""
         has_heavy = any(voter.votes > 1 for voter in self.voters.values())
         return self.options.last_man_standing and not has_heavy
 
     @property
     def _counts_all(self) -> bool:
-        """Whether every quorum is a majority of all votes: then it does not matter who had one."""
+        """Whether quorum always needs a majority of all votes, which makes history irrelevant."""
         options = self.options
         is_plain = not (
             options.last_man_standing or options.auto_tie_breaker or options.allow_downscale
@@ -118,7 +119,7 @@ class QuorumState:
         return is_plain and self.expected_votes >= self.configured_votes
 
     def own_info(self) -> NodeInfo:
-        """What this node tells the others."""
+        """Return the nodeinfo that this node announces."""
         is_quorate = self.verdict.quorate
         if self.is_changing:
             goes_on = is_quorate and (self._counts_all or self._could_go_on())
@@ -132,7 +133,7 @@ class QuorumState:
         return NodeInfo(self.node_id, self.voters[self.node_id].votes, expected, flags)
 
     def _could_go_on(self) -> bool:
-        """Whether those who stayed together would be quorate without anybody else."""
+        """Return True if the survivors would be quorate on their own."""
         votes = sum(self._before[node] for node in self._left)
         quorum = 1 if self.is_pair else majority(self.expected_votes)
         return votes >= quorum or self._wins_tie()
@@ -146,7 +147,7 @@ class QuorumState:
     # -- a new ring --------------------------------------------------------------------------------
 
     def install(self, survivors: frozenset[NodeId], members: frozenset[NodeId]) -> None:
-        """A ring of `members`; `survivors` were with this node until now. The others tell anew."""
+        """Start collecting votes for a new ring. `survivors` were also in the previous ring."""
         self.is_changing = True
         self._is_cancelled = False
         self.members = members
@@ -158,14 +159,14 @@ class QuorumState:
                 voter.state = NodeState.DEAD
 
     def hear(self, origin: NodeId, info: NodeInfo) -> bool:
-        """The votes of `origin`. False: there are too many nodes."""
+        """Record a node's announced votes. Return False if the node table is full."""
         voter = self.voters.get(origin)
         if voter is None:
             if len(self.voters) >= NODES_MAX and not self._forget_one():
                 return False
             voter = self.voters[origin] = Voter(0, self.expected_votes, 0, NodeState.MEMBER)
         voter.votes, voter.flags = info.votes, info.flags
-        # Whoever says of us that we leave has our id, or lies: we are here.
+        # Ignore a claim that this node is leaving: it is forged or from a duplicate node id.
         is_leaving = bool(info.flags & _LEAVING) and origin != self.node_id
         voter.state = NodeState.LEAVING if is_leaving else NodeState.MEMBER
         if self.is_changing:
@@ -178,12 +179,12 @@ class QuorumState:
         return True
 
     def judge(self, now: Nanos) -> None:
-        """All members have told their votes: whether they are quorate, all with one result."""
+        """Calculate the quorum state once all members have announced their votes."""
         told = [self.voters[node] for node in self.members if self._has_told(node)]
         quorate = [voter for voter in told if voter.was_quorate]
         expected = [voter.expected_votes for voter in quorate or told]
         self._expect(max(expected, default=self.all_votes))
-        # Companions of ours judge a tie as we do; of others we only know what they say.
+        # Survivors resolve a tie as this node does; for newcomers, rely on their quorate flag.
         goes_on = any(
             self.voters[node].was_quorate
             for node in self.members - self._left
@@ -202,15 +203,15 @@ class QuorumState:
     def _has_told(self, node: NodeId) -> bool:
         return node in self.voters and self.voters[node].has_told
 
-    # -- at any time -------------------------------------------------------------------------------
+    # -- commands and timers -----------------------------------------------------------------------
 
     def set_expected(self, votes: int) -> None:
-        """An administrator says how many votes the whole cluster has."""
+        """Set the expected votes of the whole cluster."""
         self._expect(max(votes, self.highest_expected), for_all=True)
         self._recount()
 
     def set_votes(self, node: NodeId, votes: int) -> bool:
-        """An administrator changes the votes of a node, or (0) of the quorum device."""
+        """Set the votes of a node, or of the quorum device (0). Return False for an unknown node."""
         if node == 0:
             self.device.votes = votes
         elif node in self.voters:
@@ -221,16 +222,16 @@ class QuorumState:
         return True
 
     def cancel_waiting(self) -> None:
-        """An administrator says that those who are absent will not come."""
-        self._is_cancelled = self.is_changing  # then it is the members' verdict that does not wait
+        """Stop waiting for absent nodes (wait_for_all)."""
+        self._is_cancelled = self.is_changing  # if so, `evaluate` applies the cancellation
         self._recount(waits=False)
 
     def deadline(self) -> Nanos | None:
-        """When the window of last_man_standing is over; never while members tell their votes."""
+        """Return the end of the last_man_standing window, or None while votes are collected."""
         return None if self.is_changing else self.shrinks_at
 
     def expire(self) -> None:
-        """It is: who is absent is not expected any more."""
+        """Stop expecting absent nodes at the end of the last_man_standing window."""
         self.shrinks_at = None
         if self.verdict.quorate and self.shrinks:
             least = self.configured_votes if self.options.allow_downscale else 0
@@ -238,7 +239,7 @@ class QuorumState:
             self._recount()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other settings hold; what they leave as it was stays as administrators have set it."""
+        """Apply new settings, keeping administrators' overrides of values that have not changed."""
         old_votes = {node.node_id: node.votes for node in self.settings.nodes}
         old_expected = self.configured_votes
         self.settings, self.options = settings, settings.quorum
@@ -253,7 +254,7 @@ class QuorumState:
         self._recount()
 
     def _recount(self, *, waits: bool | None = None) -> None:
-        """Count again in the ring that has judged; in a new one that follows anyway."""
+        """Recalculate quorum, unless the current ring has yet to be evaluated."""
         if self.is_changing or self._is_first:
             return
         self._expect(self.expected_votes)
@@ -266,7 +267,7 @@ class QuorumState:
         return votes.get(self.node_id, self.options.votes)
 
     def _expect(self, votes: int, *, for_all: bool = False) -> None:
-        """So many votes are expected, at least those that are present."""
+        """Set the expected votes, to no less than the votes present."""
         if for_all:
             self.all_votes = 0
         self.expected_votes = max(votes, self.total_votes)
@@ -293,7 +294,7 @@ class QuorumState:
         )
 
     def _count_anew(self) -> Count:
-        """As if nobody here had ever been quorate."""
+        """Return the tally that applies if no member has been quorate before."""
         waits, expected = self.options.wait_for_all, max(self.all_votes, self.total_votes)
         return Count(self.total_votes, expected, is_pair=self.is_pair, waits=waits)
 
@@ -308,7 +309,7 @@ class QuorumState:
         self._left = frozenset(members)
 
     def _forget_one(self) -> bool:
-        """Forget a node that is neither listed nor a member."""
+        """Evict one node that is neither configured nor a member. Return False if there is none."""
         listed = {node.node_id for node in self.settings.nodes}
         for node, voter in self.voters.items():
             if voter.state is not NodeState.MEMBER and node not in listed:

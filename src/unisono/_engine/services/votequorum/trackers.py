@@ -1,7 +1,6 @@
-"""Trackers: local clients that want to hear of nodes, votes and the quorum.
+"""Notifications of node list, quorum and expected votes changes for libvotequorum clients.
 
-Interface:   requests TRACKSTART and TRACKSTOP; events NODELIST, QUORUM and EXPECTEDVOTES.
-Corosync:    corosync exec/votequorum.c, votequorum_exec_send_*_notification; lib/votequorum.c.
+See votequorum_exec_send_*_notification in Corosync's exec/votequorum.c, and lib/votequorum.c.
 """
 
 from collections.abc import Callable
@@ -17,7 +16,7 @@ from unisono._engine.services.service import Connection, Service, ServiceContext
 
 
 class VotequorumClient(Connection):
-    """One connection; `context` is the number that it wants to see again with each event."""
+    """A libvotequorum connection. `context` is an opaque value that is echoed in each event."""
 
     __slots__ = ("context", "tracks")
 
@@ -28,7 +27,7 @@ class VotequorumClient(Connection):
 
 
 class Trackers:
-    """All clients of the service; `nodes` tells the known nodes and their states."""
+    """The connected clients and their subscriptions. `nodes` returns each known node's state."""
 
     __slots__ = ("_context", "_nodes", "clients")
 
@@ -40,7 +39,7 @@ class Trackers:
         self.clients: dict[ClientId, VotequorumClient] = {}
 
     def start(self, client: VotequorumClient, message: memoryview) -> bytes:
-        """TRACKSTART: the events of the current state come before the answer."""
+        """Handle TRACKSTART. The current state is sent before the reply."""
         number, flags = ipc.decode_trackstart(message)
         if flags & (TRACK_CURRENT | TRACK_CHANGES):
             self._notify(client, self._nodelist(number))
@@ -52,22 +51,22 @@ class Trackers:
         return encode_status(Response.STATUS, CsError.OK)
 
     def stop(self, client: VotequorumClient, message: memoryview) -> bytes:
-        """TRACKSTOP."""
+        """Handle TRACKSTOP."""
         check_request(message, 16)
         error = CsError.OK if client.tracks else CsError.NOT_EXIST
         client.tracks = False
         return encode_status(Response.STATUS, error)
 
     def tell_nodes(self) -> None:
-        """There is a new ring."""
+        """Send the new ring's node list to all trackers."""
         self._tell(self._nodelist)
 
     def tell_quorum(self) -> None:
-        """There is a verdict."""
+        """Send the quorum state to all trackers."""
         self._tell(self._quorum)
 
     def tell_expected(self, votes: int) -> None:
-        """Other votes are expected."""
+        """Send the new expected votes to all trackers."""
         self._tell(lambda number: ipc.encode_expectedvotes(number, votes))
 
     def _tell(self, event: Callable[[int], bytes]) -> None:

@@ -1,13 +1,12 @@
-"""Orders of local clients that hold for the whole ring: they are answered when they come back.
+"""Client commands that change votes or control the quorum device.
 
-Interface:   requests SETEXPECTED, SETVOTES and the five of a quorum device.
-Corosync:    corosync exec/votequorum.c, message_handler_req_lib_votequorum_*, which answers before
-             anybody has heard of the order.
-Invariants:  each client has one order under way at most, so that no client can fill the send queue.
+A command that affects the whole ring is answered only once it has been delivered. Each client
+therefore has at most one in flight and cannot fill the send queue. Corosync replies immediately
+instead (message_handler_req_lib_votequorum_* in exec/votequorum.c).
 """
 
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import CsError
@@ -17,54 +16,75 @@ from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.ipc.votequorum import Response
 from unisono._base.wire.service import votequorum as wire
 from unisono._base.wire.service.votequorum import Parameter, Reconfigure
+from unisono._engine.services.service import ServiceContext
 from unisono._engine.services.votequorum.calculation import majority
 from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED, QuorumDevice
+from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import VotequorumClient
-
-if TYPE_CHECKING:
-    from unisono._engine.services.votequorum.service import Votequorum
 
 
 def status(error: CsError) -> bytes:
-    """The answer to every order."""
+    """Encode the STATUS response that all commands use."""
     return encode_status(Response.STATUS, error)
 
 
 class Orders:
-    """Takes the orders of one node's clients."""
+    """The handlers of SETEXPECTED, SETVOTES and the quorum device requests.
 
-    __slots__ = ("_changes", "_registering", "_renames", "_service")
+    `on_registered` is called when the local device has registered, and `on_device_changed` whenever
+    its flags may have changed afterwards.
+    """
 
-    def __init__(self, service: "Votequorum") -> None:
-        self._service = service
+    __slots__ = (
+        "_changes",
+        "_context",
+        "_on_device_changed",
+        "_on_registered",
+        "_registering",
+        "_renames",
+        "_state",
+    )
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        state: QuorumState,
+        *,
+        on_registered: Callable[[], None],
+        on_device_changed: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._state = state
+        self._on_registered = on_registered
+        self._on_device_changed = on_device_changed
         self._changes: deque[ClientId | None] = deque()
-        """Who waits for each `reconfigure` of this node that is under way; None is nobody."""
+        """The client waiting for each of this node's in-flight reconfigure messages, if any."""
         self._renames: deque[ClientId] = deque()
         self._registering: tuple[VotequorumClient, bytes] | None = None
 
     @property
     def _device(self) -> QuorumDevice:
-        return self._service.state.device
+        return self._state.device
 
     # -- votes -------------------------------------------------------------------------------------
 
     def change(
         self, parameter: Parameter, value: int, node: NodeId, client: ClientId | None = None
     ) -> None:
-        """Tell all members of a change; `client` is answered when it holds."""
+        """Multicast a change, and reply to `client` when it has been applied."""
         self._changes.append(client)
         order = wire.encode_reconfigure(Reconfigure(node, value, parameter))
-        self._service.context.multicast(order)
+        self._context.multicast(order)
 
     def changed(self) -> None:
-        """The oldest one holds now."""
+        """Reply to the client whose change has just been applied."""
         client = self._changes.popleft() if self._changes else None
         if client is not None:
-            self._service.context.reply(client, status(CsError.OK))
+            self._context.reply(client, status(CsError.OK))
 
     def set_expected(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """SETEXPECTED: at least the votes that are present, and not so many that quorum is lost."""
-        votes, state = ipc.decode_setexpected(message), self._service.state
+        """Handle SETEXPECTED, rejecting values that are below the votes present or lose quorum."""
+        votes, state = ipc.decode_setexpected(message), self._state
         quorum = 1 if state.is_pair else majority(votes)
         if votes < state.total_votes or (state.verdict.quorate and quorum > state.total_votes):
             return status(CsError.INVALID_PARAM)
@@ -72,9 +92,9 @@ class Orders:
         return None
 
     def set_votes(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """SETVOTES: the members must have the majority with them."""
+        """Handle SETVOTES, rejecting values that would leave the partition without quorum."""
         votes, node = ipc.decode_setvotes(message)
-        state = self._service.state
+        state = self._state
         voter = state.voters.get(node)
         if voter is None and (node != 0 or not state.options.device_model):
             return status(CsError.NAME_NOT_FOUND)
@@ -92,7 +112,7 @@ class Orders:
     # -- the quorum device -------------------------------------------------------------------------
 
     def register(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """QDEVICE_REGISTER: answered when all members know the name."""
+        """Handle QDEVICE_REGISTER. The reply is deferred until the registration is delivered."""
         name, device = ipc.decode_device_name(message), self._device
         if not device.is_allowed:
             return status(CsError.ACCESS)
@@ -101,59 +121,58 @@ class Orders:
         if self._registering is not None:
             return status(CsError.TRY_AGAIN)
         self._registering = client, name
-        self._service.context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(1, name)))
+        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(1, name)))
         return None
 
     def registered(self, name: bytes) -> None:
-        """A registration of this node has come back: it holds if the name is that of the others."""
+        """Complete this node's registration, unless the cluster already uses another device name."""
         if self._registering is None or self._registering[1] != name:
             return
         client, _ = self._registering
         self._registering = None
         if self._device.name in (b"", name):
             self._device.register(name)
-            self._service.tell_device()
-            self._service.announce()
+            self._on_registered()
             answer = CsError.OK
         else:
             answer = CsError.EXIST
-        self._service.context.reply(client.client, status(answer))
+        self._context.reply(client.client, status(answer))
 
     def gone(self, client: VotequorumClient) -> None:
-        """What it has not been told yet does not come about."""
+        """Cancel a disconnected client's pending registration."""
         if self._registering is not None and self._registering[0] is client:
             self._registering = None
 
     def unregister(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """QDEVICE_UNREGISTER."""
+        """Handle QDEVICE_UNREGISTER."""
         name = ipc.decode_device_name(message)
         refusal = self._refusal(name)
         if refusal is not None:
             return refusal
         self._device.unregister()
-        self._service.device_changed()
-        self._service.context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(0, name)))
+        self._on_device_changed()
+        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(0, name)))
         return status(CsError.OK)
 
     def rename(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """QDEVICE_UPDATE."""
+        """Handle QDEVICE_UPDATE. The reply is deferred until the new name is delivered."""
         old, new = ipc.decode_update(message)
         refusal = self._refusal(old)
         if refusal is not None:
             return refusal
         self._renames.append(client.client)
         order = wire.encode_qdevice_reconfigure(wire.QdeviceReconfigure(old, new))
-        self._service.context.multicast(order)
+        self._context.multicast(order)
         return None
 
     def renamed(self) -> None:
-        """A new name of this node's device has come back."""
+        """Reply to the client whose rename has just been delivered."""
         if self._renames:
-            self._service.context.reply(self._renames.popleft(), status(CsError.OK))
+            self._context.reply(self._renames.popleft(), status(CsError.OK))
 
     def poll(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """QDEVICE_POLL: the vote counts only on the ring that it was given for."""
-        poll, context = ipc.decode_poll(message), self._service.context
+        """Handle QDEVICE_POLL, rejecting a vote that was cast for a different ring."""
+        poll, context = ipc.decode_poll(message), self._context
         if not self._device.is_allowed:
             return status(CsError.ACCESS)
         if self._device.flags & REGISTERED and poll.ring != context.ring:
@@ -162,11 +181,11 @@ class Orders:
         if refusal is not None:
             return refusal
         self._device.poll(context.now, casts_vote=poll.casts_vote)
-        self._service.device_changed()
+        self._on_device_changed()
         return status(CsError.OK)
 
     def master_wins(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """QDEVICE_MASTER_WINS."""
+        """Handle QDEVICE_MASTER_WINS."""
         name, allow = ipc.decode_master_wins(message)
         if not self._device.is_allowed:
             return status(CsError.ACCESS)
@@ -175,7 +194,7 @@ class Orders:
             return refusal
         flags = self._device.flags & ~MASTER_WINS
         self._device.flags = flags | (MASTER_WINS if allow else 0)
-        self._service.device_changed()
+        self._on_device_changed()
         return status(CsError.OK)
 
     def _refusal(self, name: bytes) -> bytes | None:
