@@ -1,4 +1,4 @@
-"""Mutants of process groups: who is in, who is told, who gets the messages."""
+"""Mutants of CPG membership, notifications and message delivery."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of reloads: settings that hold too early, too late, or not everywhere."""
+"""Mutants that apply a reload too early or on only some nodes."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of the services' synchronisation: barriers, phases, aborts, joinlists."""
+"""Mutants of service synchronisation: barriers, phases, aborts and join lists."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of the quorum: majorities, ties, waiting for all, and votes that are expected no more."""
+"""Mutants of the quorum rules: majorities, ties, wait_for_all and expected votes."""
 
 from typing import Final
 

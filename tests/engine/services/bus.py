@@ -1,8 +1,8 @@
-"""A total order in memory: several engines, scripted configurations, clients that speak bytes.
+"""An in-memory total order for testing services, with scripted rings and byte-level clients.
 
-What totem does with its two send queues is done here: during a synchronisation messages go to the
-queue that is emptied first, what was queued before waits until the services agree, and what an
-aborted synchronisation left unsent is sent at the start of the next one.
+It models Totem's two send queues. Messages sent during synchronisation take priority, those queued
+earlier wait until it has finished, and anything left unsent by an aborted synchronisation goes out
+at the start of the next one.
 """
 
 from collections import deque
@@ -69,7 +69,7 @@ ROUNDS_MAX = 20_000
 
 
 class View(NamedTuple):
-    """A change as a client was told of it: (node, pid) and (node, pid, reason)."""
+    """A group view: (node, pid) members, and (node, pid, reason) leaves and joins."""
 
     members: tuple[tuple[int, int], ...]
     left: tuple[tuple[int, int, int], ...]
@@ -94,7 +94,7 @@ def settings(
     version: int = 7,
     quorum: QuorumSettings | None = None,
 ) -> Settings:
-    """Settings of one node of a cluster with node ids 1 to `nodes`."""
+    """Return the settings of one node in a cluster with node ids 1 to `nodes`."""
     return Settings(
         node_id=NodeId(node_id),
         nodes=tuple(
@@ -115,13 +115,13 @@ def settings(
 
 
 def stranger(node_id: int, services: Iterable[int]) -> ServiceManager:
-    """A member with other services, which says service_build and barriers and nothing else."""
+    """Return a manager with stub services, which only takes part in the barriers."""
     kinds = [type("Quiet", (Service,), {"id": one, "has_phase": True}) for one in services]
     return ServiceManager(settings(node_id), services=kinds)
 
 
 class Node:
-    """One node core; the ring below it is this object, and its clients are all read."""
+    """A node core together with a fake ring layer. Its clients never lag."""
 
     queue_level = 0.0
 
@@ -130,7 +130,8 @@ class Node:
         self.engine = engine
         self.core = NodeCore(self, engine)
         self.is_stock = is_stock
-        """A Corosync daemon: our private group neither leaves nor enters it."""
+        """Whether the node acts as Corosync, which neither sends nor receives extension messages.
+        """
         self.urgent: deque[Multicast] = deque()
         self.queue: deque[Multicast] = deque()
         self.is_syncing = True
@@ -139,32 +140,32 @@ class Node:
         self.clients: dict[ClientId, Client] = {}
         self.finished: list[SyncFinished] = []
         self.readings: list[int] = []
-        """Tickets of configuration files that are to be read."""
+        """The tickets of pending configuration reads."""
         self.written: list[Mapping[str, str | None]] = []
         self.texts: list[Texts | None] = []
-        """What goes before the file in each reading so far."""
+        """For each read so far, the running configuration text, or None for a read from disk."""
         self.changed: list[Changes] = []
         self.shut_down: ShutDown | None = None
         self.held: set[ClientId] = set()
         self.has_left = False
         self.is_forced_to_gather = False
         self.highest_expected = 0
-        """As the daemon keeps it on disk."""
+        """The value that the daemon would have stored on disk."""
         self.now = NOW
         self.effects: list[Effect] = []
-        """All others."""
+        """The effects that have no dedicated attribute."""
         self._events: list[RingEvent] = []
 
     def tell(self, request: Request) -> None:
-        """A client or the daemon has something for the node."""
+        """Submit a client request or daemon report, and run its effects."""
         self.core.submit(request, self.now)
         self.carry_out()
 
     def take(self, event: RingEvent) -> None:
-        """The ring has something for the node."""
+        """Deliver a ring event, and run its effects."""
         if isinstance(event, ConfigurationChanged):
             self.is_syncing = True
-        self.core.receive(event, None, self.now)  # type: ignore[arg-type]  # this ring's datagrams
+        self.core.receive(event, None, self.now)  # type: ignore[arg-type]  # events stand in for datagrams
         self.carry_out()
 
     def carry_out(self) -> None:
@@ -199,22 +200,22 @@ class Node:
         return [one for one in self.effects if isinstance(one, Log) and one.event is event]
 
     def due(self) -> float:
-        """When the node wants to be called."""
+        """Return the node's next deadline, or infinity."""
         due = self.core.deadline()
         return inf if due is None else due
 
     def call(self) -> None:
-        """Its time has come."""
+        """Run the timers that are due."""
         self.core.expire(self.now)
         self.carry_out()
 
     def next(self) -> Multicast | None:
-        """What a token visit of this node would send."""
+        """Pop the message that the node would send on its next token visit."""
         if self.urgent:
             return self.urgent.popleft()
         return self.queue.popleft() if self.queue and not self.is_syncing else None
 
-    # -- the ring, as the node core sees it --------------------------------------------------------
+    # -- ring interface used by the node core ------------------------------------------------------
 
     def submit(self, request: Any, now: Nanos) -> Submitted:
         if isinstance(request, SyncFinished):
@@ -247,7 +248,7 @@ class Node:
 
 
 class Bus:
-    """Nodes, and the rings that they form."""
+    """A set of nodes and the rings that they form."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         self.nodes = {node.id: node for node in nodes}
@@ -260,9 +261,9 @@ class Bus:
         self.sent: list[tuple[RingId, NodeId, Multicast]] = []
 
     def form(self, *components: Iterable[int], tail: int = 0) -> None:
-        """Install one new ring for each component; nodes in none stay as they are, and silent.
+        """Install a new ring for each component. Unlisted nodes keep their old ring.
 
-        `tail` messages of each component's members are still ordered on the old ring, between the
+        Up to `tail` messages per member are still delivered on the old ring, between the
         transitional and the regular configuration.
         """
         for component in components:
@@ -321,7 +322,7 @@ class Bus:
             node.take(Delivered(origin.id, message.group, view, ring, seq))
 
     def step(self) -> bool:
-        """Order and deliver one message of some ring; False when nobody has any to send."""
+        """Order and deliver one message. Return False if no node has anything to send."""
         order = sorted(self.nodes)
         for offset in range(len(order)):
             node = self.nodes[order[(self._turn + offset) % len(order)]]
@@ -338,17 +339,17 @@ class Bus:
         return False
 
     def steps(self, limit: int) -> int:
-        """At most `limit` messages; how many there were."""
+        """Deliver up to `limit` messages and return how many were delivered."""
         return next((done for done in range(limit) if not self.step()), limit)
 
     def settle(self) -> int:
-        """Until nobody has anything to say."""
+        """Deliver messages until all queues are empty, and return how many there were."""
         done = self.steps(ROUNDS_MAX)
         assert done < ROUNDS_MAX, "the services never stop talking"
         return done
 
     def wait(self, nanoseconds: int) -> None:
-        """Let time pass: every node is called when it wants to be."""
+        """Advance virtual time, running each node's timers as they fall due."""
         end = self.now + nanoseconds
         while (due := min(node.due() for node in self.nodes.values())) <= end:
             self._set_time(max(self.now, int(due)))
@@ -364,7 +365,7 @@ class Bus:
             node.now = Nanos(now)
 
     def crash(self, node_id: int, engine: ServiceManager) -> None:
-        """The daemon dies with its clients and starts anew, in no ring."""
+        """Replace a node with a restarted one that has no clients and no ring."""
         old = self.nodes[NodeId(node_id)]
         self.rings = {
             ring: tuple(one for one in ids if one != node_id) for ring, ids in self.rings.items()
@@ -386,7 +387,7 @@ def cluster(
     version: Callable[[int], int] = lambda _: 7,
     quorum: QuorumSettings | None = None,
 ) -> Bus:
-    """Nodes 1 to `nodes` in one ring, synchronised."""
+    """Return a synchronised ring of nodes 1 to `nodes`."""
     stock = set(stock)
     bus = Bus(
         Node(
@@ -402,12 +403,12 @@ def cluster(
 
 
 class Client:
-    """A local client; events are decoded as they come."""
+    """A local client that decodes and records the events that it receives."""
 
     service: ServiceId
     uid = 0
     group = b""
-    """The group that a test put it into, for tests that keep books."""
+    """The group that the client has joined, for tests that track membership."""
 
     def __init__(self, bus: Bus, node: Node, pid: int | None = None) -> None:
         self.id = ClientId(next(bus.clients))
@@ -421,7 +422,7 @@ class Client:
         node.tell(ClientConnected(self.id, self.service, who))
 
     def ask(self, request: bytes) -> bytes | None:
-        """Submit; the reply, when there was one at once."""
+        """Submit a request and return the immediate reply, if any."""
         known = len(self.replies)
         self.node.tell(ClientRequest(self.id, memoryview(request)))
         return self.replies[-1] if len(self.replies) > known else None
@@ -465,7 +466,7 @@ def _view(members: Iterable[ipc.Member | stream.Member], left: object, joined: o
 
 
 class LibcpgClient(Client):
-    """As libcpg speaks."""
+    """A client that speaks the libcpg protocol."""
 
     service = ServiceId.CPG
 
@@ -521,7 +522,7 @@ class LibcpgClient(Client):
 
 
 class StreamClient(Client):
-    """As our own library speaks."""
+    """A client that speaks the stream protocol."""
 
     service = ServiceId.STREAM
 
@@ -529,7 +530,7 @@ class StreamClient(Client):
         super().__init__(bus, node, pid)
         self.batches: list[stream.Batch] = []
         self.verdicts: list[bool] = []
-        """What each view said of quorum."""
+        """The quorum state of each view received."""
         self.decodes_batches = True
         self.welcome: stream.ToClient | None = None
         self.greet()

@@ -1,4 +1,4 @@
-"""A local client that speaks as libvotequorum does."""
+"""Test clients that speak the libvotequorum protocol."""
 
 from tests.engine.services.bus import Bus, Client
 from unisono._base.errors import CsError
@@ -11,7 +11,7 @@ Told = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
 
 
 class VotequorumClient(Client):
-    """One connection; what it was told is in `told`, expected votes as (context, votes)."""
+    """A libvotequorum client. It records expected-votes events as (context, votes) pairs."""
 
     service = Service.VOTEQUORUM
 
@@ -34,7 +34,7 @@ class VotequorumClient(Client):
                 raise AssertionError(unknown)
 
     def order(self, request: bytes) -> CsError:
-        """Ask, wait until it has gone round the ring, and give the answer."""
+        """Send a command, deliver all ring messages and return the reply's status."""
         known = len(self.replies)
         self.ask(request)
         self.bus.settle()
@@ -51,7 +51,7 @@ class VotequorumClient(Client):
 
 
 class DeviceProgram(VotequorumClient):
-    """As corosync-qdevice: registers, and votes on every ring that it hears of."""
+    """A stand-in for corosync-qdevice, which registers and then votes on each `poll`."""
 
     name = b"device"
 

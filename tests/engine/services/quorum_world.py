@@ -1,7 +1,7 @@
-"""A cluster reduced to its votes: rings form, break and lose nodes, and only the quorum is judged.
+"""A model of a cluster that consists only of its votes.
 
-Interface:   `World` has one `QuorumState` for each running node and the rings that they are on;
-             `explore` walks through every state that can be reached.
+`World` holds one `QuorumState` per node and the current rings. `explore` enumerates the worlds that
+are reachable through partitions, merges and restarts.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -22,7 +22,7 @@ Event = Callable[["World"], "World"]
 
 
 def settings(votes: Collection[int], options: QuorumSettings) -> Settings:
-    """Of a cluster whose nodes 1, 2, ... have these votes."""
+    """Return settings for a cluster whose nodes 1, 2, ... have the given votes."""
     nodes = tuple(
         NodeSettings(NodeId(n), f"n{n}", (f"10.0.0.{n}",), vote) for n, vote in enumerate(votes, 1)
     )
@@ -30,7 +30,7 @@ def settings(votes: Collection[int], options: QuorumSettings) -> Settings:
 
 
 class World:
-    """What all nodes know. Events make another one, so that worlds can be compared."""
+    """The quorum state of all nodes. Each event returns a new world and leaves this one unchanged."""
 
     def __init__(self, common: Settings) -> None:
         self.common = common
@@ -39,7 +39,7 @@ class World:
 
     @classmethod
     def started(cls, common: Settings) -> "World":
-        """All nodes have started, each for itself."""
+        """Return a world in which every node has started on its own ring."""
         world = cls(common)
         nodes = [node.node_id for node in common.nodes]
         world.states = {node: QuorumState(node, common) for node in nodes}
@@ -56,7 +56,7 @@ class World:
     # -- events ------------------------------------------------------------------------------------
 
     def parted(self, rings: Iterable[Ring], *, judged: bool = True) -> "World":
-        """New rings form; not `judged`: they break before all members have told their votes."""
+        """Form new rings. Unless `evaluated`, they break before all votes are collected."""
         world = self.copied()
         rings = tuple(rings)
         for ring in rings:
@@ -72,7 +72,7 @@ class World:
         return world
 
     def restarted(self, node: NodeId) -> "World":
-        """A daemon dies; a new one starts on a ring of its own."""
+        """Restart a node on its own ring."""
         world = self.copied()
         world.states[node] = QuorumState(node, self.common)
         lone = frozenset((node,))
@@ -81,25 +81,25 @@ class World:
         return world.parted([lone, *others])
 
     def expired(self, nodes: Collection[NodeId]) -> "World":
-        """The window of last_man_standing is over for these."""
+        """End the last_man_standing window on the given nodes."""
         world = self.copied()
         for node in nodes:
             if world.states[node].deadline() is not None:
                 world.states[node].expire()
         return world
 
-    # -- what can be seen --------------------------------------------------------------------------
+    # -- observations ------------------------------------------------------------------------------
 
     @property
     def quorate(self) -> list[Ring]:
-        """The rings with a member that says it is quorate."""
+        """The rings that have at least one quorate member."""
         return [ring for ring in self.rings if any(self.says(node) for node in ring)]
 
     def says(self, node: NodeId) -> bool:
         return self.states[node].verdict.quorate
 
     def key(self) -> object:
-        """Equal worlds behave alike from here on."""
+        """Return a hashable key. Worlds with equal keys behave identically."""
         return self.rings, tuple(
             (
                 state.verdict.quorate,
@@ -118,7 +118,7 @@ class World:
 
 
 def partitions(nodes: Collection[NodeId]) -> Iterator[tuple[Ring, ...]]:
-    """Every way to divide the nodes into rings."""
+    """Yield every partition of the nodes into rings."""
     first, *rest = nodes
     if not rest:
         yield (frozenset((first,)),)
@@ -130,7 +130,7 @@ def partitions(nodes: Collection[NodeId]) -> Iterator[tuple[Ring, ...]]:
 
 
 def explore(start: World, events: Callable[[World], Iterable[World]], most: int) -> Iterator[World]:
-    """Every world that can be reached, nearest first, up to `most`."""
+    """Yield the reachable worlds breadth-first, stopping the search after `limit` states."""
     seen = {start.key()}
     waiting = [start]
     for world in waiting:

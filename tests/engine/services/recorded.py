@@ -1,4 +1,4 @@
-"""Real traffic of three Corosync daemons, in its total order, as events for one engine."""
+"""Recorded traffic of three Corosync daemons, in delivery order, for replay."""
 
 import json
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ Record = dict[str, Any]
 
 
 class Said(NamedTuple):
-    """One reassembled message."""
+    """A reassembled message from a recording."""
 
     ring: RingId
     seq: int
@@ -26,7 +26,7 @@ class Said(NamedTuple):
 
 
 class RingLife(NamedTuple):
-    """One ring: who was in it, which of them came from which ring, and all that was said in it."""
+    """A recorded ring: its members, each member's previous ring, and its messages."""
 
     ring: RingId
     members: tuple[NodeId, ...]
@@ -39,7 +39,7 @@ def _ring(record: Record) -> RingId:
 
 
 def _payload(record: Record) -> bytes:
-    """The message; those that the vectors keep without bytes are made from their fields."""
+    """Return a record's payload, re-encoding it from its fields if the bytes were not kept."""
     if "hex" in record:
         whole = bytes.fromhex(record["hex"])
         return whole[decode_prefix(whole)[1] :]
@@ -55,7 +55,7 @@ def _payload(record: Record) -> bytes:
 
 
 def load(name: str) -> list[Said]:
-    """Every message of a run in the order of the file: rings in time, messages by sequence."""
+    """Return all messages of a recording, ordered by ring and then by sequence number."""
     lines = (VECTORS / f"{name}.app.jsonl").read_text().splitlines()
     return [
         Said(
@@ -72,7 +72,7 @@ def load(name: str) -> list[Said]:
 
 
 def rings(name: str) -> Iterator[RingLife]:
-    """The rings of a run; members are those whose service list for the ring is in it."""
+    """Yield the rings of a recording. The members are the nodes that sent a service list."""
     by_ring: dict[RingId, list[Said]] = {}
     for said in load(name):
         by_ring.setdefault(said.ring, []).append(said)

@@ -1,6 +1,6 @@
-"""Clients of every service ask anything in any order while rings form: no node ends, none differs.
+"""Random sequences of well-formed requests and ring changes must leave all nodes consistent.
 
-What single requests do, and broken ones, is in test_malformed.py.
+Malformed requests are covered by test_malformed.py.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ RINGS = ([[1, 2, 3]], [[1], [2, 3]], [[1, 2], [3]], [[1], [2], [3]])
 
 
 class Anybody(Client):
-    """A client that does not listen."""
+    """A client of any service that discards its events."""
 
     def __init__(self, bus: Bus, node: Node, service: Service, random: Random) -> None:
         self.service = service
@@ -140,7 +140,7 @@ SERVICES = [*ASK, *[Service.CPG, Service.STREAM] * 3]
 
 
 def step(random: Random, bus: Bus, clients: list[Anybody]) -> None:
-    """Something happens."""
+    """Perform one random action."""
     what = random.random()
     if what < 0.12 or not clients:
         node = bus.nodes[NodeId(random.randint(1, 3))]
@@ -159,7 +159,7 @@ def step(random: Random, bus: Bus, clients: list[Anybody]) -> None:
 
 
 @pytest.mark.parametrize("stock", [(), (3,)])
-def test_clients_when_they_ask_anything_in_any_order_then_all_nodes_go_on_alike(
+def test_random_requests_leave_nodes_consistent(
     stock: tuple[int, ...],
 ) -> None:
     for seed in range(RUNS):
@@ -169,7 +169,7 @@ def test_clients_when_they_ask_anything_in_any_order_then_all_nodes_go_on_alike(
             step(random, bus, clients)
         bus.form([1, 2, 3])
         bus.settle()
-        bus.wait(60 * SECOND)  # also for a quorum device that has fallen silent
+        bus.wait(60 * SECOND)  # long enough for a quorum device to time out
         bus.settle()
         here, told = set(), []
         for number, node in bus.nodes.items():

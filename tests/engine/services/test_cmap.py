@@ -1,4 +1,4 @@
-"""The configuration map when clients write and track it, as Corosync's clients see it."""
+"""Tests of writing and tracking CMAP keys through the libcmap protocol."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -32,7 +32,7 @@ GUEST = 4711
 
 
 class MapClient(Asking):
-    """A client of the map that keeps what it is told."""
+    """A libcmap client that records change notifications."""
 
     def __init__(self, bus: Bus, node_id: int = 1, uid: int = 0) -> None:
         self.uid = uid
@@ -56,7 +56,7 @@ class MapClient(Asking):
 
 
 def told(client: MapClient) -> list[str]:
-    """What changed, as corosync-cmapctl -T prints it."""
+    """Return and clear the client's notifications, formatted like `corosync-cmapctl -T`."""
     signs = {Track.ADD: "create", Track.MODIFY: "modify", Track.DELETE: "delete"}
     lines = []
     for _, change in client.changes:
@@ -68,7 +68,7 @@ def told(client: MapClient) -> list[str]:
 
 
 def exchanges() -> Iterator[tuple[str, bytes, list[Any]]]:
-    """The recorded session: each request with what the daemon said until the next one."""
+    """Yield each recorded request with the replies and events that followed it."""
     name, request, answers = "", b"", []
     for case in load("cmap.json"):
         if case.channel == "request":
@@ -80,7 +80,7 @@ def exchanges() -> Iterator[tuple[str, bytes, list[Any]]]:
     yield name, request, answers
 
 
-def test_recorded_session_when_replayed_then_same_answers_and_events() -> None:
+def test_recorded_session_gets_same_replies_and_events() -> None:
     client = MapClient(cluster(1))
     handles: dict[int, int] = {}
     compared = 0
@@ -104,7 +104,7 @@ def test_recorded_session_when_replayed_then_same_answers_and_events() -> None:
     assert compared > 15
 
 
-def test_text_when_it_is_no_unicode_then_its_bytes_are_kept() -> None:
+def test_non_utf8_string_value_is_preserved() -> None:
     client = MapClient(cluster(1))
     request = cmap.encode_set(b"site.name", ValueType.STRING, b"K\xf6ln")
     assert decode_status(client.get(request)) == CsError.OK
@@ -112,7 +112,7 @@ def test_text_when_it_is_no_unicode_then_its_bytes_are_kept() -> None:
     assert reply.value == b"K\xf6ln\0"
 
 
-def test_members_when_one_goes_and_comes_then_its_tracker_hears_three_changes() -> None:
+def test_tracker_sees_member_leave_and_rejoin() -> None:
     bus = cluster(3)
     client = MapClient(bus)
     client.track(b"runtime.members.")
@@ -127,7 +127,7 @@ def test_members_when_one_goes_and_comes_then_its_tracker_hears_three_changes() 
     ]
 
 
-def test_trackers_when_several_match_then_exact_ones_and_newer_ones_hear_first() -> None:
+def test_exact_and_newer_trackers_are_notified_first() -> None:
     bus = cluster(1)
     client = MapClient(bus)
     for token, (key, flags) in enumerate(
@@ -139,12 +139,12 @@ def test_trackers_when_several_match_then_exact_ones_and_newer_ones_hear_first()
     assert [token for token, _ in client.changes] == [2, 3, 9, 0, 1]
     client.changes.clear()
     assert client.get(cmap.encode_track_delete(newer[1]))
-    client.put(b"a.b", ValueType.UINT8, 1)  # the same value is no change
+    client.put(b"a.b", ValueType.UINT8, 1)  # same value, so no event
     client.put(b"a.b", ValueType.UINT8, 2)
     assert [token for token, _ in client.changes] == [3, 0, 1]
 
 
-def test_provided_key_when_the_daemon_says_that_it_changed_then_its_tracker_hears() -> None:
+def test_tracker_sees_change_of_provided_key() -> None:
     bus = cluster(1)
     node, client = bus.nodes[NodeId(1)], MapClient(bus)
     values = [5]
@@ -155,7 +155,7 @@ def test_provided_key_when_the_daemon_says_that_it_changed_then_its_tracker_hear
     assert told(client) == ["modify> my.value = 6"]
 
 
-def test_tracker_when_its_client_goes_then_nobody_hears() -> None:
+def test_trackers_are_removed_on_disconnect() -> None:
     bus = cluster(1)
     one, other = MapClient(bus), MapClient(bus)
     one.track(b"")
@@ -167,13 +167,13 @@ def test_tracker_when_its_client_goes_then_nobody_hears() -> None:
     assert one.changes == []
 
 
-def test_trackers_when_too_many_then_no_resources() -> None:
+def test_trackers_are_limited_per_client() -> None:
     client = MapClient(cluster(1))
     errors = [client.track(b"", token=n)[0] for n in range(CMAP_TRACKERS_PER_CLIENT_MAX + 1)]
     assert errors[-2:] == [CsError.OK, CsError.NO_RESOURCES]
 
 
-def test_trackers_when_a_user_has_too_many_in_all_clients_then_others_still_get_theirs() -> None:
+def test_trackers_are_limited_per_user() -> None:
     bus = cluster(1)
     clients = [guest_of(bus) for _ in range(CMAP_TRACKERS_PER_USER_MAX // 32)]
     for client in clients:
@@ -184,7 +184,7 @@ def test_trackers_when_a_user_has_too_many_in_all_clients_then_others_still_get_
     assert guest_of(bus).track(b"")[0] == CsError.OK
 
 
-def test_iterations_when_a_user_has_too_many_keys_to_hear_of_then_no_resources_until_they_end(
+def test_iteration_entries_are_limited_per_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bus = cluster(1)
@@ -200,7 +200,7 @@ def test_iterations_when_a_user_has_too_many_keys_to_hear_of_then_no_resources_u
     assert begin(other)[0] == CsError.NO_RESOURCES
     assert begin(root)[0] == CsError.OK
     one.get(cmap.encode_iter_next(handle))
-    assert begin(other)[0] == CsError.OK  # two and three
+    assert begin(other)[0] == CsError.OK  # 2 + 3 entries
     assert begin(one)[0] == CsError.NO_RESOURCES
     one.get(cmap.encode_iter_finalize(handle))
     assert begin(one)[0] == CsError.NO_RESOURCES
@@ -209,7 +209,7 @@ def test_iterations_when_a_user_has_too_many_keys_to_hear_of_then_no_resources_u
 
 
 def guest_of(bus: Bus) -> MapClient:
-    """Somebody whom root admits first, as pacemakerd admits the group of its daemons."""
+    """Return an unprivileged client that root has granted access, as pacemakerd does."""
     root = MapClient(bus)
     assert root.put(b"uidgid.uid.%d" % GUEST, ValueType.UINT8, 1) == CsError.OK
     return MapClient(bus, uid=GUEST)
@@ -220,7 +220,7 @@ def admits(node: Node, uid: int, gid: int) -> bool:
     return is_allowed(who, Service.CPG, Role.WRITE, node.engine.access, owner=0)
 
 
-def test_grant_when_written_then_the_next_connection_is_served_until_it_is_deleted() -> None:
+def test_uidgid_key_grants_access_until_deleted() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     assert not admits(node, 1, 106)
@@ -235,7 +235,7 @@ def test_grant_when_written_then_the_next_connection_is_served_until_it_is_delet
 @pytest.mark.parametrize(
     "key", ["uidgid.uid.1", "totem.token", "quorum.x", "runtime.blackbox.dump_state", "stats.x"]
 )
-def test_key_when_it_has_power_then_only_administrators_write_it(key: str) -> None:
+def test_privileged_key_requires_admin_role(key: str) -> None:
     guest = guest_of(cluster(1))
     assert guest.put(key.encode(), ValueType.STRING, "1") == CsError.ACCESS
     assert guest.put(b"my.key", ValueType.STRING, "1") == CsError.OK
@@ -252,13 +252,13 @@ def test_key_when_it_has_power_then_only_administrators_write_it(key: str) -> No
         b"resources.system.load_15min.state",
     ],
 )
-def test_key_when_read_only_then_nobody_writes_or_deletes_it(key: bytes) -> None:
+def test_read_only_key_cannot_be_set_or_deleted(key: bytes) -> None:
     root = MapClient(cluster(1))
     assert root.put(key, ValueType.UINT32, 5) == CsError.ACCESS
     assert root.delete(key) in {CsError.ACCESS, CsError.NOT_EXIST}
 
 
-def test_user_when_he_writes_without_end_then_no_space_and_others_write_on() -> None:
+def test_write_quota_applies_per_user() -> None:
     bus = cluster(1)
     guest = guest_of(bus)
     errors = {guest.put(b"my.%d" % n, ValueType.UINT8, 1) for n in range(CMAP_KEYS_PER_USER_MAX)}
@@ -279,7 +279,7 @@ def answer(node: Node, changes: Changes | None, *problems: str) -> None:
     node.tell(ConfigurationRead(node.readings.pop(0), changes, problems))
 
 
-def test_directive_when_written_then_checked_like_the_file_before_the_answer() -> None:
+def test_setting_is_validated_before_reply() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     token = cmap.encode_set(b"totem.token", ValueType.UINT32, (2000).to_bytes(4, "little"))
@@ -288,7 +288,7 @@ def test_directive_when_written_then_checked_like_the_file_before_the_answer() -
     answer(node, Changes(settings(1, 1, version=9)))
     assert decode_status(memoryview(root.replies[-1])) == CsError.OK
     assert node.engine.settings.config_version == 9
-    # The next one comes on top of it; a refused one leaves nothing.
+    # Overrides accumulate, and a rejected one is not kept.
     debug = cmap.encode_set(b"logging.debug", ValueType.STRING, b"maybe")
     assert root.ask(debug) is None
     assert node.written[-1] == {"totem.token": "2000", "logging.debug": "maybe"}
@@ -298,7 +298,7 @@ def test_directive_when_written_then_checked_like_the_file_before_the_answer() -
     assert root.put(b"totem.token", ValueType.STRING, "2000") == CsError.INVALID_PARAM
 
 
-def test_directive_when_the_file_was_edited_meanwhile_then_only_a_reload_takes_the_rest() -> None:
+def test_key_write_does_not_pick_up_file_edits() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     debug = cmap.encode_set(b"logging.debug", ValueType.STRING, b"on")
@@ -307,7 +307,7 @@ def test_directive_when_the_file_was_edited_meanwhile_then_only_a_reload_takes_t
     assert root.ask(debug) is None
     node.tell(ReloadAsked())
     bus.settle()
-    assert node.texts == [before, None]  # which means the files as they are now
+    assert node.texts == [before, None]  # None means a read from disk
     written, late = node.readings.pop(0), replace(settings(1, 1, version=9), texts=before)
     answer(node, Changes(replace(settings(1, 1, version=8), texts=after)))
     bus.settle()
@@ -318,7 +318,7 @@ def test_directive_when_the_file_was_edited_meanwhile_then_only_a_reload_takes_t
     assert decode_status(memoryview(root.replies[-1])) == CsError.OK
 
 
-def test_reload_when_a_directive_was_written_after_the_reading_then_its_end_is_a_change() -> None:
+def test_reload_reports_reverted_override_as_change() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     node.tell(ReloadAsked())
@@ -331,7 +331,7 @@ def test_reload_when_a_directive_was_written_after_the_reading_then_its_end_is_a
     assert change == ("totem.config_version", "9", "7")
 
 
-def test_gather_when_an_administrator_forces_it_then_the_ring_is_told_and_the_key_says_no() -> None:
+def test_force_gather_key_triggers_gather() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     assert guest_of(bus).put(b"runtime.force_gather", ValueType.STRING, "yes") == CsError.ACCESS
@@ -343,7 +343,7 @@ def test_gather_when_an_administrator_forces_it_then_the_ring_is_told_and_the_ke
     assert cmap.decode_get_reply(reply).value == b"no\0"
 
 
-def test_dump_when_asked_for_then_answered_once_it_is_made() -> None:
+def test_dump_is_answered_after_it_is_written() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     order = cmap.encode_set(b"runtime.blackbox.dump_flight_data", ValueType.STRING, b"1")
@@ -354,7 +354,7 @@ def test_dump_when_asked_for_then_answered_once_it_is_made() -> None:
     assert value(root, b"runtime.blackbox.dump_flight_data") == (11, "no")
 
 
-def test_map_when_the_file_is_read_again_then_it_goes_before_what_was_written() -> None:
+def test_reload_overrides_written_keys() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     assert root.put(b"quorum.provider", ValueType.STRING, "none") == CsError.OK

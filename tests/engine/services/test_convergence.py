@@ -1,7 +1,7 @@
-"""Whatever happens, in whatever order, cut at whatever message: all agree in the end.
+"""Property tests: process groups converge after any sequence of events.
 
-The scripts are drawn by hypothesis: clients come, send, leave and die; nodes are cut off, crash,
-come back; configurations change in the middle of everything.
+Hypothesis generates scripts in which clients join, send, leave and die while nodes are partitioned,
+crash and return, with configuration changes at arbitrary points.
 """
 
 from itertools import combinations
@@ -36,7 +36,7 @@ STEP = st.one_of(
 
 
 class Story:
-    """Carries one script out, and knows who should be in which group."""
+    """A script runner that tracks the expected group membership."""
 
     def __init__(self, stock: set[int]) -> None:
         self.stock = stock
@@ -98,7 +98,7 @@ class Story:
         self.bus.form(self.bus.nodes)
         self.bus.settle()
 
-    # -- what must hold --------------------------------------------------------------------------
+    # -- invariants --------------------------------------------------------------------------------
 
     def check(self) -> None:
         engines = [node.engine for node in self.bus.nodes.values()]
@@ -124,7 +124,7 @@ class Story:
 
     @staticmethod
     def check_views(client: Client) -> None:
-        """Each view follows from the one before; the first contains the client."""
+        """Check that each view follows from the last, and that the first includes the client."""
         before: set[tuple[int, int]] | None = None
         for view in client.views:
             joined = {one[:2] for one in view.joined}
@@ -140,7 +140,7 @@ class Story:
 
     @staticmethod
     def check_once(client: Client) -> None:
-        """No message twice, from nobody who is not in view, each sender's in his order."""
+        """Check that messages come from members, at most once and in FIFO order per sender."""
         members: set[int] = set()
         last: dict[tuple[int, int], int] = {}
         for event in client.events:
@@ -154,7 +154,7 @@ class Story:
 
     @staticmethod
     def check_order(one: Client, two: Client) -> None:
-        """What both got, both got in one order."""
+        """Check that two clients received their common messages in the same order."""
         common = set(one.messages) & set(two.messages)
         assert [m for m in one.messages if m in common] == [m for m in two.messages if m in common]
 
@@ -172,7 +172,7 @@ def tell(script: list[tuple[object, ...]], stock: set[int]) -> Story:
     script=st.lists(STEP, max_size=25),
     stock=st.sets(st.integers(1, NODES), max_size=2),
 )
-def test_cluster_when_anything_happens_then_all_agree(
+def test_groups_converge_after_random_script(
     script: list[tuple[object, ...]], stock: set[int]
 ) -> None:
     tell(script, stock).check()
@@ -189,7 +189,7 @@ def test_cluster_when_anything_happens_then_all_agree(
     ),
 )
 @pytest.mark.long
-def test_cluster_when_synchronisations_are_cut_one_after_the_other_then_all_agree(
+def test_groups_converge_after_repeatedly_aborted_syncs(
     script: list[tuple[object, ...]],
     stock: set[int],
     cuts: list[tuple[int, list[int]]],
@@ -209,7 +209,7 @@ def test_cluster_when_synchronisations_are_cut_one_after_the_other_then_all_agre
 
 
 @pytest.mark.parametrize("stock", [set(), {2}])
-def test_cluster_when_nothing_is_lost_then_every_member_gets_every_message(
+def test_every_member_gets_every_message_without_faults(
     stock: set[int],
 ) -> None:
     story = Story(stock)

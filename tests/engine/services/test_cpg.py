@@ -1,4 +1,4 @@
-"""CPG clients: the states of a connection, views, messages, fragments, iterations."""
+"""Tests of the CPG service: join states, views, messages, fragments and iterations."""
 
 import pytest
 
@@ -21,7 +21,7 @@ TOO_LARGE = IPC_MESSAGE_BYTES_MAX - 183
 
 
 def joined(bus: Bus, *nodes: int, name: bytes = b"g") -> list[LibcpgClient]:
-    """One libcpg client on each node, in the group, its events so far forgotten."""
+    """Join one libcpg client per node to the group, and clear their events."""
     clients = [bus.libcpg(one) for one in nodes]
     for client in clients:
         assert client.join(name) == CsError.OK
@@ -34,7 +34,7 @@ def joined(bus: Bus, *nodes: int, name: bytes = b"g") -> list[LibcpgClient]:
 # -- joining and leaving ---------------------------------------------------------------------------
 
 
-def test_join_when_asked_then_reply_comes_before_the_view_and_the_ring_after_it() -> None:
+def test_join_sends_reply_then_view_then_ring() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     assert client.join(b"g", flags=1) == CsError.OK
@@ -46,7 +46,7 @@ def test_join_when_asked_then_reply_comes_before_the_view_and_the_ring_after_it(
     assert client.rings[0].members == (1,)
 
 
-def test_join_when_others_are_there_then_everybody_sees_one_view() -> None:
+def test_all_members_see_same_view_on_join() -> None:
     bus = cluster(3)
     one, two = joined(bus, 1, 2)
     three = bus.stream_client(3)
@@ -57,7 +57,7 @@ def test_join_when_others_are_there_then_everybody_sees_one_view() -> None:
     assert one.events == two.events == three.events == [expected]
 
 
-def test_leave_when_delivered_then_all_see_it_and_the_connection_may_join_again() -> None:
+def test_client_can_rejoin_after_leave() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     assert one.leave(b"g") == CsError.OK
@@ -65,7 +65,7 @@ def test_leave_when_delivered_then_all_see_it_and_the_connection_may_join_again(
     bus.settle()
     expected = View((two.key,), ((1, one.pid, 2),), ())
     assert one.events == two.events == [expected]
-    # Stock daemons never come back to "unjoined" here.
+    # Corosync never returns the connection to the unjoined state here.
     assert one.join(b"g") == CsError.OK
     bus.settle()
     assert one.members == (one.key, two.key)
@@ -74,7 +74,7 @@ def test_leave_when_delivered_then_all_see_it_and_the_connection_may_join_again(
     assert one.join(b"other") == CsError.OK
 
 
-def test_connection_when_it_ends_without_leave_then_reason_is_process_down() -> None:
+def test_disconnect_is_reported_as_procdown() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     one.die()
@@ -83,7 +83,7 @@ def test_connection_when_it_ends_without_leave_then_reason_is_process_down() -> 
     assert one.events == []
 
 
-def test_finalize_when_asked_then_it_is_a_process_down_and_no_event_follows() -> None:
+def test_finalize_is_reported_as_procdown() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     reply = one.ask(ipc.encode_finalize())
@@ -94,7 +94,7 @@ def test_finalize_when_asked_then_it_is_a_process_down_and_no_event_follows() ->
     assert one.events == []
 
 
-def test_join_when_finalize_was_said_then_bad_handle() -> None:
+def test_join_after_finalize_is_bad_handle() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     for client in (one, bus.libcpg(1)):
@@ -105,7 +105,7 @@ def test_join_when_finalize_was_said_then_bad_handle() -> None:
     assert two.members == (two.key,)
 
 
-def test_connection_when_it_ends_during_its_join_then_nobody_stays_behind() -> None:
+def test_disconnect_during_join_leaves_no_member() -> None:
     bus = cluster(2)
     (two,) = joined(bus, 2)
     one = bus.libcpg(1)
@@ -116,7 +116,7 @@ def test_connection_when_it_ends_during_its_join_then_nobody_stays_behind() -> N
     assert one.events == []
 
 
-def test_join_when_state_forbids_it_then_the_errors_are_corosyncs() -> None:
+def test_join_and_leave_errors_match_corosync() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     assert client.leave(b"g") == CsError.NOT_EXIST
@@ -132,7 +132,7 @@ def test_join_when_state_forbids_it_then_the_errors_are_corosyncs() -> None:
     assert client.join(b"other") == CsError.BUSY
 
 
-def test_join_when_pid_is_not_the_kernels_then_it_is_refused() -> None:
+def test_join_with_foreign_pid_is_rejected() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     assert client.join(b"g", pid=client.pid + 1) == CsError.INVALID_PARAM
@@ -140,7 +140,7 @@ def test_join_when_pid_is_not_the_kernels_then_it_is_refused() -> None:
     assert client.events == []
 
 
-def test_join_when_same_process_has_another_connection_in_the_group_then_it_exists() -> None:
+def test_process_cannot_join_group_twice() -> None:
     bus = cluster(1)
     first, second = bus.libcpg(1, pid=5), bus.libcpg(1, pid=5)
     assert first.join(b"g") == CsError.OK
@@ -148,7 +148,7 @@ def test_join_when_same_process_has_another_connection_in_the_group_then_it_exis
     assert second.join(b"h") == CsError.OK
 
 
-def test_join_when_an_earlier_leave_is_on_its_way_then_try_again() -> None:
+def test_join_during_pending_leave_is_try_again() -> None:
     bus = cluster(1)
     first = bus.libcpg(1, pid=5)
     first.join(b"g")
@@ -163,7 +163,7 @@ def test_join_when_an_earlier_leave_is_on_its_way_then_try_again() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 128])
-def test_join_when_name_has_any_allowed_length_then_it_works(length: int) -> None:
+def test_group_name_of_any_valid_length_works(length: int) -> None:
     bus = cluster(2)
     clients = joined(bus, 1, 2, name=b"\xff" * length)
     clients[0].send(b"x")
@@ -171,8 +171,8 @@ def test_join_when_name_has_any_allowed_length_then_it_works(length: int) -> Non
     assert [client.messages for client in clients] == [[Message(1, clients[0].pid, b"x")]] * 2
 
 
-def test_group_when_its_name_ends_with_a_nul_then_it_is_another_one() -> None:
-    """As Pacemaker's do: the length counts, not the end of a C string."""
+def test_trailing_nul_is_part_of_group_name() -> None:
+    """Pacemaker's group names include the terminating NUL in their length."""
     bus = cluster(2)
     (plain,), (ended,) = joined(bus, 1, name=b"cib"), joined(bus, 2, name=b"cib\0")
     plain.send(b"x")
@@ -181,7 +181,7 @@ def test_group_when_its_name_ends_with_a_nul_then_it_is_another_one() -> None:
     assert sorted(bus.nodes[NodeId(1)].engine.status()["groups"]) == ["cib", "cib\0"]
 
 
-def test_join_when_name_is_too_long_then_it_is_refused() -> None:
+def test_overlong_group_name_is_rejected() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     request = bytearray(ipc.encode_join(b"n" * 128, client.pid))
@@ -191,7 +191,7 @@ def test_join_when_name_is_too_long_then_it_is_refused() -> None:
     assert decode_status(memoryview(reply)) == CsError.NAME_TOO_LONG
 
 
-def test_leave_when_the_request_is_odd_then_it_is_refused() -> None:
+def test_leave_with_bad_name_or_pid_is_rejected() -> None:
     bus = cluster(1)
     (client,) = joined(bus, 1)
     request = bytearray(ipc.encode_leave(b"n" * 128, client.pid))
@@ -206,7 +206,7 @@ def test_leave_when_the_request_is_odd_then_it_is_refused() -> None:
 # -- views after configuration changes -------------------------------------------------------------
 
 
-def test_nodes_when_they_go_then_one_view_a_group_and_then_the_ring() -> None:
+def test_node_failure_sends_one_view_then_ring() -> None:
     bus = cluster(4)
     first, _, _, _ = joined(bus, 1, 2, 3, 4)
     other = bus.libcpg(3)
@@ -224,11 +224,11 @@ def test_nodes_when_they_go_then_one_view_a_group_and_then_the_ring() -> None:
     assert [node for node, _ in view.members] == [1, 2]
     assert first.rings == [ring]
     assert first.rings[0].members == (1, 2)
-    # Every CPG connection hears of the ring, joined or not.
+    # Every CPG connection is notified of the ring, even if it has not joined a group.
     assert watcher.events == [ring]
 
 
-def test_partitions_when_they_merge_then_one_view_of_node_ups_on_each_side() -> None:
+def test_merge_sends_one_nodeup_view_per_side() -> None:
     bus = cluster(4)
     clients = joined(bus, 1, 2, 3, 4)
     bus.form([1, 2], [3, 4])
@@ -243,7 +243,7 @@ def test_partitions_when_they_merge_then_one_view_of_node_ups_on_each_side() -> 
         assert client.views == [View(keys, (), ups)]
 
 
-def test_late_node_when_it_joins_then_it_learns_the_groups_and_tells_nothing() -> None:
+def test_late_node_learns_existing_groups() -> None:
     bus = cluster(3)
     clients = joined(bus, 1, 2)
     bus.crash(3, ServiceManager(bus.nodes[NodeId(3)].engine._context.settings))
@@ -256,8 +256,8 @@ def test_late_node_when_it_joins_then_it_learns_the_groups_and_tells_nothing() -
     assert late.members == (*(client.key for client in clients), late.key)
 
 
-def test_process_when_the_joinlist_lacks_it_then_it_is_a_process_down() -> None:
-    """A peer lost a process without a leave that we saw."""
+def test_process_missing_from_joinlist_is_procdown() -> None:
+    """The peer has lost a process without this node seeing the leave."""
     bus = cluster(2)
     (client,) = joined(bus, 1)
     ghost = wire.encode_procjoin(b"g", 666, 1)
@@ -274,7 +274,7 @@ def test_process_when_the_joinlist_lacks_it_then_it_is_a_process_down() -> None:
 # -- messages --------------------------------------------------------------------------------------
 
 
-def test_messages_when_all_send_then_all_receive_the_same_order() -> None:
+def test_all_members_receive_same_order() -> None:
     bus = cluster(3)
     clients: list[LibcpgClient | StreamClient] = [*joined(bus, 1, 2, 3)]
     ours = bus.stream_client(2)
@@ -292,7 +292,7 @@ def test_messages_when_all_send_then_all_receive_the_same_order() -> None:
     assert own == [b"%d" % number for number in range(20)]
 
 
-def test_message_when_client_is_not_in_the_group_then_it_is_dropped() -> None:
+def test_message_from_non_member_is_dropped() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     outsider = bus.libcpg(2)
@@ -303,7 +303,7 @@ def test_message_when_client_is_not_in_the_group_then_it_is_dropped() -> None:
     assert one.messages == []
 
 
-def test_message_when_sent_right_after_the_join_request_then_it_follows_the_view() -> None:
+def test_message_sent_during_join_follows_view() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     client.join(b"g")
@@ -312,7 +312,7 @@ def test_message_when_sent_right_after_the_join_request_then_it_follows_the_view
     assert [type(event) for event in client.events] == [View, Message]
 
 
-def test_message_when_senders_node_has_no_member_then_it_is_not_delivered() -> None:
+def test_message_from_node_without_member_is_dropped() -> None:
     bus = cluster(2)
     (one,) = joined(bus, 1)
     stray = wire.McastHeaders(b"g", 9, 2).header(1) + b"x"
@@ -331,16 +331,14 @@ def test_message_when_senders_node_has_no_member_then_it_is_not_delivered() -> N
         (99, Guarantee.AGREED),
     ],
 )
-def test_message_when_sent_with_a_guarantee_then_the_ring_is_asked_for_it(
-    guarantee: int, expected: Guarantee
-) -> None:
+def test_guarantee_is_passed_to_ring(guarantee: int, expected: Guarantee) -> None:
     bus = cluster(1)
     (client,) = joined(bus, 1)
     client.send(b"x", guarantee)
     assert [one.guarantee for one in client.node.queue] == [expected]
 
 
-def test_message_when_it_claims_more_than_it_has_then_the_client_is_dropped() -> None:
+def test_overstated_message_length_disconnects_client() -> None:
     bus = cluster(1)
     (client,) = joined(bus, 1)
     request = bytearray(ipc.encode_mcast(b"short"))
@@ -351,8 +349,8 @@ def test_message_when_it_claims_more_than_it_has_then_the_client_is_dropped() ->
     assert client.messages == []
 
 
-def test_message_when_it_would_not_fit_those_who_get_it_then_its_sender_is_dropped() -> None:
-    """libcpg never sends so much: a delivery has a longer header than a request."""
+def test_undeliverable_message_size_disconnects_sender() -> None:
+    """A delivery has a longer header than a request. libcpg never sends this much."""
     bus = cluster(2)
     one, two, three = joined(bus, 1, 2, 1)
     one.send(bytes(IPC_MESSAGE_BYTES_MAX - 184))
@@ -368,7 +366,7 @@ def test_message_when_it_would_not_fit_those_who_get_it_then_its_sender_is_dropp
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
-def test_message_when_a_corosync_node_sends_too_much_then_it_is_marked(is_whole: bool) -> None:
+def test_oversized_message_from_peer_is_logged(is_whole: bool) -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     headers = wire.McastHeaders(b"g", two.pid, 2)
@@ -381,7 +379,7 @@ def test_message_when_a_corosync_node_sends_too_much_then_it_is_marked(is_whole:
     assert one.node.logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
 
 
-def test_message_when_two_members_are_here_then_they_share_the_pieces() -> None:
+def test_message_reaches_all_local_members() -> None:
     bus = cluster(1)
     clients = joined(bus, 1, 1)
     clients[0].send(b"one")
@@ -392,7 +390,7 @@ def test_message_when_two_members_are_here_then_they_share_the_pieces() -> None:
 # -- fragments -------------------------------------------------------------------------------------
 
 
-def test_fragments_when_sent_then_libcpg_gets_them_and_stream_clients_the_whole() -> None:
+def test_fragments_are_reassembled_only_for_stream_clients() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     ours = bus.stream_client(2)
@@ -406,7 +404,7 @@ def test_fragments_when_sent_then_libcpg_gets_them_and_stream_clients_the_whole(
         assert client.messages == [Message(1, one.pid, b"abcdefg")]
 
 
-def test_fragments_when_a_view_came_between_then_interrupt_until_a_new_first() -> None:
+def test_view_change_interrupts_fragmented_send() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     assert one.send_partial(b"abc", 6, 1) == CsError.OK
@@ -419,7 +417,7 @@ def test_fragments_when_a_view_came_between_then_interrupt_until_a_new_first() -
     assert one.messages == [Message(1, one.pid, b"abcdef")]
 
 
-def test_fragments_when_not_joined_then_not_exist() -> None:
+def test_fragment_without_join_is_not_exist() -> None:
     bus = cluster(1)
     assert bus.libcpg(1).send_partial(b"abc", 6, 1) == CsError.NOT_EXIST
 
@@ -432,7 +430,7 @@ def test_fragments_when_not_joined_then_not_exist() -> None:
         [(1, b"abc", 2 << 20), (3, b"def", 2 << 20)],
     ],
 )
-def test_fragments_when_they_are_no_whole_then_stream_clients_get_nothing_and_it_is_marked(
+def test_inconsistent_fragments_are_dropped_and_logged(
     parts: list[tuple[int, bytes, int]],
 ) -> None:
     bus = cluster(1)
@@ -447,10 +445,10 @@ def test_fragments_when_they_are_no_whole_then_stream_clients_get_nothing_and_it
     assert client.node.logged(LogEvent.FRAGMENT_DROPPED)
 
 
-# -- questions -------------------------------------------------------------------------------------
+# -- queries -----------------------------------------------------------------------------------
 
 
-def test_membership_when_asked_then_all_members_are_listed() -> None:
+def test_membership_lists_all_members() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     reply = bus.libcpg(1).ask(ipc.encode_membership_get(b"g"))
@@ -459,7 +457,7 @@ def test_membership_when_asked_then_all_members_are_listed() -> None:
     assert [(member.node_id, member.pid) for member in listed.members] == [one.key, two.key]
 
 
-def test_local_get_when_asked_then_the_node_id() -> None:
+def test_local_get_returns_node_id() -> None:
     reply = cluster(2).libcpg(2).ask(ipc.encode_local_get())
     assert reply is not None
     assert ipc.decode_local_get_reply(memoryview(reply)) == (CsError.OK, 2)
@@ -473,7 +471,7 @@ def test_local_get_when_asked_then_the_node_id() -> None:
         (ipc.IterationType.ALL, b"", [(b"g", 1), (b"g", 2), (b"h", 1)]),
     ],
 )
-def test_iteration_when_run_to_its_end_then_entries_and_no_sections(
+def test_iteration_ends_with_no_sections(
     kind: int, name: bytes, expected: list[tuple[bytes, int]]
 ) -> None:
     bus = cluster(2)
@@ -499,7 +497,7 @@ def test_iteration_when_run_to_its_end_then_entries_and_no_sections(
         assert decode_status(memoryview(reply)) == error
 
 
-def test_iterations_when_too_many_are_open_then_no_resources() -> None:
+def test_iterations_are_limited_per_client() -> None:
     client = cluster(1).libcpg(1)
     errors = []
     for _ in range(ITERATIONS_PER_CLIENT_MAX + 1):
@@ -509,7 +507,7 @@ def test_iterations_when_too_many_are_open_then_no_resources() -> None:
     assert errors == [CsError.OK] * ITERATIONS_PER_CLIENT_MAX + [CsError.NO_RESOURCES]
 
 
-def test_iterations_when_a_user_lets_too_much_wait_then_no_resources_until_some_has_ended(
+def test_iteration_entries_are_limited_per_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("unisono._engine.services.cpg.service.CPG_LISTED_PER_USER_MAX", 5)
@@ -531,15 +529,15 @@ def test_iterations_when_a_user_lets_too_much_wait_then_no_resources_until_some_
 
 
 @pytest.mark.parametrize("ident", [9, 10, 13, 99])
-def test_request_when_unknown_then_it_is_answered(ident: int) -> None:
-    """Nine and ten are about buffers, which the IPC server has."""
+def test_unknown_request_is_invalid_param(ident: int) -> None:
+    """Requests 9 and 10 manage buffers and are normally handled by the IPC server."""
     client = cluster(1).libcpg(1)
     reply = client.ask(encode_request(ident, bytes(136)))
     assert reply is not None
     assert decode_status(memoryview(reply)) == CsError.INVALID_PARAM
 
 
-def test_message_when_it_comes_from_a_buffer_then_it_is_sent_and_answered() -> None:
+def test_zero_copy_send_is_delivered_and_answered() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
     message = ipc.encode_zc_send(b"from a buffer")
@@ -551,10 +549,10 @@ def test_message_when_it_comes_from_a_buffer_then_it_is_sent_and_answered() -> N
     assert [each.data for each in client.messages] == [b"from a buffer"]
 
 
-# -- bounds ----------------------------------------------------------------------------------------
+# -- limits ------------------------------------------------------------------------------------
 
 
-def test_view_when_a_group_is_huge_then_libcpgs_lists_are_cut() -> None:
+def test_large_view_is_truncated_for_libcpg() -> None:
     bus = cluster(2)
     (one,) = joined(bus, 1)
     for pid in range(1, CPG_MEMBERS_MAX + 20):
@@ -565,7 +563,7 @@ def test_view_when_a_group_is_huge_then_libcpgs_lists_are_cut() -> None:
     assert one.views[-1].joined == ((2, CPG_MEMBERS_MAX + 19, 1),)
 
 
-def test_joins_when_beyond_the_bound_then_they_are_ignored_alike(
+def test_process_limit_applies_equally_on_all_nodes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert CPG_PROCESSES_MAX > 1_000
@@ -579,14 +577,14 @@ def test_joins_when_beyond_the_bound_then_they_are_ignored_alike(
     assert groups[0] == groups[1] == {"g": [{"node": 2, "pid": pid} for pid in (10, 11, 12)]}
 
 
-def test_request_when_the_client_is_unknown_then_nothing_happens() -> None:
+def test_request_from_unknown_client_is_ignored() -> None:
     node = cluster(1).nodes[NodeId(1)]
     node.effects.clear()
     node.tell(ClientRequest(ClientId(999), memoryview(b"late")))
     assert node.effects == []
 
 
-def test_request_when_it_has_no_header_then_disconnect_and_no_reply() -> None:
+def test_truncated_header_disconnects_client() -> None:
     client = cluster(1).libcpg(1)
     assert client.ask(b"short") is None
     assert client.is_dropped

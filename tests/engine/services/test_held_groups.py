@@ -1,4 +1,4 @@
-"""Who sends to a group waits while a member is behind, wherever both are; nobody else does."""
+"""Tests of per-group back-pressure: only senders to a group with a lagging member are paused."""
 
 import pytest
 
@@ -10,13 +10,13 @@ from unisono._base.wire.service import extension
 
 
 def behind(bus: Bus, *clients: StreamClient) -> None:
-    """The core of the last node finds that these are behind, and no others there."""
+    """Report these clients as the only lagging ones on the highest-numbered node."""
     bus.nodes[max(bus.nodes)].tell(ReadersBehind(frozenset(each.id for each in clients)))
     bus.settle()
 
 
 def members(bus: Bus, *places: tuple[int, bytes]) -> list[StreamClient]:
-    """A stream client on each node, in that group."""
+    """Join one stream client for each (node, group) pair."""
     clients: list[StreamClient] = []
     for node, group in places:
         client = bus.stream_client(node)
@@ -26,11 +26,11 @@ def members(bus: Bus, *places: tuple[int, bytes]) -> list[StreamClient]:
     return clients
 
 
-def test_sender_when_a_member_elsewhere_is_behind_then_it_waits_and_other_groups_do_not() -> None:
+def test_lagging_member_pauses_only_its_groups_senders() -> None:
     bus = cluster(3)
     sender, other, reader = members(bus, (1, b"a"), (1, b"b"), (3, b"a"))
     behind(bus, reader)
-    assert not sender.node.held  # it has not sent anything
+    assert not sender.node.held  # it has not sent anything yet
     for each in (sender, other):
         each.send(b"text")
     bus.settle()
@@ -41,7 +41,7 @@ def test_sender_when_a_member_elsewhere_is_behind_then_it_waits_and_other_groups
     assert not sender.node.held
 
 
-def test_sender_when_it_is_behind_itself_then_it_may_go_on() -> None:
+def test_lagging_sender_is_not_paused() -> None:
     bus = cluster(1)
     (lazy,) = members(bus, (1, b"a"))
     behind(bus, lazy)
@@ -49,7 +49,7 @@ def test_sender_when_it_is_behind_itself_then_it_may_go_on() -> None:
     assert not lazy.node.held
 
 
-def test_sender_when_held_and_behind_then_it_is_released() -> None:
+def test_paused_sender_is_released_when_it_lags() -> None:
     bus = cluster(1)
     one, two = members(bus, (1, b"a"), (1, b"a"))
     behind(bus, two)
@@ -59,7 +59,7 @@ def test_sender_when_held_and_behind_then_it_is_released() -> None:
     assert not one.node.held
 
 
-def test_sender_when_the_node_of_the_reader_leaves_then_it_is_released() -> None:
+def test_sender_is_released_when_lagging_node_leaves() -> None:
     bus = cluster(3)
     sender, reader = members(bus, (1, b"a"), (3, b"a"))
     behind(bus, reader)
@@ -67,14 +67,14 @@ def test_sender_when_the_node_of_the_reader_leaves_then_it_is_released() -> None
     bus.form([1, 2], [3])
     bus.settle()
     assert not sender.node.held
-    bus.form([1, 2, 3])  # where it is still behind
+    bus.form([1, 2, 3])  # the reader is still lagging
     bus.settle()
     sender.send(b"text")
     assert sender.node.held == {sender.id}
 
 
 @pytest.mark.parametrize("names", [[], [b"a"], [b"", b"name" * 32]])
-def test_names_when_encoded_then_the_same_and_broken_bytes_are_an_error(names: list[bytes]) -> None:
+def test_held_message_round_trips_and_rejects_corruption(names: list[bytes]) -> None:
     message = extension.encode_held(names)
     assert extension.decode_held(memoryview(message)) == {*names}
     for length in range(len(message)):

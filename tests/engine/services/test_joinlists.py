@@ -1,4 +1,4 @@
-"""What nodes tell of their processes in one phase, in every order in which it can be delivered."""
+"""Tests of join lists interleaved with joins and leaves in one synchronisation phase."""
 
 import pytest
 
@@ -22,30 +22,28 @@ def opened() -> Joinlists:
     return joinlists
 
 
-def test_list_when_nothing_else_is_told_then_it_is_the_truth() -> None:
+def test_close_returns_listed_processes_once() -> None:
     joinlists = opened()
     assert joinlists.listed(NODE, [ONE, TWO])
     assert joinlists.close() == {NODE: {ONE, TWO}}
     assert joinlists.close() == {}
 
 
-def test_leave_when_delivered_after_the_list_then_the_process_is_gone() -> None:
+def test_leave_after_list_removes_process() -> None:
     joinlists = opened()
     joinlists.listed(NODE, [ONE, TWO])
     joinlists.left(NODE, ONE)
     assert joinlists.close() == {NODE: {TWO}}
 
 
-def test_leave_when_delivered_before_a_list_that_was_made_earlier_then_the_process_is_gone() -> (
-    None
-):
+def test_older_list_does_not_revive_process() -> None:
     joinlists = opened()
     joinlists.left(NODE, ONE)
     joinlists.listed(NODE, [ONE, TWO])
     assert joinlists.close() == {NODE: {TWO}}
 
 
-def test_join_when_delivered_in_the_phase_then_the_process_is_there() -> None:
+def test_join_during_phase_adds_process() -> None:
     joinlists = opened()
     joinlists.left(NODE, ONE)
     joinlists.joined(NODE, ONE)
@@ -54,7 +52,7 @@ def test_join_when_delivered_in_the_phase_then_the_process_is_there() -> None:
     assert joinlists.close() == {NODE: {ONE, TWO}}
 
 
-def test_everything_when_told_outside_the_phase_then_it_is_ignored() -> None:
+def test_messages_outside_phase_are_ignored() -> None:
     joinlists = Joinlists()
     assert not joinlists.listed(NODE, [ONE])
     joinlists.joined(NODE, ONE)
@@ -62,14 +60,14 @@ def test_everything_when_told_outside_the_phase_then_it_is_ignored() -> None:
     assert joinlists.close() == {}
 
 
-def test_list_when_too_long_then_it_is_ignored() -> None:
+def test_list_beyond_process_limit_is_ignored() -> None:
     joinlists = opened()
     most = [Process(b"g", Pid(pid)) for pid in range(CPG_PROCESSES_MAX)]
     assert joinlists.listed(NODE, most)
     assert not joinlists.listed(NodeId(3), [ONE])
 
 
-def test_survivors_when_several_changes_come_then_only_who_was_there_always() -> None:
+def test_node_absent_from_any_configuration_is_down() -> None:
     joinlists = Joinlists()
     everyone = frozenset(map(NodeId, (1, 2, 3)))
     joinlists.install(everyone)
@@ -81,8 +79,8 @@ def test_survivors_when_several_changes_come_then_only_who_was_there_always() ->
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_peer_when_it_sends_a_leave_within_its_phase_then_no_ghost(when: str) -> None:
-    """Stock daemons send the leave of a dead client at once, in the middle of the phases."""
+def test_leave_during_phase_leaves_no_ghost(when: str) -> None:
+    """Corosync sends a dead client's leave immediately, even during synchronisation."""
     bus = cluster(2, stock=[2])
     peer = bus.nodes[NodeId(2)]
     peer.queue.append(Multicast(GROUP_SERVICES, wire.encode_procjoin(b"g", 666, 1)))

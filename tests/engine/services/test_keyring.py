@@ -1,4 +1,4 @@
-"""Authkeys in the services: passed on in the ring's order, from those who may ask."""
+"""Tests of how the services authorise keyring requests and forward keyring messages."""
 
 import json
 from dataclasses import replace
@@ -21,7 +21,7 @@ QUESTION = stream.encode_keyring(7, stream.Verb.INSTALL, b"k" * 200, force=True,
 
 
 def secure_node() -> Node:
-    """A node on the secure transport."""
+    """Return a node that uses the secure transport."""
     plain = settings(1)
     transport = replace(plain.transport, kind=UST, secure=SecureSettings(links=()))
     return Node(1, ServiceManager(replace(plain, transport=transport), owner=1000))
@@ -33,7 +33,7 @@ def about_keys(node: Node) -> list[object]:
 
 
 def user(node: Node, uid: int) -> StreamClient:
-    """A program of that user."""
+    """Return a stream client that runs as `uid`."""
 
     class User(StreamClient):
         pass
@@ -46,7 +46,7 @@ def message(body: bytes, group: bytes = GROUP_EXTENSION) -> Delivered:
     return Delivered(NodeId(2), group, memoryview(encode_keyring(body)), RING, Seq(1))
 
 
-def test_messages_when_the_ring_changes_between_them_then_passed_on_in_that_order() -> None:
+def test_keyring_messages_and_views_stay_in_order() -> None:
     node = secure_node()
     members = NodeId(1), NodeId(2)
     node.take(message(b"before"))
@@ -60,7 +60,7 @@ def test_messages_when_the_ring_changes_between_them_then_passed_on_in_that_orde
     ]
 
 
-def test_question_when_asked_then_passed_on_without_its_key_in_the_log() -> None:
+def test_request_is_forwarded_and_repr_hides_key() -> None:
     node = secure_node()
     client = user(node, 1000)
     assert client.ask(QUESTION) is None
@@ -70,7 +70,7 @@ def test_question_when_asked_then_passed_on_without_its_key_in_the_log() -> None
     assert "kkkk" not in repr(asked)
 
 
-def test_question_when_the_transport_has_no_keys_then_not_supported() -> None:
+def test_request_without_keyring_is_not_supported() -> None:
     bus = cluster(1)
     client = bus.stream_client(1)
     reply = client.ask(QUESTION)
@@ -80,7 +80,7 @@ def test_question_when_the_transport_has_no_keys_then_not_supported() -> None:
     assert answer.error == CsError.NOT_SUPPORTED
 
 
-def test_question_when_asked_before_the_greeting_then_the_client_is_dropped() -> None:
+def test_request_before_hello_disconnects_client() -> None:
     class Rude(StreamClient):
         def greet(self) -> None: ...
 
@@ -93,7 +93,7 @@ def test_question_when_asked_before_the_greeting_then_the_client_is_dropped() ->
 
 @pytest.mark.parametrize("verb", [*stream.Verb, 99])
 @pytest.mark.parametrize("uid", [0, 1000, 1001])
-def test_keys_when_changed_then_by_root_or_the_owner_alone(uid: int, verb: int) -> None:
+def test_only_root_and_owner_may_change_keys(uid: int, verb: int) -> None:
     node = secure_node()
     reply = user(node, uid).ask(stream.encode_keyring(7, verb, b""))
     if uid != 1001 or verb == stream.Verb.SHOW:

@@ -1,4 +1,4 @@
-"""Other keys for knet while the cluster runs: each node takes its steps at its own messages."""
+"""Tests of changing knet keys by reload. Each node advances on its own messages."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -49,7 +49,7 @@ def steps(node: Node) -> list[CryptoStep]:
     return [effect.step for effect in node.effects if isinstance(effect, CryptoStepDue)]
 
 
-def test_keys_when_all_files_have_others_then_every_node_switches_and_then_forgets() -> None:
+def test_new_key_is_switched_to_on_every_node() -> None:
     bus = knet_cluster()
     first = next(iter(bus.nodes.values()))
     first.tell(ReloadAsked())
@@ -62,7 +62,7 @@ def test_keys_when_all_files_have_others_then_every_node_switches_and_then_forge
         assert len(node.changed) == 1
 
 
-def test_keys_when_one_file_still_has_the_former_then_no_node_changes_and_all_say_which() -> None:
+def test_key_mismatch_aborts_reload_and_names_node() -> None:
     bus = knet_cluster(3)
     client = bus.stream_client(1)
     client.ask(stream.encode_query(5, stream.What.RELOAD))
@@ -73,14 +73,14 @@ def test_keys_when_one_file_still_has_the_former_then_no_node_changes_and_all_sa
     for node in bus.nodes.values():
         assert (steps(node), node.changed) == ([], [])
         (refused,) = node.logged(LogEvent.CONFIGURATION_REFUSED)
-        assert refused.text.endswith("the same on all nodes; different: 2")
+        assert refused.text.endswith("rest of the cluster on nodes 2")
     answer = stream.decode_to_client(memoryview(client.replies[-1]))
     assert isinstance(answer, stream.Answer)
     assert answer.error == CsError.INVALID_PARAM
-    assert b"different: 2; nothing was changed on any node" in bytes(answer.body)
+    assert b"on nodes 2; nothing was changed on any node" in bytes(answer.body)
 
 
-def test_keys_when_a_corosync_member_is_there_then_each_node_goes_by_its_own_file() -> None:
+def test_nodes_switch_independently_in_mixed_ring() -> None:
     bus = knet_cluster(stock=(1,))
     first, second = bus.nodes.values()
     second.tell(ReloadAsked())
@@ -88,10 +88,10 @@ def test_keys_when_a_corosync_member_is_there_then_each_node_goes_by_its_own_fil
     read(second, over_knet(second.engine.settings, b"next"))
     bus.settle()
     assert steps(second) == [CryptoStep.SWITCH, CryptoStep.FINISH]
-    assert steps(first) == []  # its file is not read yet
+    assert steps(first) == []  # it has not read its file yet
 
 
-def test_keys_when_something_else_changes_then_there_are_no_steps() -> None:
+def test_unrelated_reload_does_not_switch_keys() -> None:
     bus = knet_cluster()
     first = next(iter(bus.nodes.values()))
     first.tell(ReloadAsked())
@@ -104,7 +104,7 @@ def test_keys_when_something_else_changes_then_there_are_no_steps() -> None:
     assert all(steps(node) == [] and len(node.changed) == 1 for node in bus.nodes.values())
 
 
-def test_map_when_the_transport_is_knet_then_it_shows_the_constants_that_corosync_shows() -> None:
+def test_cmap_knet_keys_match_corosync() -> None:
     corosync = read_keys((VECTORS / "tools" / "cmapctl-all.txt").read_text())
     link = LinkSettings(0, 5405, ping_interval_ns=412 * MS, ping_timeout_ns=825 * MS)
     engine = next(iter(knet_cluster().nodes.values())).engine

@@ -1,4 +1,4 @@
-"""Whatever a peer or a client sends, no handler raises, and the node goes on."""
+"""Fuzz tests: malformed input from peers or clients must never raise an exception."""
 
 import pytest
 from hypothesis import given
@@ -27,7 +27,7 @@ HEADERS = cpg.McastHeaders(b"g", 77, 2)
 
 
 def messages(bus: Bus) -> dict[str, tuple[bytes, bytes]]:
-    """One good message for every handler: its group and its bytes."""
+    """Return a valid (group, payload) pair for every message handler."""
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
     services = {
@@ -62,7 +62,7 @@ def messages(bus: Bus) -> dict[str, tuple[bytes, bytes]]:
 
 
 def ready() -> Bus:
-    """Two nodes; libcpg and stream clients of the group here, one of the peer's."""
+    """Return two nodes with three group members: libcpg and stream on node 1, libcpg on 2."""
     bus = cluster(2)
     reader = bus.stream_client(1)
     reader.decodes_batches = False
@@ -83,7 +83,7 @@ def feed(bus: Bus, group: bytes, payload: bytes, origin: int = 2) -> None:
 
 
 @pytest.mark.parametrize("name", MESSAGES)
-def test_message_when_cut_at_every_byte_then_nothing_raises_and_it_is_marked(name: str) -> None:
+def test_truncated_message_is_logged_as_malformed(name: str) -> None:
     bus = ready()
     group, payload = messages(bus)[name]
     step = 1 if len(payload) < 400 else 11
@@ -100,7 +100,7 @@ def test_message_when_cut_at_every_byte_then_nothing_raises_and_it_is_marked(nam
     origin=st.sampled_from([1, 2, 3, 0, 0xFFFF_FFFF]),
     cut=st.booleans(),
 )
-def test_message_when_spoiled_then_nothing_raises(
+def test_corrupted_message_does_not_raise(
     name: str, changes: list[tuple[int, int]], origin: int, cut: bool
 ) -> None:
     bus = ready()
@@ -118,7 +118,7 @@ def test_message_when_spoiled_then_nothing_raises(
 @given(
     st.binary(max_size=600), st.sampled_from([GROUP_SERVICES, GROUP_SYNC, GROUP_EXTENSION, b"x"])
 )
-def test_message_when_random_then_nothing_raises(payload: bytes, group: bytes) -> None:
+def test_random_message_does_not_raise(payload: bytes, group: bytes) -> None:
     feed(BUS, group, payload)
 
 
@@ -126,7 +126,7 @@ def test_message_when_random_then_nothing_raises(payload: bytes, group: bytes) -
     "ident",
     [make_id(2, 7), make_id(2, 4), make_id(4, 0), make_id(6, 1), make_id(40, 0)],
 )
-def test_message_when_service_or_handler_is_unknown_then_it_is_counted(ident: int) -> None:
+def test_unknown_message_id_is_counted(ident: int) -> None:
     bus = ready()
     counters = bus.nodes[NodeId(1)].engine._context.counters
     feed(bus, GROUP_SERVICES, HEADER.pack(ident, 16))
@@ -170,9 +170,7 @@ REQUESTS: dict[Service, list[bytes]] = {
 
 @pytest.mark.parametrize("service", REQUESTS)
 @given(data=st.data())
-def test_request_when_spoiled_or_cut_then_nothing_raises(
-    service: Service, data: st.DataObject
-) -> None:
+def test_corrupted_request_does_not_raise(service: Service, data: st.DataObject) -> None:
     class Anybody(Client):
         def on_event(self, message: bytes) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Orders and questions: configuration versions, killing, the configuration map, node addresses."""
+"""Tests of configuration versions, CFG requests, CMAP reads and access control."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -35,7 +35,7 @@ def say(bus: Bus, origin: int, payload: bytes) -> None:
 
 
 class Asking(Client):
-    """A client that only asks."""
+    """A client that sends requests and expects no events."""
 
     def __init__(self, bus: Bus, node_id: int, service: Service) -> None:
         self.service = service
@@ -61,9 +61,7 @@ class Asking(Client):
         ((1, 2, 3), [1, 2]),
     ],
 )
-def test_versions_when_they_differ_then_the_highest_survives(
-    versions: tuple[int, ...], losers: list[int]
-) -> None:
+def test_nodes_with_lower_version_shut_down(versions: tuple[int, ...], losers: list[int]) -> None:
     bus = cluster(3, version=lambda one: versions[one - 1])
     down = [node.id for node in bus.nodes.values() if node.shut_down is not None]
     assert down == losers
@@ -77,8 +75,8 @@ def test_versions_when_they_differ_then_the_highest_survives(
     assert bool(marked) == bool(losers)
 
 
-def test_version_when_a_fresh_node_is_absorbed_then_it_is_checked_at_once() -> None:
-    """Stock daemons check at the next change only, because the newcomer has no survivors."""
+def test_outdated_node_shuts_down_on_joining_ring() -> None:
+    """Corosync checks only at the next change, because the newcomer has no survivors."""
     bus = cluster(3)
     bus.crash(3, ServiceManager(settings(3, 3, version=6)))
     bus.form([1, 2, 3])
@@ -86,8 +84,8 @@ def test_version_when_a_fresh_node_is_absorbed_then_it_is_checked_at_once() -> N
     assert [node.shut_down is None for node in bus.nodes.values()] == [True, True, False]
 
 
-def test_version_when_a_newer_node_returns_then_the_running_ones_go_on_beside_it() -> None:
-    """A new version is rolled out node by node."""
+def test_running_nodes_tolerate_newer_peer() -> None:
+    """This allows a new version to be rolled out one node at a time."""
     bus = cluster(3)
     bus.crash(3, ServiceManager(settings(3, 3, version=8)))
     bus.form([1, 2, 3])
@@ -95,7 +93,7 @@ def test_version_when_a_newer_node_returns_then_the_running_ones_go_on_beside_it
     assert [node.shut_down is None for node in bus.nodes.values()] == [True, True, True]
     assert bus.nodes[NodeId(1)].logged(LogEvent.CONFIG_VERSION_MISMATCH)
     assert all(node.engine.status()["config_versions_differ"] for node in bus.nodes.values())
-    bus.nodes[NodeId(1)].tell(ReloadAsked())  # all have the new file now
+    bus.nodes[NodeId(1)].tell(ReloadAsked())  # every node now has the new file
     bus.settle()
     for node in bus.nodes.values():
         changes = Changes(settings(node.id, 3, version=8))
@@ -104,7 +102,7 @@ def test_version_when_a_newer_node_returns_then_the_running_ones_go_on_beside_it
     assert not any(node.engine.status()["config_versions_differ"] for node in bus.nodes.values())
 
 
-def test_version_when_told_at_run_time_then_the_map_shows_it_and_nobody_stops() -> None:
+def test_runtime_version_change_is_recorded_without_shutdown() -> None:
     bus = cluster(2)
     say(bus, 2, cmap_wire.encode_config_version(8, cmap_wire.REASON_NEW_CONFIG_VERSION))
     assert bus.nodes[NodeId(1)].shut_down is None
@@ -112,10 +110,10 @@ def test_version_when_told_at_run_time_then_the_map_shows_it_and_nobody_stops() 
     assert entries[NodeId(2)].config_version == 8
 
 
-# -- orders ----------------------------------------------------------------------------------------
+# -- commands ----------------------------------------------------------------------------------
 
 
-def test_killnode_when_a_client_orders_it_then_only_the_target_ends_at_once() -> None:
+def test_killnode_stops_only_target() -> None:
     bus = cluster(3)
     client = Asking(bus, 1, Service.CFG)
     assert decode_status(client.get(cfg_ipc.encode_killnode(9, b"why"))) == CsError.NOT_EXIST
@@ -127,7 +125,7 @@ def test_killnode_when_a_client_orders_it_then_only_the_target_ends_at_once() ->
     assert all(node.logged(LogEvent.NODE_KILLED) for node in bus.nodes.values())
 
 
-def test_shutdown_when_a_node_says_it_then_only_that_node_ends_cleanly() -> None:
+def test_shutdown_message_stops_only_sender() -> None:
     bus = cluster(2)
     say(bus, 2, wire.encode_shutdown())
     assert bus.nodes[NodeId(1)].shut_down is None
@@ -143,16 +141,16 @@ def test_shutdown_when_a_node_says_it_then_only_that_node_ends_cleanly() -> None
         wire.encode_crypto_reconfig(1),
     ],
 )
-def test_order_when_it_is_not_for_us_yet_then_it_is_marked(payload: bytes) -> None:
+def test_inapplicable_command_is_logged_and_ignored(payload: bytes) -> None:
     bus = cluster(2)
     say(bus, 2, payload)
     assert bus.nodes[NodeId(1)].logged(LogEvent.SERVICE_ORDER_IGNORED)
 
 
-# -- questions to CFG ------------------------------------------------------------------------------
+# -- CFG queries -------------------------------------------------------------------------------
 
 
-def test_local_get_when_asked_then_the_node_id() -> None:
+def test_local_get_returns_node_id() -> None:
     client = Asking(cluster(2), 2, Service.CFG)
     assert cfg_ipc.decode_local_get_reply(client.get(cfg_ipc.encode_local_get())) == (1, 2)
 
@@ -161,7 +159,7 @@ def test_local_get_when_asked_then_the_node_id() -> None:
     ("node_id", "error", "addresses"),
     [(0, CsError.OK, ["10.77.0.1"]), (2, CsError.OK, ["10.77.0.2"]), (9, CsError.NOT_EXIST, [])],
 )
-def test_addresses_when_asked_then_those_of_the_node(
+def test_get_node_addrs_returns_configured_addresses(
     node_id: int, error: CsError, addresses: list[str]
 ) -> None:
     client = Asking(cluster(2), 1, Service.CFG)
@@ -170,7 +168,7 @@ def test_addresses_when_asked_then_those_of_the_node(
     assert reply.addresses == [ip_address(one).packed for one in addresses]
 
 
-def test_status_when_asked_then_sizes_and_errors_are_the_daemons() -> None:
+def test_ring_and_node_status_match_corosync_layout() -> None:
     bus = cluster(2)
     client = Asking(bus, 1, Service.CFG)
     rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
@@ -198,7 +196,7 @@ def test_status_when_asked_then_sizes_and_errors_are_the_daemons() -> None:
     assert (len(later), decode_status(later)) == (32, CsError.NOT_SUPPORTED)
 
 
-def test_status_when_the_first_link_was_taken_out_then_the_second_keeps_its_number() -> None:
+def test_link_keeps_number_after_earlier_link_is_removed() -> None:
     bus = cluster(2)
     engine = bus.nodes[NodeId(1)].engine
     nodes = tuple(replace(one, addresses=("", *one.addresses)) for one in engine.settings.nodes)
@@ -218,15 +216,13 @@ def test_status_when_the_first_link_was_taken_out_then_the_second_keeps_its_numb
         (12, CsError.INVALID_PARAM),
     ],
 )
-def test_cfg_request_when_it_is_not_built_then_it_is_answered(
-    request_id: int, error: CsError
-) -> None:
+def test_remaining_cfg_requests_get_expected_status(request_id: int, error: CsError) -> None:
     client = Asking(cluster(1), 1, Service.CFG)
     assert decode_status(client.get(encode_request(request_id, bytes(8)))) == error
     client.die()
 
 
-# -- the configuration map -------------------------------------------------------------------------
+# -- CMAP --------------------------------------------------------------------------------------
 
 
 def value(client: Asking, key: bytes) -> object:
@@ -259,13 +255,11 @@ def value(client: Asking, key: bytes) -> object:
         (b"quorum.provider", 11, "corosync_votequorum"),
     ],
 )
-def test_map_when_a_key_is_read_then_type_and_value_are_the_daemons(
-    key: bytes, kind: int, expected: object
-) -> None:
+def test_key_types_and_values_match_corosync(key: bytes, kind: int, expected: object) -> None:
     assert value(Asking(cluster(2), 1, Service.CMAP), key) == (kind, expected)
 
 
-def test_map_when_a_member_goes_and_comes_then_its_keys_tell() -> None:
+def test_member_keys_follow_leave_and_rejoin() -> None:
     bus = cluster(2)
     client = Asking(bus, 1, Service.CMAP)
     bus.form([1], [2])
@@ -277,7 +271,7 @@ def test_map_when_a_member_goes_and_comes_then_its_keys_tell() -> None:
     assert value(client, b"runtime.members.2.join_count") == (6, 2)
 
 
-def test_map_when_a_member_restarts_within_one_change_then_its_join_is_counted() -> None:
+def test_restart_within_one_change_counts_as_join() -> None:
     bus = cluster(2)
     client = Asking(bus, 1, Service.CMAP)
     bus.crash(2, ServiceManager(settings(2, 2)))
@@ -286,7 +280,7 @@ def test_map_when_a_member_restarts_within_one_change_then_its_join_is_counted()
     assert value(client, b"runtime.members.2.join_count") == (6, 2)
 
 
-def test_get_when_the_buffer_is_none_short_or_missing_then_as_the_daemon() -> None:
+def test_get_handles_buffer_sizes_like_corosync() -> None:
     client = Asking(cluster(1), 1, Service.CMAP)
     probe = client.get(cmap.encode_get(b"totem.cluster_name", 0))
     assert (len(probe), cmap.decode_get_reply(probe).value_bytes) == (40, 7)
@@ -314,7 +308,7 @@ def iterate(client: Asking, prefix: bytes) -> list[bytes]:
     return keys
 
 
-def test_iteration_when_a_prefix_is_given_then_ascending_keys_below_it() -> None:
+def test_iteration_returns_prefix_in_ascending_order() -> None:
     client = Asking(cluster(2), 1, Service.CMAP)
     keys = iterate(client, b"nodelist.node.")
     assert len(keys) == 6
@@ -323,7 +317,7 @@ def test_iteration_when_a_prefix_is_given_then_ascending_keys_below_it() -> None
     assert set(keys) < set(iterate(client, b""))
 
 
-def test_map_when_switched_then_statistics_are_empty_and_unknown_maps_do_not_exist() -> None:
+def test_set_current_map_switches_or_fails() -> None:
     client = Asking(cluster(1), 1, Service.CMAP)
     switch: Callable[[int], int] = lambda which: decode_status(
         client.get(cmap.encode_set_current_map(which))
@@ -338,13 +332,13 @@ def test_map_when_switched_then_statistics_are_empty_and_unknown_maps_do_not_exi
     assert iterate(client, b"totem.version") == [b"totem.version"]
 
 
-def test_access_when_users_are_admitted_then_the_map_says_so() -> None:
+def test_uidgid_rules_appear_in_cmap() -> None:
     context = ServiceContext(replace(settings(1), access=AccessSettings(uids=frozenset([500]))))
     view = Cmap(context)
     assert view.read(cmap.Map.ICMAP, "uidgid.") == {"uidgid.config.uid.500": (2, 1)}
 
 
-def test_iterations_when_too_many_are_open_then_no_resources() -> None:
+def test_iterations_are_limited_per_client() -> None:
     client = Asking(cluster(1), 1, Service.CMAP)
     errors = [
         cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(b"")))[0]
@@ -353,7 +347,7 @@ def test_iterations_when_too_many_are_open_then_no_resources() -> None:
     assert errors[-2:] == [CsError.OK, CsError.NO_RESOURCES]
 
 
-def test_key_when_too_long_then_the_answer_says_so() -> None:
+def test_overlong_key_is_name_too_long() -> None:
     client = Asking(cluster(1), 1, Service.CMAP)
     too_long = (300).to_bytes(2, "little") + bytes(262)
     reply = client.get(encode_request(cmap.Request.GET, too_long + bytes(8)))
@@ -363,8 +357,8 @@ def test_key_when_too_long_then_the_answer_says_so() -> None:
 
 
 @pytest.mark.parametrize("key", [b"", b"a", b"ab"])
-def test_key_when_too_short_then_it_is_refused_as_too_long_and_not_found(key: bytes) -> None:
-    """Corosync's codes: programs compare them."""
+def test_short_key_is_rejected_as_name_too_long(key: bytes) -> None:
+    """Applications depend on Corosync's error codes."""
     client = Asking(cluster(1), 1, Service.CMAP)
     setting = cmap.encode_set(key, cmap.ValueType.UINT8, b"1")
     assert decode_status(client.get(setting)) == CsError.NAME_TOO_LONG
@@ -387,16 +381,14 @@ def test_key_when_too_short_then_it_is_refused_as_too_long_and_not_found(key: by
         (1000, 700, ""),
     ],
 )
-def test_access_when_ids_are_given_then_root_the_owner_and_rules_decide(
-    uid: int, gid: int, roles: str
-) -> None:
+def test_roles_follow_root_owner_and_uidgid_rules(uid: int, gid: int, roles: str) -> None:
     access = AccessSettings(uids=frozenset([500]), gids=frozenset([600]))
     who = Credentials(Pid(1), uid, gid)
     allowed = [role for role in Role if is_allowed(who, Service.CPG, role, access, owner=700)]
     assert "".join(role.name[0] for role in allowed) == roles
 
 
-def test_node_when_it_never_was_in_a_ring_then_status_says_so() -> None:
+def test_status_before_first_ring_is_waiting() -> None:
     status = Node(1, ServiceManager(settings(1))).engine.status()
     assert status["members"] == []
     assert status["sync"] == {"state": "waiting", "service": None, "aborted": 0}

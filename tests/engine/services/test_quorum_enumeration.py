@@ -1,8 +1,8 @@
-"""Every combination of options, in every partition, against votequorum(5) as a table of its own.
+"""Exhaustive checks of the quorum options against an independent model of votequorum(5).
 
-First each cluster is cut once, and what is left of it once more. Then whole state spaces: whatever
-rings form, break and lose nodes, the members of a ring agree, and two rings without a common node
-are not both quorate.
+The first tests partition each cluster twice and compare the result with the model. The others
+explore state spaces and check that the members of a ring agree, and that two disjoint rings are
+never both quorate.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,7 +27,7 @@ WALK_STEPS = 60
 
 
 def options(nodes: int) -> Iterator[QuorumSettings]:
-    """All that the configuration accepts for a cluster of that many nodes with a vote each."""
+    """Yield every valid combination of options for `nodes` nodes with one vote each."""
     switches = product((False, True), repeat=4)
     for (waits, shrinks, downscale, pair), breaker in product(switches, BREAKERS):
         if (breaker and nodes % 2 and not waits) or (pair and (breaker or nodes != 2)):
@@ -44,11 +44,11 @@ def options(nodes: int) -> Iterator[QuorumSettings]:
         )
 
 
-# -- the manual, as a table ------------------------------------------------------------------------
+# -- model of votequorum(5) --------------------------------------------------------------------
 
 
 def decides(chosen: QuorumSettings, before: Ring) -> NodeId:
-    """The tie breaker among those who were quorate together."""
+    """Return the tie-breaker node among the previously quorate members."""
     if isinstance(chosen.auto_tie_breaker_node, tuple):
         listed = [node for node in chosen.auto_tie_breaker_node if node in before]
         return listed[0] if listed else NodeId(0)
@@ -56,9 +56,10 @@ def decides(chosen: QuorumSettings, before: Ring) -> NodeId:
 
 
 def keeps_quorum(chosen: QuorumSettings, before: Ring, part: Ring, expected: int) -> bool:
-    """What votequorum(5) says of `part`, which was cut off from the others of `before`.
+    """Return True if votequorum(5) lets `part` stay quorate when it splits from `before`.
 
-    "Half" is the smaller half of an odd number, and enough only if the rest cannot have a majority.
+    With an odd number of votes, "half" is rounded down and suffices only if the rest cannot have a
+    majority.
     """
     if chosen.two_node or 2 * len(part) > expected:
         return True
@@ -74,7 +75,7 @@ def subsets(nodes: Iterable[NodeId]) -> Iterator[Ring]:
 
 
 def check_cuts(nodes: int, chosen: QuorumSettings) -> None:
-    """Cut the cluster, wait, cut what is quorate again."""
+    """Partition the cluster, let timers expire, then partition the quorate side again."""
     world = World.started(settings([1] * nodes, chosen))
     everyone = frozenset(world.states)
     whole = world.parted([everyone])
@@ -102,33 +103,33 @@ def check_second_cut(world: World, chosen: QuorumSettings, part: Ring, expected:
 
 
 @pytest.mark.parametrize("nodes", SHORT_NODES)
-def test_cluster_when_cut_twice_then_the_manual_says_who_is_quorate(nodes: int) -> None:
+def test_two_partitions_in_a_row_match_manual(nodes: int) -> None:
     for chosen in options(nodes):
         check_cuts(nodes, chosen)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [5, 6, SEVEN])
-def test_large_cluster_when_cut_twice_then_the_manual_says_who_is_quorate(nodes: int) -> None:
+def test_two_partitions_in_a_row_match_manual_in_large_cluster(nodes: int) -> None:
     for chosen in options(nodes):
         check_cuts(nodes, chosen)
 
 
-# -- whatever happens ------------------------------------------------------------------------------
+# -- state space exploration -------------------------------------------------------------------
 
 
 def is_exclusive(chosen: QuorumSettings) -> bool:
-    """Whether the manual promises one quorate partition at most, without fencing.
+    """Return True if the options guarantee at most one quorate partition without fencing.
 
-    One of two nodes goes on by design. Where fewer votes than a majority of all can be enough,
-    wait_for_all keeps the others from a majority of their own.
+    two_node does not, by design. Options that can lower the quorum need wait_for_all to stop the
+    other nodes from forming their own majority.
     """
     can_shrink = chosen.last_man_standing or chosen.allow_downscale
     return not chosen.two_node and (chosen.wait_for_all or not can_shrink)
 
 
 def events(world: World) -> Iterator[World]:
-    """All that can happen next: any rings, whole or broken off, a restart, the end of a window."""
+    """Yield all successor worlds: new or aborted rings, restarts and timer expiries."""
     for rings in partitions(world.states):
         yield world.parted(rings)
         yield world.parted(rings, judged=False)
@@ -147,7 +148,7 @@ def check_world(world: World, chosen: QuorumSettings) -> None:
 
 
 def check_every_state(nodes: int, chosen: QuorumSettings) -> int:
-    """Every state that can be reached at all; how many there are."""
+    """Check every reachable state and return the number of states."""
     start, seen = World.started(settings([1] * nodes, chosen)), 0
     for world in explore(start, events, STATES_MAX):
         check_world(world, chosen)
@@ -157,7 +158,7 @@ def check_every_state(nodes: int, chosen: QuorumSettings) -> int:
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_small_cluster_when_anything_happens_then_one_partition_is_quorate_at_most(
+def test_no_split_brain_in_any_state_of_small_cluster(
     nodes: int,
 ) -> None:
     for chosen in options(nodes):
@@ -165,7 +166,7 @@ def test_small_cluster_when_anything_happens_then_one_partition_is_quorate_at_mo
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_three_nodes_when_anything_happens_then_one_partition_is_quorate_at_most(
+def test_no_split_brain_in_any_state_of_three_nodes(
     waits: bool,
 ) -> None:
     chosen = QuorumSettings(votequorum=True, wait_for_all=waits, last_man_standing=waits)
@@ -178,7 +179,7 @@ def test_three_nodes_when_anything_happens_then_one_partition_is_quorate_at_most
     [*BREAKERS[:2], *(pytest.param(each, marks=pytest.mark.slow) for each in BREAKERS[2:])],
     ids=["none", "lowest", "highest", "list"],
 )
-def test_three_nodes_when_options_are_any_then_one_partition_is_quorate_at_most(
+def test_no_split_brain_with_any_options_on_three_nodes(
     breaker: str | tuple[NodeId, ...],
 ) -> None:
     for chosen in options(3):
@@ -207,7 +208,7 @@ def walk(seed: int, chosen: QuorumSettings, votes: list[int]) -> None:
 
 
 @pytest.mark.parametrize("nodes", one_in(4, [4, 5, 6, 7]))
-def test_cluster_when_much_happens_then_one_partition_is_quorate_at_most(nodes: int) -> None:
+def test_no_split_brain_in_random_walks(nodes: int) -> None:
     every = list(options(nodes))
     for seed in range(WALKS):
         walk(seed, Random(seed).choice(every), [1] * nodes)
@@ -215,13 +216,13 @@ def test_cluster_when_much_happens_then_one_partition_is_quorate_at_most(nodes: 
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [4, FIVE, SIX, SEVEN])
-def test_cluster_when_very_much_happens_then_one_partition_is_quorate_at_most(nodes: int) -> None:
+def test_no_split_brain_in_random_walks_with_all_options(nodes: int) -> None:
     for number, chosen in enumerate(options(nodes)):
         for seed in range(WALKS):
             walk(WALKS * number + seed, chosen, [1] * nodes)
 
 
-def test_uneven_votes_when_much_happens_then_one_partition_is_quorate_at_most() -> None:
+def test_no_split_brain_with_uneven_votes() -> None:
     for seed in range(2 * WALKS):
         random = Random(seed)
         votes = [random.choice((0, 1, 1, 2, 3, 200, 300)) for _ in range(random.randint(2, 5))]

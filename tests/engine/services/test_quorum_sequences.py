@@ -1,4 +1,4 @@
-"""Recorded sequences of the real program: who is quorate after each step (vectors/quorum)."""
+"""Replays of quorum scenarios recorded with Corosync (vectors/quorum)."""
 
 import json
 import re
@@ -35,7 +35,7 @@ def configuration(sequence: dict[str, Any]) -> str:
 
 
 def settings(sequence: dict[str, Any], node: int) -> Settings:
-    """Of a listed node, or of a newcomer that nobody has listed."""
+    """Return the settings of a node, which may be missing from the node list."""
     listed = node if node <= len(sequence["votes"]) else 1
     host = StaticHost(addresses=(f"10.0.0.{listed}/24",))
     loaded = load(configuration(sequence), "f", [], StaticResolver(), host)
@@ -43,7 +43,7 @@ def settings(sequence: dict[str, Any], node: int) -> Settings:
 
 
 class Replay:
-    """One sequence on a total order in memory."""
+    """The replay of one scenario on an in-memory ring."""
 
     def __init__(self, sequence: dict[str, Any]) -> None:
         self.sequence = sequence
@@ -113,14 +113,14 @@ class Replay:
         self.poll()
 
     def verdicts(self, quorate: list[int], others: list[int]) -> tuple[list[int], list[int]]:
-        """As the nodes of the recorded ones see it."""
+        """Split the given nodes into those that are actually quorate and those that are not."""
         asked = sorted([*quorate, *others])
         says = {one: self.bus.nodes[NodeId(one)].engine.quorate for one in asked}
         return [one for one in asked if says[one]], [one for one in asked if not says[one]]
 
 
 @pytest.mark.parametrize("name", one_in(3, sorted(SEQUENCES.keys() - {REFUSED, KEPT_PROMISE})))
-def test_sequence_when_replayed_then_the_same_nodes_are_quorate(name: str) -> None:
+def test_quorum_matches_recorded_sequence(name: str) -> None:
     sequence = SEQUENCES[name]
     replay = Replay(sequence)
     for number, (step, quorate, others) in enumerate(sequence["steps"]):
@@ -130,13 +130,13 @@ def test_sequence_when_replayed_then_the_same_nodes_are_quorate(name: str) -> No
             break
 
 
-def test_sequence_when_it_needs_what_cannot_work_together_then_it_does_not_start() -> None:
+def test_two_node_with_quorum_device_is_rejected() -> None:
     with pytest.raises(ConfigErrors, match="two_node: found 1 beside a quorum device"):
         settings(SEQUENCES[REFUSED], 1)
 
 
-def test_two_node_when_a_third_node_was_there_then_nobody_is_quorate_alone() -> None:
-    """votequorum(5) promises it; Corosync lets each of two go on alone once the third is gone."""
+def test_two_node_stays_disabled_after_third_node_leaves() -> None:
+    """This follows votequorum(5). Corosync re-enables the option when the third node leaves."""
     sequence = SEQUENCES[KEPT_PROMISE]
     replay = Replay(sequence)
     *steps, (last, quorate, _) = sequence["steps"]

@@ -1,4 +1,4 @@
-"""How far the ring is slowed down for clients that leave messages unread."""
+"""Tests of slow client detection and the resulting throttle level."""
 
 from dataclasses import dataclass
 
@@ -30,7 +30,7 @@ def queues(*sizes: int) -> list[Queue]:
 
 
 def levels(*sizes: int) -> list[int]:
-    """The level after each size of one client's queue, one after the other."""
+    """Return the throttle level after setting one client's queue to each size in turn."""
     readers, (queue,) = Readers(BOUNDS), queues(0)
     found = []
     for now, size in enumerate(sizes):
@@ -40,7 +40,7 @@ def levels(*sizes: int) -> list[int]:
     return found
 
 
-def test_level_when_a_queue_grows_then_it_rises_with_it_and_is_full_at_half_of_the_bound() -> None:
+def test_level_rises_with_queue_and_peaks_at_half_the_limit() -> None:
     found = levels(0, 2_000, 2_001, 3_500, 6_000, 8_000, 16_000)
     assert found[:3] == [0, 0, 1]
     assert found == sorted(found)
@@ -48,7 +48,7 @@ def test_level_when_a_queue_grows_then_it_rises_with_it_and_is_full_at_half_of_t
     assert found[-2:] == [PACE_LEVELS] * 2
 
 
-def test_client_when_behind_then_it_is_until_half_of_what_made_it_so_is_read() -> None:
+def test_client_lags_until_queue_is_half_drained() -> None:
     readers, (queue,) = Readers(BOUNDS), queues(0)
     found = []
     for now, size in enumerate((900, 1_200, 900, 500, 900)):
@@ -59,7 +59,7 @@ def test_client_when_behind_then_it_is_until_half_of_what_made_it_so_is_read() -
     assert found == [False, True, True, False, False]
 
 
-def test_client_when_it_reads_nothing_then_asleep_and_the_ring_goes_on() -> None:
+def test_stalled_client_stops_throttling_ring() -> None:
     readers, (sleeper, reader) = Readers(BOUNDS), queues(9_000, 3_000)
     readers.look([sleeper, reader], 0)
     assert (readers.level, readers.asleep) == (PACE_LEVELS, {})
@@ -69,13 +69,13 @@ def test_client_when_it_reads_nothing_then_asleep_and_the_ring_goes_on() -> None
     readers.look([sleeper, reader], 100)
     assert readers.asleep == {1: 9_000}
     assert readers.awake == {2}
-    assert 0 < readers.level < PACE_LEVELS  # for the other one
+    assert 0 < readers.level < PACE_LEVELS  # because of the other client
     sleeper.taken_bytes += 10
     readers.look([sleeper, reader], 101)
     assert (readers.level, readers.asleep) == (PACE_LEVELS, {})
 
 
-def test_client_when_it_reads_next_to_nothing_then_asleep() -> None:
+def test_client_with_negligible_progress_is_stalled() -> None:
     readers, (queue,) = Readers(BOUNDS), queues(9_000)
     for now in range(101):
         queue.taken_bytes += now % 20 == 0
@@ -83,7 +83,7 @@ def test_client_when_it_reads_next_to_nothing_then_asleep() -> None:
     assert readers.asleep == {1: 9_000}
 
 
-def test_clients_when_all_together_leave_too_much_then_the_worst_sleeper_is_named() -> None:
+def test_largest_stalled_client_is_evicted_at_total_limit() -> None:
     readers, all_queues = Readers(BOUNDS), queues(15_000, 900, 15_500)
     readers.look(all_queues, 0)
     assert (readers.level, readers.surplus) == (PACE_LEVELS, None)
@@ -95,7 +95,7 @@ def test_clients_when_all_together_leave_too_much_then_the_worst_sleeper_is_name
 
 
 @pytest.mark.parametrize("count", [20, 31])
-def test_clients_when_each_leaves_little_and_all_much_then_the_ring_is_slowed(count: int) -> None:
+def test_many_small_queues_throttle_ring(count: int) -> None:
     readers = Readers(BOUNDS)
     readers.look(queues(*[999] * count), 0)
     assert 0 < readers.level <= PACE_LEVELS

@@ -1,4 +1,4 @@
-"""A message that is alone: ordered and delivered in one step, as if it had gone the long way."""
+"""Tests of the fast path, which orders and delivers a single message in one step."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from unisono._base.wire.batch import encode_batch
 
 
 def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
-    """Two clients in one group on node 1, whose ring orders at once what is alone."""
+    """Return two group members on node 1, whose ring accepts every fast-path send."""
     bus = cluster(2)
     node = bus.nodes[NodeId(1)]
     one, other = bus.stream_client(1), bus.stream_client(1)
@@ -25,7 +25,7 @@ def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
         delivered = Delivered(node.id, group, memoryview(payload), node.ring, Seq(99))
         return [delivered, SendAll([bytes(payload)])]
 
-    node.try_fast_send = try_fast_send  # type: ignore[method-assign,assignment]  # the bus has none
+    node.try_fast_send = try_fast_send  # type: ignore[method-assign,assignment]  # the bus has no fast path
     return bus, node, one, other
 
 
@@ -36,7 +36,7 @@ def relay(node: Node, client: StreamClient, *data: bytes, safe: bool = False) ->
     return is_taken
 
 
-def test_message_when_relayed_then_all_local_members_get_what_the_long_way_gives() -> None:
+def test_fast_path_delivers_same_as_normal_path() -> None:
     bus, node, one, other = ready()
     assert relay(node, one, b"text")
     short = one.messages, other.messages
@@ -51,15 +51,13 @@ def test_message_when_relayed_then_all_local_members_get_what_the_long_way_gives
 
 
 @pytest.mark.parametrize(("data", "safe"), [((b"a", b"b"), False), ((), False), ((b"a",), True)])
-def test_request_when_it_is_not_one_agreed_message_then_not_relayed(
-    data: tuple[bytes, ...], safe: bool
-) -> None:
+def test_fast_path_takes_only_single_agreed_messages(data: tuple[bytes, ...], safe: bool) -> None:
     _, node, one, _ = ready()
     assert not relay(node, one, *data, safe=safe)
     assert one.messages == []
 
 
-def test_message_when_another_is_on_its_way_then_not_relayed() -> None:
+def test_fast_path_is_refused_while_batch_is_in_flight() -> None:
     bus, node, one, other = ready()
     one.send(b"first", guarantee=Guarantee.SAFE)
     assert not relay(node, one, b"second")
@@ -68,7 +66,7 @@ def test_message_when_another_is_on_its_way_then_not_relayed() -> None:
     assert relay(node, one, b"second")
 
 
-def test_message_when_its_sender_is_in_no_group_or_a_libcpg_client_is_then_not_relayed() -> None:
+def test_fast_path_needs_membership_and_no_libcpg_clients() -> None:
     bus, node, one, _ = ready()
     assert not relay(node, bus.stream_client(1), b"text")
     bus.libcpg(1).join(b"g")

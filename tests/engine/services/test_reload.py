@@ -1,4 +1,4 @@
-"""A configuration that is read again: on all nodes or on none, at one place of the order."""
+"""Tests of reload: all nodes apply it at the same point in the order, or none does."""
 
 import json
 from dataclasses import replace
@@ -48,7 +48,7 @@ def voted(running: Settings, votes: int) -> Settings:
 
 
 def good(node: Node, votes: int = 9) -> None:
-    """The node reads a file with so many expected votes."""
+    """Complete the node's pending read with a valid file that has `votes` expected votes."""
     running = node.engine.settings
     changes = compare(running, voted(running, votes))
     node.tell(ConfigurationRead(node.readings.pop(0), changes))
@@ -69,10 +69,10 @@ def answer_to(client: Any) -> tuple[int, dict[str, Any]]:
     return answer.error, json.loads(bytes(answer.body))
 
 
-# -- a ring of Unisono members ---------------------------------------------------------------------
+# -- all-Unisono ring --------------------------------------------------------------------------
 
 
-def test_files_when_all_are_good_then_all_change_and_who_asked_hears_of_each() -> None:
+def test_valid_files_are_applied_and_reported_for_all_nodes() -> None:
     bus = cluster(3)
     client = bus.stream_client(2)
     assert client.ask(QUESTION) is None
@@ -84,7 +84,7 @@ def test_files_when_all_are_good_then_all_change_and_who_asked_hears_of_each() -
     bus.settle()
     assert votes_of(bus) == [9, 9, 9]
     order = [message for _, _, message in bus.sent if message.group == GROUP_EXTENSION][-1]
-    assert order.guarantee is Guarantee.SAFE  # else its sender alone may change
+    assert order.guarantee is Guarantee.SAFE  # otherwise only its sender might apply the change
     assert all(len(node.changed) == 1 for node in bus.nodes.values())
     error, outcome = answer_to(client)
     assert error == CsError.OK
@@ -93,7 +93,7 @@ def test_files_when_all_are_good_then_all_change_and_who_asked_hears_of_each() -
     assert [outcome["nodes"][one]["applied"] for one in ("1", "2", "3")] == [[change]] * 3
 
 
-def test_settings_when_they_change_then_between_the_same_two_messages_everywhere() -> None:
+def test_settings_change_at_same_point_on_all_nodes() -> None:
     bus = cluster(3)
     bus.stream_client(1).ask(QUESTION)
     bus.settle()
@@ -108,7 +108,7 @@ def test_settings_when_they_change_then_between_the_same_two_messages_everywhere
     assert quorums[1][-1] == 5
 
 
-def test_files_when_one_is_bad_then_nothing_changes_and_the_reason_is_told() -> None:
+def test_one_invalid_file_aborts_reload_everywhere() -> None:
     bus = cluster(3)
     client = bus.stream_client(1)
     client.ask(QUESTION)
@@ -127,7 +127,7 @@ def test_files_when_one_is_bad_then_nothing_changes_and_the_reason_is_told() -> 
     assert of(bus, 2).logged(LogEvent.CONFIGURATION_REFUSED)[0].text == "line 3: no"
 
 
-def test_change_of_the_ring_when_in_between_then_begun_anew_with_those_who_are_there() -> None:
+def test_membership_change_restarts_reload() -> None:
     bus = cluster(3)
     client = bus.stream_client(1)
     client.ask(QUESTION)
@@ -151,10 +151,8 @@ def test_change_of_the_ring_when_in_between_then_begun_anew_with_those_who_are_t
 
 @pytest.mark.parametrize("tail", [0, 1])
 @pytest.mark.parametrize("steps", range(5))
-def test_ring_when_it_breaks_among_the_reports_then_all_have_the_same_once_it_is_whole(
-    steps: int, tail: int
-) -> None:
-    """The last report may be delivered before the break, or behind it and to some alone."""
+def test_settings_converge_after_partition_during_reports(steps: int, tail: int) -> None:
+    """The last report may arrive before the partition, or after it on only some nodes."""
     bus = cluster(3)
     bus.stream_client(3).ask(QUESTION)
     bus.settle()
@@ -165,7 +163,7 @@ def test_ring_when_it_breaks_among_the_reports_then_all_have_the_same_once_it_is
     bus.settle()
     votes = votes_of(bus)
     assert votes[0] == votes[1]
-    if of(bus, 3).readings:  # who asked goes on alone
+    if of(bus, 3).readings:  # the requester retries alone
         good(of(bus, 3))
     bus.settle()
     assert votes_of(bus)[2] == 9
@@ -176,7 +174,7 @@ def test_ring_when_it_breaks_among_the_reports_then_all_have_the_same_once_it_is
 
 
 def differing_ring() -> Bus:
-    """Node 3 has read its file again while it was alone."""
+    """Return a ring in which node 3 reloaded while it was partitioned."""
     bus = cluster(3)
     bus.form((1, 2), (3,))
     bus.settle()
@@ -189,7 +187,7 @@ def differing_ring() -> Bus:
     return bus
 
 
-def test_ring_when_a_member_comes_with_settings_that_no_other_has_read_then_all_name_it() -> None:
+def test_differing_settings_are_reported_after_merge() -> None:
     bus = differing_ring()
     assert votes_of(bus) == [0, 0, 9]
     for node in bus.nodes.values():
@@ -198,7 +196,7 @@ def test_ring_when_a_member_comes_with_settings_that_no_other_has_read_then_all_
 
 
 @pytest.mark.parametrize(("votes", "differing"), [((9, 9, 9), []), ((9, 7, 9), [2])])
-def test_reload_when_it_is_done_then_status_says_whose_settings_still_differ(
+def test_status_lists_nodes_that_differ_after_reload(
     votes: tuple[int, ...], differing: list[int]
 ) -> None:
     bus = differing_ring()
@@ -211,7 +209,7 @@ def test_reload_when_it_is_done_then_status_says_whose_settings_still_differ(
         assert node.engine.status()["settings_differ"] == differing
 
 
-def test_ring_when_it_changes_again_and_again_then_given_up_in_the_end() -> None:
+def test_reload_gives_up_after_repeated_membership_changes() -> None:
     bus = cluster(2)
     client = bus.stream_client(1)
     client.ask(QUESTION)
@@ -224,7 +222,7 @@ def test_ring_when_it_changes_again_and_again_then_given_up_in_the_end() -> None
     assert not outcome["is_applied"]
 
 
-def test_question_when_another_runs_then_the_file_is_read_once_more_for_it() -> None:
+def test_request_during_reload_reads_files_again() -> None:
     bus = cluster(2)
     first, second = bus.stream_client(1), bus.stream_client(1)
     first.ask(QUESTION)
@@ -234,7 +232,7 @@ def test_question_when_another_runs_then_the_file_is_read_once_more_for_it() -> 
         good(node, 5)
     bus.settle()
     assert answer_to(first)[0] == CsError.OK
-    assert len(second.replies) == 1  # to its greeting
+    assert len(second.replies) == 1  # only the reply to HELLO
     for node in bus.nodes.values():
         good(node, 7)
     bus.settle()
@@ -242,17 +240,17 @@ def test_question_when_another_runs_then_the_file_is_read_once_more_for_it() -> 
     assert votes_of(bus) == [7, 7]
 
 
-def test_reloads_when_two_nodes_lead_one_each_then_the_newer_files_hold_in_the_end() -> None:
+def test_concurrent_reloads_end_with_newer_files() -> None:
     bus = cluster(2)
     first, second = bus.stream_client(1), bus.stream_client(2)
     first.ask(QUESTION)
     second.ask(QUESTION)
     bus.settle()
     for node in bus.nodes.values():
-        good(node, 5)  # read for the first; the files change before they are read for the second
+        good(node, 5)  # for the first reload; the files change before the second reads them
         good(node, 7)
     bus.settle()
-    while any(node.readings for node in bus.nodes.values()):  # whoever came too late reads again
+    while any(node.readings for node in bus.nodes.values()):  # the losing proposal is retried
         for node in bus.nodes.values():
             good(node, 7)
         bus.settle()
@@ -260,7 +258,7 @@ def test_reloads_when_two_nodes_lead_one_each_then_the_newer_files_hold_in_the_e
     assert answer_to(first)[0] == answer_to(second)[0] == CsError.OK
 
 
-def test_reloads_when_one_reads_slowly_for_the_second_then_all_still_take_the_same() -> None:
+def test_slow_read_for_concurrent_reload_keeps_nodes_equal() -> None:
     bus = cluster(2)
     bus.stream_client(1).ask(QUESTION)
     bus.stream_client(2).ask(QUESTION)
@@ -269,7 +267,7 @@ def test_reloads_when_one_reads_slowly_for_the_second_then_all_still_take_the_sa
     good(one, 5)
     good(one, 7)
     good(two, 5)
-    bus.settle()  # the first is through; node 2 has not read for the second yet
+    bus.settle()  # the first is applied; node 2 has not read for the second yet
     assert votes_of(bus) == [5, 5]
     good(two, 6)
     bus.settle()
@@ -280,7 +278,7 @@ def test_reloads_when_one_reads_slowly_for_the_second_then_all_still_take_the_sa
     assert votes_of(bus) == [8, 8]
 
 
-def test_signal_when_the_ring_is_not_agreed_yet_then_done_once_it_is() -> None:
+def test_signal_during_sync_reloads_afterwards() -> None:
     bus = cluster(2)
     bus.form((1, 2))
     of(bus, 1).tell(ReloadAsked())
@@ -294,7 +292,7 @@ def test_signal_when_the_ring_is_not_agreed_yet_then_done_once_it_is() -> None:
     assert ended.text == "done"
 
 
-def test_reports_when_made_up_then_nothing_is_taken_that_was_not_read() -> None:
+def test_forged_reports_apply_nothing() -> None:
     bus = cluster(2)
 
     def say(origin: int, body: bytes) -> None:
@@ -311,10 +309,10 @@ def test_reports_when_made_up_then_nothing_is_taken_that_was_not_read() -> None:
     assert of(bus, 1).logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
 
 
-# -- beside Corosync -------------------------------------------------------------------------------
+# -- mixed ring --------------------------------------------------------------------------------
 
 
-def test_order_of_a_corosync_member_then_each_node_changes_for_itself() -> None:
+def test_corosync_reload_is_applied_per_node() -> None:
     bus = cluster(3, stock=[3])
     message = Multicast(GROUP_SERVICES, encode_reload_config(3))
     of(bus, 3).queue.append(message)
@@ -325,7 +323,7 @@ def test_order_of_a_corosync_member_then_each_node_changes_for_itself() -> None:
     assert votes_of(bus)[:2] == [9, 0]
 
 
-def test_orders_of_a_corosync_member_when_many_then_read_twice_at_most() -> None:
+def test_flood_of_corosync_reloads_causes_at_most_two_reads() -> None:
     bus = cluster(3, stock=[3])
     for _ in range(1000):
         of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
@@ -339,7 +337,7 @@ def test_orders_of_a_corosync_member_when_many_then_read_twice_at_most() -> None
     assert len(of(bus, 1).readings) == 1
 
 
-def test_question_when_beside_corosync_then_corosync_is_told_and_the_own_file_answers() -> None:
+def test_reload_in_mixed_ring_uses_corosync_message() -> None:
     bus = cluster(2, stock=[2])
     client = bus.stream_client(1)
     client.ask(QUESTION)
@@ -354,11 +352,11 @@ def test_question_when_beside_corosync_then_corosync_is_told_and_the_own_file_an
     assert "logs" in outcome["text"]
 
 
-# -- who may ---------------------------------------------------------------------------------------
+# -- permissions -------------------------------------------------------------------------------
 
 
 def ask_cfg(bus: Bus, uid: int, request: cfg_ipc.Request) -> list[int]:
-    """The status that a CFG client of node 1 has got so far."""
+    """Send a CFG request on node 1 and return the list that collects its reply statuses."""
     statuses: list[int] = []
 
     class Tool(Client):
@@ -373,7 +371,7 @@ def ask_cfg(bus: Bus, uid: int, request: cfg_ipc.Request) -> list[int]:
 
 
 @pytest.mark.parametrize(("second", "expected"), [(good, CsError.OK), (bad, CsError.INVALID_PARAM)])
-def test_cfgtool_when_it_asks_then_it_waits_for_all_nodes(second: Any, expected: CsError) -> None:
+def test_cfg_reload_waits_for_all_nodes(second: Any, expected: CsError) -> None:
     bus = cluster(2)
     statuses = ask_cfg(bus, 0, cfg_ipc.Request.RELOAD_CONFIG)
     bus.settle()
@@ -387,7 +385,7 @@ def test_cfgtool_when_it_asks_then_it_waits_for_all_nodes(second: Any, expected:
 @pytest.mark.parametrize(
     "request_", [cfg_ipc.Request.RELOAD_CONFIG, cfg_ipc.Request.REOPEN_LOG_FILES]
 )
-def test_order_when_of_another_user_then_refused(request_: cfg_ipc.Request) -> None:
+def test_cfg_command_requires_admin_role(request_: cfg_ipc.Request) -> None:
     bus = cluster(1)
     assert ask_cfg(bus, 1000, request_) == [CsError.ACCESS]
     bus.settle()
@@ -395,13 +393,13 @@ def test_order_when_of_another_user_then_refused(request_: cfg_ipc.Request) -> N
     assert ReopenLogs() not in of(bus, 1).effects
 
 
-def test_log_files_when_an_administrator_has_moved_them_then_opened_again() -> None:
+def test_admin_can_reopen_log_files() -> None:
     bus = cluster(1)
     assert ask_cfg(bus, 0, cfg_ipc.Request.REOPEN_LOG_FILES) == [CsError.OK]
     assert ReopenLogs() in of(bus, 1).effects
 
 
-def test_question_when_of_another_user_then_refused() -> None:
+def test_stream_reload_requires_admin_role() -> None:
     class User(StreamClient):
         uid = 9
 
@@ -414,7 +412,7 @@ def test_question_when_of_another_user_then_refused() -> None:
 # -- votes -----------------------------------------------------------------------------------------
 
 
-def test_votes_when_a_node_is_out_of_the_list_then_fewer_are_needed() -> None:
+def test_removing_node_lowers_expected_votes() -> None:
     bus = cluster(3, quorum=QuorumSettings(votequorum=True))
     bus.form((1, 2))
     bus.settle()
@@ -431,13 +429,13 @@ def test_votes_when_a_node_is_out_of_the_list_then_fewer_are_needed() -> None:
         assert votes == {"expected": 2, "total": 2, "quorum": 2}
 
 
-# -- on the wire -----------------------------------------------------------------------------------
+# -- wire format -------------------------------------------------------------------------------
 
 
 BODY = {"applied": [["a", "b", "c"]], "refused": [], "problems": ["p"]}
 
 
-def test_report_when_written_then_read_and_refused_when_cut() -> None:
+def test_report_round_trips_and_rejects_truncation() -> None:
     report = Report(NodeId(7), 9, True, BODY)
     data = encode_report(report)
     read = decode_reload(data)
@@ -449,11 +447,11 @@ def test_report_when_written_then_read_and_refused_when_cut() -> None:
             decode_reload(data[:length])
 
 
-def test_proposal_when_written_then_read() -> None:
+def test_proposal_round_trips() -> None:
     assert decode_reload(encode_proposal(3)) == Proposal(3)
 
 
-def test_report_when_too_long_then_cut_and_it_says_so() -> None:
+def test_oversized_report_is_truncated_and_flagged() -> None:
     many = [list(Change("d" * 50, "b" * 50, "a" * 50)) for _ in range(1000)]
     data = encode_report(Report(NodeId(1), 1, True, {**BODY, "applied": many}))
     assert len(data) <= RELOAD_REPORT_BYTES_MAX + 12
@@ -478,7 +476,7 @@ def test_report_when_too_long_then_cut_and_it_says_so() -> None:
         b'{"problems": ["\xff"]}',
     ],
 )
-def test_report_when_it_is_none_then_refused(body: bytes) -> None:
+def test_malformed_report_body_is_rejected(body: bytes) -> None:
     head = encode_report(Report(NodeId(1), 1, True, {}))[:12]
     with pytest.raises(WireError):
         decode_reload(head + body)

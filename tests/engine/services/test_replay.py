@@ -1,7 +1,7 @@
-"""Recorded rings of three real daemons, replayed into an engine in the place of one of them.
+"""Replays of traffic between three Corosync daemons, with Unisono replacing one of them.
 
-The engine hears everything in the recorded total order, the words of the daemon that it replaces
-included. What it would say itself must be what that daemon really said.
+The services receive every recorded message in order, including those of the replaced daemon. What
+they send must match what that daemon sent.
 """
 
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ Groups = dict[str, set[tuple[int, int]]]
 
 
 def own_words(life: RingLife, node_id: int) -> list[Said]:
-    """What the daemon said for the synchronisation of this ring, from its service list on."""
+    """Return the messages that the daemon sent to synchronise this ring."""
     words = [said for said in life.messages if said.origin == node_id]
     first = next(
         number
@@ -42,7 +42,7 @@ def own_words(life: RingLife, node_id: int) -> list[Said]:
 
 
 def has_started(life: RingLife, node_id: int) -> bool:
-    """Whether the daemon said its first words in this ring: its votes before its services."""
+    """Return True if this is the daemon's first ring, where it sends its votes first."""
     words = [said for said in life.messages if said.origin == node_id]
     start = words.index(own_words(life, node_id)[0])
     return any(
@@ -52,7 +52,7 @@ def has_started(life: RingLife, node_id: int) -> bool:
 
 
 def daemon(life: RingLife, node_id: int) -> Node:
-    """A node with the settings that the daemon had in this ring."""
+    """Return a node with the settings that the daemon had in this ring."""
     words = own_words(life, node_id)
     versions = [
         said.decoded["items"][0].get("value", 0)
@@ -81,11 +81,12 @@ def configurations(life: RingLife, node_id: NodeId) -> Iterator[ConfigurationCha
 
 
 def masked(message: bytes) -> bytes:
-    """Without the padding of the header, and without the quorate flag where fewer are expected.
+    """Mask the parts of a message that may legitimately differ from Corosync's.
 
-    A daemon that lost the majority still claims to be quorate until its phase is over. So do we,
-    but not when an administrator has lowered the expected votes: others might be quorate by then.
-    A downlist repeats what an earlier one said beyond its count.
+    These are the header padding, stale entries past the end of a down list, and the quorate flag
+    after the expected votes were lowered. A node that has lost its majority claims quorum until its
+    phase ends. Unisono does too, except after such a change, because others might be quorate by
+    then.
     """
     spoken = bytearray(message)
     spoken[4:8] = spoken[12:16] = bytes(4)
@@ -103,7 +104,7 @@ def groups_of(engine: ServiceManager) -> Groups:
 
 
 class Replay:
-    """One run with one daemon replaced."""
+    """The replay of one recording with one daemon replaced."""
 
     def __init__(self, run: str, node_id: int) -> None:
         self.run = run
@@ -122,7 +123,7 @@ class Replay:
 
     def ring(self, life: RingLife) -> None:
         starts = has_started(life, self.node_id)
-        # A run may begin with daemons that were in rings before: their old members are not known.
+        # A recording may start with running daemons, whose previous members are unknown.
         is_known = starts or self.node is not None
         if self.node is None or starts:
             self.node = daemon(life, self.node_id)
@@ -156,13 +157,13 @@ class Replay:
 
     def compare(self, life: RingLife, spoken: list[bytes]) -> None:
         recorded = [masked(said.payload) for said in own_words(life, self.node_id)]
-        # The votes at the start are a word of their own, before the first service list.
+        # Skip the initial nodeinfo, which precedes the first service list.
         assert spoken[len(spoken) - len(recorded) :] == recorded
         self.compared += 1
 
     @staticmethod
     def count(expected: Groups, said: Said) -> None:
-        """Groups by the recorded fields alone: the joinlists of this ring, joins and leaves."""
+        """Update the expected groups from a recorded join list, join or leave."""
         match said.decoded.get("name"):
             case "joinlist":
                 for entry in said.decoded["entries"]:
@@ -174,7 +175,7 @@ class Replay:
                 expected[said.decoded["group"]].discard((said.origin, said.decoded["pid"]))
 
     def take(self, node: Node, event: RingEvent) -> list[bytes]:
-        """What the node says to an event."""
+        """Deliver an event and return the masked messages that the node sends in response."""
         node.take(event)
         if node.shut_down is not None:
             self.stopped.append(node.shut_down)
@@ -187,32 +188,30 @@ class Replay:
 
 @pytest.mark.parametrize("node_id", [1, 2, 3])
 @pytest.mark.parametrize("run", RUNS)
-def test_recorded_run_when_replayed_then_the_engine_says_what_the_daemon_said(
-    run: str, node_id: int
-) -> None:
+def test_sync_messages_match_recorded_daemon(run: str, node_id: int) -> None:
     replay = Replay(run, node_id)
     replay.play()
     assert replay.rings >= 4
     assert replay.rings - replay.compared == (run == "services_cfg")
-    # Killed, left or stopped nodes began anew.
+    # Nodes that were killed or stopped have restarted.
     assert (replay.lives > 1) == (node_id != 1 and (run != "services_cfg" or node_id == 3))
 
 
-def test_recorded_orders_when_replayed_then_each_node_ends_as_it_should() -> None:
+def test_recorded_commands_stop_the_right_nodes() -> None:
     stopped = {}
     for node_id in (1, 2, 3):
         replay = Replay("services_cfg", node_id)
         replay.play()
         stopped[node_id] = [(one.clean, one.status) for one in replay.stopped]
-    # Node 3 had version 6 against 7, then 9, which the running ones bear, and was killed at
-    # last; node 2 was shut down.
+    # Node 3 joined with version 6 against 7, then with 9, which the others tolerated, and was
+    # finally killed. Node 2 was shut down.
     assert stopped[3] == [(True, 255), (False, 255)]
     assert stopped[2] == [(True, 0)]
     assert stopped[1] == []
 
 
-def test_recorded_messages_when_replayed_then_a_member_would_get_each_of_them() -> None:
-    """All messages of the burst pass the check of their sender's node."""
+def test_recorded_burst_is_accepted() -> None:
+    """Every message passes the check that the sender's node has a group member."""
     first = next(rings("udpu3"))
     node = daemon(first, 3)
     for change in configurations(first, NodeId(3)):

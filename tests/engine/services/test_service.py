@@ -1,4 +1,4 @@
-"""A new service is one class and one line in a list: here is one, a lock that ends by itself."""
+"""Tests of the service interface, using an example service: a lock with a lease."""
 
 from struct import Struct
 
@@ -15,11 +15,11 @@ from unisono._engine.services.service import Connection, Handler, Service, Servi
 
 HELD_NS = 5 * SECOND
 HELD = Struct("<i4xi4xI")
-"""Header, then the node that holds the lock."""
+"""The service header followed by the id of the node that holds the lock."""
 
 
 class Lock(Service):
-    """Whoever takes it first has it, on whatever node, until his time is over."""
+    """A cluster-wide lock that the first requester holds until its lease expires."""
 
     id = 200
     has_phase = True
@@ -67,7 +67,7 @@ class Lock(Service):
 
 
 class LockClient(Client):
-    service = Lock.id  # type: ignore[assignment]  # the enum has the services of the product
+    service = Lock.id  # type: ignore[assignment]  # the enum lists only built-in services
 
     def request(self, ident: int) -> int:
         reply = self.ask(encode_request(ident))
@@ -90,7 +90,7 @@ def clients(bus: Bus) -> list[LockClient]:
     return [LockClient(bus, node) for node in bus.nodes.values()]
 
 
-def test_message_when_two_nodes_ask_then_all_know_the_first() -> None:
+def test_all_nodes_agree_on_lock_holder() -> None:
     bus = ring(3)
     everybody = clients(bus)
     assert [everybody[one].request(1) for one in (1, 2)] == [CsError.OK, CsError.OK]
@@ -100,7 +100,7 @@ def test_message_when_two_nodes_ask_then_all_know_the_first() -> None:
     assert holders < {2, 3}
 
 
-def test_time_when_it_is_over_then_the_service_is_woken() -> None:
+def test_service_timer_fires_at_deadline() -> None:
     bus = ring(1)
     (client,) = clients(bus)
     engine = client.node.engine
@@ -115,7 +115,7 @@ def test_time_when_it_is_over_then_the_service_is_woken() -> None:
     assert engine.deadline() is None
 
 
-def test_synchronisation_when_a_node_joins_then_it_knows_the_state() -> None:
+def test_joining_node_receives_service_state() -> None:
     bus = ring(3)
     bus.form([1, 2], [3])
     bus.settle()
@@ -128,7 +128,7 @@ def test_synchronisation_when_a_node_joins_then_it_knows_the_state() -> None:
     assert third.request(2) == 1
 
 
-def test_request_when_only_administrators_may_then_others_are_refused() -> None:
+def test_admin_request_is_refused_for_other_users() -> None:
     class User(LockClient):
         uid = 1000
 

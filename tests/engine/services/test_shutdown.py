@@ -1,4 +1,4 @@
-"""Stopping a daemon through CFG: local programs may say no, and the vote always ends."""
+"""Tests of the CFG shutdown vote."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from unisono._base.wire.ipc.qb import decode_status
 
 
 class Voter(Asking):
-    """A client of CFG that is asked before the daemon stops."""
+    """A CFG client that can vote on a shutdown."""
 
     def __init__(self, bus: Bus, *, tracks: bool = True, uid: int = 0) -> None:
         self.uid = uid
@@ -42,7 +42,7 @@ def stopped(bus: Bus) -> ShutDown | None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_shutdown_when_nobody_tracks_then_the_node_leaves_cleanly(nodes: int) -> None:
+def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     bus = cluster(nodes)
     assert decode_status(Voter(bus).get(cfg.encode_tryshutdown(0))) == CsError.OK
     shut_down = stopped(bus)
@@ -59,7 +59,7 @@ def test_shutdown_when_nobody_tracks_then_the_node_leaves_cleanly(nodes: int) ->
         (ShutdownFlag.REGARDLESS, (0, 0), CsError.OK),
     ],
 )
-def test_shutdown_when_voted_on_then_the_asker_hears_and_one_no_is_enough(
+def test_one_veto_blocks_shutdown_unless_regardless(
     flag: int, answers: tuple[int, ...], outcome: int
 ) -> None:
     bus = cluster(1)
@@ -75,7 +75,7 @@ def test_shutdown_when_voted_on_then_the_asker_hears_and_one_no_is_enough(
     assert voters[0].vote(1) == CsError.ACCESS
 
 
-def test_shutdown_when_it_is_immediate_then_nobody_is_asked() -> None:
+def test_immediate_shutdown_skips_vote() -> None:
     bus = cluster(1)
     voter = Voter(bus)
     answer = Voter(bus, tracks=False).get(cfg.encode_tryshutdown(ShutdownFlag.IMMEDIATE))
@@ -84,7 +84,7 @@ def test_shutdown_when_it_is_immediate_then_nobody_is_asked() -> None:
     assert stopped(bus) is not None
 
 
-def test_vote_when_a_voter_goes_then_it_does_not_mind() -> None:
+def test_disconnected_voter_consents() -> None:
     bus = cluster(1)
     voter, asker = Voter(bus), Voter(bus)
     asker.ask(cfg.encode_tryshutdown(0))
@@ -93,7 +93,7 @@ def test_vote_when_a_voter_goes_then_it_does_not_mind() -> None:
     assert stopped(bus) is not None
 
 
-def test_vote_when_the_asker_goes_then_it_is_void() -> None:
+def test_vote_is_cancelled_when_requester_disconnects() -> None:
     bus = cluster(1)
     voter, asker = Voter(bus), Voter(bus)
     asker.ask(cfg.encode_tryshutdown(0))
@@ -103,9 +103,7 @@ def test_vote_when_the_asker_goes_then_it_is_void() -> None:
 
 
 @pytest.mark.parametrize(("timeout_ms", "due"), [(None, 5 * SECOND), (250, 250 * MS)])
-def test_vote_when_nobody_answers_then_it_ends_in_time_with_no(
-    timeout_ms: int | None, due: int
-) -> None:
+def test_vote_timeout_counts_as_veto(timeout_ms: int | None, due: int) -> None:
     bus = cluster(1)
     node = bus.nodes[NodeId(1)]
     if timeout_ms is not None:
@@ -120,7 +118,7 @@ def test_vote_when_nobody_answers_then_it_ends_in_time_with_no(
     assert stopped(bus) is None
 
 
-def test_shutdown_when_a_user_without_the_role_asks_then_refused() -> None:
+def test_shutdown_requires_admin_role() -> None:
     bus = cluster(1)
     MapClient(bus).put(b"uidgid.uid.5", ValueType.UINT8, 1)
     voter = Voter(bus, uid=5)

@@ -1,4 +1,4 @@
-"""The map of statistics: read, tracked and cleared, as Corosync's clients see it."""
+"""Tests of reading, tracking and clearing the CMAP statistics map."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from unisono._engine.services.cmap.statistics import INTERVAL_NS
 
 
 class Facts(dict[str, int]):
-    """What a ring has counted; all that a test does not mention is 0."""
+    """Fake ring counters that default to zero."""
 
     reads = 0
 
@@ -40,7 +40,7 @@ def bus(facts: Facts) -> Bus:
 
 
 def reader(client: MapClient) -> MapClient:
-    """The client, now looking at the statistics."""
+    """Switch the client to the statistics map and return it."""
     assert decode_status(client.get(cmap.encode_set_current_map(Map.STATS))) == CsError.OK
     return client
 
@@ -51,14 +51,14 @@ def value(client: MapClient, key: str) -> object:
 
 
 def wait(bus: Bus, nanoseconds: int = INTERVAL_NS) -> None:
-    """Let time pass; the node is called when it wants to be."""
+    """Advance virtual time and run the node's timers if they are due."""
     node = bus.nodes[NodeId(1)]
     node.now = Nanos(node.now + nanoseconds)
     if node.due() <= node.now:
         node.call()
 
 
-def test_value_when_read_then_it_is_as_now(bus: Bus, facts: Facts) -> None:
+def test_read_returns_current_value(bus: Bus, facts: Facts) -> None:
     client = reader(MapClient(bus))
     facts["messages_sent"] = 5
     assert value(client, "stats.srp.mcast_tx") == 5
@@ -70,7 +70,7 @@ def test_value_when_read_then_it_is_as_now(bus: Bus, facts: Facts) -> None:
     assert value(client, "totem.version") is None
 
 
-def test_nodes_when_they_never_agree_then_a_firewall_is_the_reason(bus: Bus, facts: Facts) -> None:
+def test_repeated_consensus_timeouts_set_firewall_flag(bus: Bus, facts: Facts) -> None:
     client = reader(MapClient(bus))
     for timeouts, is_cut_off in ((3, 0), (4, 1)):
         facts["consensus_timeouts_in_a_row"] = timeouts
@@ -88,7 +88,7 @@ def test_nodes_when_they_never_agree_then_a_firewall_is_the_reason(bus: Bus, fac
         ("foo", CsError.NOT_SUPPORTED, 5),
     ],
 )
-def test_counts_when_cleared_then_they_begin_anew_and_what_is_no_count_remains(
+def test_clear_resets_counters_but_not_gauges(
     bus: Bus, facts: Facts, part: str, error: CsError, after: int
 ) -> None:
     client = reader(MapClient(bus))
@@ -100,7 +100,7 @@ def test_counts_when_cleared_then_they_begin_anew_and_what_is_no_count_remains(
     assert value(client, "stats.srp.mcast_tx") == after + 2
 
 
-def test_statistics_when_written_then_refused(bus: Bus) -> None:
+def test_statistics_are_read_only(bus: Bus) -> None:
     client = reader(MapClient(bus))
     assert client.put(b"stats.srp.mcast_tx", ValueType.UINT64, 1) == CsError.ACCESS
     assert client.put(b"foo.bar", ValueType.UINT8, 1) == CsError.ACCESS
@@ -110,14 +110,12 @@ def test_statistics_when_written_then_refused(bus: Bus) -> None:
     assert guest.put(b"stats.clear.all", ValueType.UINT32, 1) == CsError.ACCESS
 
 
-def test_tracked_value_when_it_changes_then_told_at_the_next_comparison(
-    bus: Bus, facts: Facts
-) -> None:
+def test_tracked_value_is_reported_at_next_poll(bus: Bus, facts: Facts) -> None:
     client = reader(MapClient(bus))
     handle = client.track(b"stats.srp.mcast_tx", EVERYTHING & ~Track.PREFIX)[1]
     facts["messages_sent"] = 5
     wait(bus, INTERVAL_NS - 1)
-    MapClient(bus)  # others are told at once when somebody connects
+    MapClient(bus)  # a new connection must not trigger value events
     assert told(client) == []
     wait(bus, 1)
     assert told(client) == ["modify> stats.srp.mcast_tx = 5"]
@@ -130,9 +128,7 @@ def test_tracked_value_when_it_changes_then_told_at_the_next_comparison(
     assert facts.reads == reads, "somebody compares though nobody tracks"
 
 
-def test_tracked_prefix_when_counts_change_then_only_keys_that_come_and_go_are_told(
-    bus: Bus, facts: Facts
-) -> None:
+def test_prefix_tracker_ignores_value_changes(bus: Bus, facts: Facts) -> None:
     client = reader(MapClient(bus))
     assert client.track(b"stats.") == (CsError.OK, 1)
     facts["messages_sent"] = 5

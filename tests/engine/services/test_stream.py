@@ -1,4 +1,4 @@
-"""Stream clients: frames, blocks on an all-Unisono ring, conversion on every other."""
+"""Tests of the stream service: frames, batches and their conversion to CPG on mixed rings."""
 
 import json
 from collections.abc import Callable
@@ -28,7 +28,7 @@ SendBatch = Callable[..., None]
 
 
 def pair(bus: Bus) -> tuple[StreamClient, LibcpgClient, StreamClient]:
-    """A stream and a libcpg client on node 1, a stream client on node 2, all in one group."""
+    """Join three clients to a group: stream and libcpg on node 1, and stream on node 2."""
     clients = bus.stream_client(1), bus.libcpg(1), bus.stream_client(2)
     for client in clients:
         assert client.join(b"g") == CsError.OK
@@ -43,7 +43,7 @@ def groups_used(bus: Bus) -> set[bytes]:
     return {message.group for _, _, message in bus.sent}
 
 
-def test_hello_when_sent_then_welcome_tells_who_and_where() -> None:
+def test_welcome_carries_node_pid_and_ring() -> None:
     bus = cluster(2)
     client = bus.stream_client(2, pid=99)
     ring = bus.nodes[NodeId(2)].ring
@@ -63,13 +63,13 @@ def test_hello_when_sent_then_welcome_tells_who_and_where() -> None:
         stream.frame_header(stream.Kind.LEAVE, 0, 1),
     ],
 )
-def test_frame_when_broken_then_the_client_is_dropped(frame: bytes) -> None:
+def test_malformed_frame_disconnects_client(frame: bytes) -> None:
     client = cluster(1).stream_client(1)
     assert client.ask(frame) is None
     assert client.is_dropped
 
 
-def test_frame_when_hello_did_not_come_first_then_the_client_is_dropped() -> None:
+def test_frame_before_hello_disconnects_client() -> None:
     class Hasty(StreamClient):
         def greet(self) -> None:
             self.ask(stream.encode_join(b"g"))
@@ -79,7 +79,7 @@ def test_frame_when_hello_did_not_come_first_then_the_client_is_dropped() -> Non
     assert client.is_dropped
 
 
-def test_join_when_rings_are_wanted_then_view_then_ring_and_again_after_a_change() -> None:
+def test_ring_frames_go_to_subscribed_members_only() -> None:
     bus = cluster(2)
     client, deaf = bus.stream_client(1), bus.stream_client(1)
     assert client.join(b"g", rings=True) == CsError.OK
@@ -100,7 +100,7 @@ def test_join_when_rings_are_wanted_then_view_then_ring_and_again_after_a_change
     assert len(client.rings) == 2
 
 
-def test_leave_when_delivered_then_the_view_shows_it_and_join_works_again() -> None:
+def test_leave_sends_view_and_allows_rejoin() -> None:
     bus = cluster(1)
     client = bus.stream_client(1)
     assert client.leave() == CsError.NOT_EXIST
@@ -114,7 +114,7 @@ def test_leave_when_delivered_then_the_view_shows_it_and_join_works_again() -> N
 
 
 @pytest.mark.parametrize("guarantee", list(Guarantee))
-def test_batch_when_ring_is_all_unisono_then_it_travels_whole(guarantee: Guarantee) -> None:
+def test_batch_travels_whole_on_unisono_ring(guarantee: Guarantee) -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
     data = [b"one", b"", b"three" * 100]
@@ -128,7 +128,7 @@ def test_batch_when_ring_is_all_unisono_then_it_travels_whole(guarantee: Guarant
     assert [bytes(batch.batch) for batch in remote.batches] == [encode_batch(data)]
 
 
-def test_batch_when_a_member_is_stock_then_it_becomes_cpg_messages_for_all() -> None:
+def test_batch_becomes_cpg_messages_on_mixed_ring() -> None:
     bus = cluster(3, stock=[3])
     ours, libcpg, remote = pair(bus)
     corosync = bus.libcpg(3)
@@ -152,9 +152,7 @@ def test_batch_when_a_member_is_stock_then_it_becomes_cpg_messages_for_all() -> 
 @pytest.mark.parametrize(
     "size", [CPG_ATOMIC_BYTES_MAX, CPG_ATOMIC_BYTES_MAX + 1, MESSAGE_BYTES_MAX]
 )
-def test_message_when_larger_than_cpgs_limit_then_all_kinds_get_it(
-    size: int, stock: list[int]
-) -> None:
+def test_large_message_reaches_both_client_types(size: int, stock: list[int]) -> None:
     bus = cluster(2, stock=stock)
     ours, libcpg = bus.stream_client(1), bus.libcpg(1)
     remote = bus.libcpg(2)
@@ -170,13 +168,13 @@ def test_message_when_larger_than_cpgs_limit_then_all_kinds_get_it(
 
 
 @pytest.mark.parametrize("batch", [b"", b"\x05\0\0\0", b"\xff\xff\xff\xff" + bytes(50)])
-def test_batch_when_it_has_no_space_for_its_ends_then_the_client_is_dropped(batch: bytes) -> None:
+def test_batch_with_truncated_offsets_disconnects_client(batch: bytes) -> None:
     ours, _, _ = pair(cluster(2))
     assert ours.ask(stream.encode_send(batch)) is None
     assert ours.is_dropped
 
 
-def test_batch_when_it_has_more_messages_than_its_size_allows_then_the_client_is_dropped() -> None:
+def test_batch_with_too_many_messages_disconnects_client() -> None:
     ours, _, _ = pair(cluster(2))
     ours.ask(stream.encode_send(encode_batch([b""] * (BATCH_BYTES_MAX // 4 - 1))))
     assert not ours.is_dropped
@@ -185,10 +183,10 @@ def test_batch_when_it_has_more_messages_than_its_size_allows_then_the_client_is
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_batch_when_it_would_not_fit_the_frame_for_receivers_then_the_client_is_dropped(
+def test_batch_too_large_for_receivers_disconnects_client(
     count: int,
 ) -> None:
-    """A SEND is shorter than the BATCH in which the same messages come."""
+    """A SEND frame is shorter than the BATCH frame that delivers the same messages."""
     ours, _, remote = pair(cluster(2))
     space = STREAM_FRAME_BYTES_MAX - len(stream.encode_send(encode_batch([b""] * count)))
     assert ours.ask(stream.encode_send(encode_batch([bytes(space), *[b""] * (count - 1)]))) is None
@@ -196,7 +194,7 @@ def test_batch_when_it_would_not_fit_the_frame_for_receivers_then_the_client_is_
     assert not remote.is_dropped
 
 
-def test_batch_when_a_node_sends_one_that_fits_no_frame_then_it_is_marked() -> None:
+def test_oversized_batch_from_peer_is_logged() -> None:
     bus = cluster(2)
     _, _, remote = pair(bus)
     batch = extension.encode_batch(b"g", remote.pid, bytes(STREAM_FRAME_BYTES_MAX))
@@ -206,7 +204,7 @@ def test_batch_when_a_node_sends_one_that_fits_no_frame_then_it_is_marked() -> N
         assert node.logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
 
 
-def test_batch_when_its_ends_are_wrong_then_daemons_mark_it_and_go_on() -> None:
+def test_batch_with_bad_offsets_is_logged_and_skipped() -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
     for client in (ours, remote):
@@ -218,7 +216,7 @@ def test_batch_when_its_ends_are_wrong_then_daemons_mark_it_and_go_on() -> None:
     assert libcpg.node.logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
 
 
-def test_batch_when_empty_then_nothing_is_sent() -> None:
+def test_empty_batch_is_not_sent() -> None:
     bus = cluster(1)
     client = bus.stream_client(1)
     client.join(b"g")
@@ -228,7 +226,7 @@ def test_batch_when_empty_then_nothing_is_sent() -> None:
     assert bus.settle() == 0
 
 
-def test_batch_when_not_joined_then_it_is_dropped() -> None:
+def test_batch_from_non_member_is_dropped() -> None:
     bus = cluster(1)
     client = bus.stream_client(1)
     bus.sent.clear()
@@ -236,10 +234,10 @@ def test_batch_when_not_joined_then_it_is_dropped() -> None:
     assert bus.settle() == 0
 
 
-# -- a ring that stops being all Unisono while batches are queued ----------------------------------
+# -- a Corosync node joins while batches are queued --------------------------------------------
 
 
-def test_batches_when_queued_and_a_stock_node_joins_then_it_gets_them_in_the_same_order() -> None:
+def test_queued_batches_are_resent_in_order_to_corosync() -> None:
     bus = cluster(3, stock=[3])
     bus.form([1, 2], [3])
     bus.settle()
@@ -254,7 +252,7 @@ def test_batches_when_queued_and_a_stock_node_joins_then_it_gets_them_in_the_sam
     bus.form([1, 2, 3])
     engine = bus.nodes[NodeId(1)].engine
     while bus.step():
-        # Nobody may speak before what was queued is on its way again.
+        # Clients stay paused until the queued batches have been resent.
         if engine.accepting and not any(one.data == b"e" for one in ours.messages):
             assert not ours.node.engine._context.find(Stream).in_flight
     assert engine.accepting
@@ -275,7 +273,7 @@ def test_batches_when_queued_and_a_stock_node_joins_then_it_gets_them_in_the_sam
 
 
 @pytest.mark.parametrize("end", ["leave", "die"])
-def test_leave_when_batches_are_queued_then_it_does_not_overtake_them(end: str) -> None:
+def test_leave_does_not_overtake_queued_batches(end: str) -> None:
     bus = cluster(3, stock=[3])
     bus.form([1, 2], [3])
     bus.settle()
@@ -303,7 +301,7 @@ def test_leave_when_batches_are_queued_then_it_does_not_overtake_them(end: str) 
     assert all(ours.key not in client.members for client in (libcpg, corosync))
 
 
-def test_batches_when_the_change_keeps_the_ring_all_unisono_then_they_stay_batches() -> None:
+def test_queued_batch_is_not_resent_on_unisono_ring() -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
     ours.send(b"queued")
@@ -313,7 +311,7 @@ def test_batches_when_the_change_keeps_the_ring_all_unisono_then_they_stay_batch
     assert not bus.nodes[NodeId(1)].logged(LogEvent.BATCH_RESENT)
 
 
-def test_batches_when_delivered_in_the_transitional_configuration_then_they_count() -> None:
+def test_batch_is_delivered_in_transitional_configuration() -> None:
     bus = cluster(2)
     ours, libcpg, _ = pair(bus)
     ours.send(b"in between")
@@ -321,10 +319,10 @@ def test_batches_when_delivered_in_the_transitional_configuration_then_they_coun
     assert libcpg.messages == [Message(1, ours.pid, b"in between")]
 
 
-# -- questions -------------------------------------------------------------------------------------
+# -- queries -----------------------------------------------------------------------------------
 
 
-def test_query_when_status_is_asked_then_json() -> None:
+def test_status_query_returns_json() -> None:
     bus = cluster(2)
     ours, _, _ = pair(bus)
     answer = ours.answer(stream.encode_query(7, stream.What.STATUS))
@@ -336,7 +334,7 @@ def test_query_when_status_is_asked_then_json() -> None:
     assert status["all_unisono"] is True
 
 
-def test_query_when_there_are_very_many_groups_then_the_status_has_as_many_as_fit() -> None:
+def test_status_omits_groups_that_do_not_fit() -> None:
     ours, _, _ = pair(cluster(2))
     groups = ours.node.engine._context.find(Cpg).groups
     for number in range(2_000):
@@ -348,7 +346,7 @@ def test_query_when_there_are_very_many_groups_then_the_status_has_as_many_as_fi
     assert len(status["groups"]) > 500
 
 
-def test_query_when_members_are_asked_then_a_view_of_members_alone() -> None:
+def test_members_query_returns_view_without_changes() -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
     answer = ours.answer(stream.encode_query(8, stream.What.MEMBERS, b"g"))
@@ -362,7 +360,7 @@ def test_query_when_members_are_asked_then_a_view_of_members_alone() -> None:
     assert view.joined == view.left == []
 
 
-def test_query_when_unknown_then_not_supported() -> None:
+def test_unknown_query_is_not_supported() -> None:
     ours, _, _ = pair(cluster(2))
     answer = ours.answer(stream.encode_query(9, 77))
     assert isinstance(answer, stream.Answer)

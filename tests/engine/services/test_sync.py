@@ -1,4 +1,4 @@
-"""The synchronisation: its phases, other members' services, aborts at every message."""
+"""Tests of synchronisation: phases, peers with other services, and aborts at every step."""
 
 from collections.abc import Iterable
 
@@ -19,7 +19,7 @@ from unisono._engine.services import ServiceManager
 
 
 def kinds(bus: Bus, origin: int) -> list[str]:
-    """What a node said, in words."""
+    """Return a short label for each message that `origin` has sent."""
     words = []
     for _, who, message in bus.sent:
         if who != origin:
@@ -39,7 +39,7 @@ def kinds(bus: Bus, origin: int) -> list[str]:
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4])
-def test_sync_when_nodes_start_together_then_all_accept_and_are_all_unisono(nodes: int) -> None:
+def test_nodes_starting_together_finish_sync(nodes: int) -> None:
     bus = cluster(nodes)
     for node in bus.nodes.values():
         assert node.engine.accepting
@@ -47,10 +47,10 @@ def test_sync_when_nodes_start_together_then_all_accept_and_are_all_unisono(node
         assert node.engine.status()["members"] == list(range(1, nodes + 1))
 
 
-def test_sync_when_a_node_starts_then_it_says_everything_in_the_order_that_peers_need() -> None:
+def test_sync_messages_are_in_corosync_order() -> None:
     bus = cluster(1)
     assert kinds(bus, 1) == [
-        "5.0",  # own votes before anybody can hear of a quorum device
+        "5.0",  # the node's votes must precede the quorum device's
         "services [0, 2, 3, 5]",
         "hello",
         "0.0",
@@ -71,7 +71,7 @@ def test_sync_when_a_node_starts_then_it_says_everything_in_the_order_that_peers
     assert infos == [1, 1, 0]
 
 
-def test_sync_when_it_runs_then_requests_wait_until_its_end() -> None:
+def test_requests_wait_until_sync_ends() -> None:
     bus = Bus([Node(1, ServiceManager(settings(1)))])
     node = bus.nodes[NodeId(1)]
     seen = [node.engine.accepting]
@@ -84,9 +84,7 @@ def test_sync_when_it_runs_then_requests_wait_until_its_end() -> None:
     assert seen == [False, True, False]
 
 
-def test_sync_when_a_member_has_no_votequorum_then_it_completes_and_its_votes_do_not_count() -> (
-    None
-):
+def test_member_without_votequorum_syncs_but_has_no_vote() -> None:
     without = QuorumSettings(votequorum=False)
     bus = Bus(
         [
@@ -101,12 +99,12 @@ def test_sync_when_a_member_has_no_votequorum_then_it_completes_and_its_votes_do
     votes = bus.nodes[NodeId(1)].engine.status()["votes"]
     assert votes == {"expected": 3, "total": 2, "quorum": 2}
     assert "services [0, 2, 3]" in kinds(bus, 3)
-    # One barrier for each service of the union, also for the one that it does not have.
+    # It sends one barrier per service in the union, including the one that it lacks.
     assert kinds(bus, 3).count("barrier") == 4
 
 
 @in_one_test("services", [[], [0, 2, 3, 5, 40], [7], [0, 1_000_000], [3], [-5]])
-def test_sync_when_a_stranger_has_other_services_then_everybody_completes(
+def test_sync_completes_with_unknown_peer_services(
     services: Iterable[int],
 ) -> None:
     bus = Bus(
@@ -125,12 +123,12 @@ def test_sync_when_a_stranger_has_other_services_then_everybody_completes(
 
 
 @pytest.mark.parametrize("stock", [[1], [2], [1, 3]])
-def test_sync_when_a_member_is_stock_then_it_is_not_all_unisono(stock: list[int]) -> None:
+def test_ring_with_corosync_member_is_not_all_unisono(stock: list[int]) -> None:
     bus = cluster(3, stock=stock)
     assert {one.all_unisono for node in bus.nodes.values() for one in node.finished} == {False}
 
 
-def test_sync_when_a_barrier_of_another_ring_comes_then_it_does_not_count() -> None:
+def test_barrier_from_other_ring_is_ignored() -> None:
     bus = Bus([Node(1, ServiceManager(settings(1))), Node(2, ServiceManager(settings(2)))])
     bus.form([1, 2])
     one, two = bus.nodes[NodeId(1)], bus.nodes[NodeId(2)]
@@ -150,7 +148,7 @@ def test_sync_when_a_barrier_of_another_ring_comes_then_it_does_not_count() -> N
     assert one.engine.accepting
 
 
-def test_sync_when_one_member_is_silent_then_nobody_completes_until_it_has_gone() -> None:
+def test_silent_member_blocks_sync_until_it_leaves() -> None:
     bus = Bus([Node(one, ServiceManager(settings(one))) for one in (1, 2, 3)])
     bus.form([1, 2, 3])
     bus.nodes[NodeId(3)].urgent.clear()
@@ -162,7 +160,7 @@ def test_sync_when_one_member_is_silent_then_nobody_completes_until_it_has_gone(
 
 
 def abort_at(position: int, tail: int) -> tuple[Bus, bool]:
-    """Three nodes with a client each; node 3 dies, and the sync without it is cut at `position`."""
+    """Lose node 3, abort the following sync after `position` messages and restart the node."""
     bus = cluster(3)
     clients = {one: bus.libcpg(one) for one in (1, 2, 3)}
     for client in clients.values():
@@ -170,7 +168,7 @@ def abort_at(position: int, tail: int) -> tuple[Bus, bool]:
     bus.settle()
     bus.form([1, 2])
     done = bus.steps(position)
-    # The dead node's clients must never come back, whatever was said in the cut synchronisation.
+    # The dead node's client must not reappear, whatever the aborted sync had sent.
     bus.crash(3, ServiceManager(settings(3, 3)))
     bus.form([1, 2, 3], tail=tail)
     bus.settle()
@@ -178,7 +176,7 @@ def abort_at(position: int, tail: int) -> tuple[Bus, bool]:
 
 
 @pytest.mark.parametrize("tail", [0, 1, 50])
-def test_sync_when_cut_at_every_message_then_no_ghost_and_equal_groups(tail: int) -> None:
+def test_abort_at_any_message_leaves_no_ghost(tail: int) -> None:
     for position in range(200):
         bus, was_complete = abort_at(position, tail)
         engines = [node.engine for node in bus.nodes.values()]
@@ -196,21 +194,21 @@ def test_sync_when_cut_at_every_message_then_no_ghost_and_equal_groups(tail: int
     raise AssertionError("the synchronisation never completed")
 
 
-def test_sync_when_a_stale_joinlist_comes_before_the_service_lists_then_it_is_ignored() -> None:
+def test_stale_joinlist_is_ignored() -> None:
     bus = cluster(2)
     client = bus.libcpg(2)
     client.join(b"g")
     bus.settle()
     bus.form([1, 2])
     two = bus.nodes[NodeId(2)]
-    # As far as node 2's own joinlist, which stays unsent in its queue ...
+    # Run until node 2 has queued its join list, but not sent it.
     while not any(
         header.message_id(memoryview(bytes(one.payload))) == JOINLIST
         for one in two.urgent
         if one.group == header.GROUP_SERVICES
     ):
         assert bus.step()
-    # ... its client dies meanwhile, and the list is sent on the next ring all the same.
+    # Its client dies, and the outdated list is sent on the next ring.
     bus.form([1, 2])
     client.die()
     bus.settle()
@@ -219,8 +217,8 @@ def test_sync_when_a_stale_joinlist_comes_before_the_service_lists_then_it_is_ig
 
 
 @pytest.mark.parametrize("origin", [1, 2])
-def test_sync_when_a_client_dies_at_any_message_then_it_does_not_come_back(origin: int) -> None:
-    """A leave may be queued before the joinlist is made and be delivered before the list is."""
+def test_client_dying_during_sync_stays_gone(origin: int) -> None:
+    """A leave can be queued before the join list is built and delivered before the list."""
     for position in range(80):
         bus = cluster(2)
         client = bus.libcpg(origin)
@@ -236,8 +234,8 @@ def test_sync_when_a_client_dies_at_any_message_then_it_does_not_come_back(origi
     raise AssertionError("the synchronisation never completed")
 
 
-def test_sync_when_aborted_then_downs_are_told_though_the_node_is_back() -> None:
-    """Node 3 restarts, and both changes fall into one outage for the others."""
+def test_node_down_is_reported_despite_aborted_sync() -> None:
+    """Node 3 restarts so quickly that the others see its exit and return as one change."""
     bus = cluster(3)
     survivor, victim = bus.libcpg(1), bus.libcpg(3, pid=42)
     survivor.join(b"g")
@@ -263,7 +261,7 @@ def test_sync_when_aborted_then_downs_are_told_though_the_node_is_back() -> None
     assert len(downlists) >= 2
 
 
-def test_sync_when_aborted_then_it_is_counted_and_marked() -> None:
+def test_aborted_sync_is_counted_and_logged() -> None:
     bus = cluster(2)
     bus.form([1, 2])
     bus.steps(3)

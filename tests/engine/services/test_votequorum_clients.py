@@ -1,4 +1,4 @@
-"""Clients of VOTEQUORUM: what libvotequorum asks, is told, and may change."""
+"""Tests of libvotequorum requests and notifications, including the quorum device."""
 
 import json
 from collections.abc import Iterator
@@ -42,7 +42,7 @@ REGISTER, UNREGISTER = Request.QDEVICE_REGISTER, Request.QDEVICE_UNREGISTER
 
 
 def votes(bus: Bus, node: int = 1) -> tuple[int, int, int]:
-    """Expected, total, quorum."""
+    """Return a node's expected votes, total votes and quorum."""
     found = bus.nodes[NodeId(node)].engine.status()["votes"]
     assert isinstance(found, dict)
     return found["expected"], found["total"], found["quorum"]
@@ -56,11 +56,11 @@ def service(bus: Bus, node: int = 1) -> Votequorum:
     return bus.nodes[NodeId(node)].engine._context.find(Votequorum)
 
 
-# -- as recorded -----------------------------------------------------------------------------------
+# -- recorded session --------------------------------------------------------------------------
 
 
 class Recorder(VotequorumClient):
-    """Keeps the bytes of all that it hears."""
+    """A client that records the raw bytes of all replies and events."""
 
     def __init__(self, bus: Bus, node_id: int) -> None:
         self.heard: list[bytes] = []
@@ -74,7 +74,7 @@ class Recorder(VotequorumClient):
 
 
 def exchanges() -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]]:
-    """Each recorded request with the events and the reply that followed: bytes, defined bytes."""
+    """Yield each recorded request with the (bytes, mask) of the events and reply that followed."""
     request, answers = b"", []
     for case in load("votequorum.json"):
         if case.channel == "request":
@@ -86,8 +86,8 @@ def exchanges() -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]]:
     yield request, answers
 
 
-def test_requests_when_recorded_then_answered_with_the_same_bytes() -> None:
-    """One node with its first ring, 1.5, as in the recording."""
+def test_recorded_requests_get_identical_replies() -> None:
+    """The recording was made on a single node in ring 1.5."""
     assert json.loads((VECTORS / "votequorum.json").read_text())["transport"] == "shm"
     bus = Bus([Node(1, ServiceManager(settings(1, 1)))])
     bus._seq = 1
@@ -98,16 +98,16 @@ def test_requests_when_recorded_then_answered_with_the_same_bytes() -> None:
         client.heard.clear()
         client.ask(request)
         bus.settle()
-        client.heard.sort()  # replies and events come by different ways
+        client.heard.sort()  # replies and events use separate channels
         for answer, (recorded, known) in zip(client.heard, sorted(answers), strict=True):
             expected = bytes(a & b for a, b in zip(recorded, known, strict=True))
             assert bytes(a & b for a, b in zip(answer, known, strict=True)) == expected
 
 
-# -- what is told ----------------------------------------------------------------------------------
+# -- queries and notifications -----------------------------------------------------------------
 
 
-def test_getinfo_when_a_node_is_gone_then_it_is_dead_and_does_not_count() -> None:
+def test_getinfo_reports_departed_node_as_dead() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
     bus.form([1, 2])
@@ -133,11 +133,11 @@ def test_getinfo_when_a_node_is_gone_then_it_is_dead_and_does_not_count() -> Non
         ),
     ],
 )
-def test_getinfo_when_options_are_on_then_flags_say_so(quorum: QuorumSettings, flags: int) -> None:
+def test_getinfo_flags_reflect_options(quorum: QuorumSettings, flags: int) -> None:
     assert VotequorumClient(cluster(3, quorum=quorum), 1).info().flags == flags
 
 
-def test_tracker_when_nodes_go_then_told_of_the_ring_then_of_the_verdict() -> None:
+def test_tracker_gets_nodelist_before_quorum() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
     assert client.order(ipc.encode_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
@@ -158,7 +158,7 @@ def test_tracker_when_nodes_go_then_told_of_the_ring_then_of_the_verdict() -> No
     assert len(client.told) == 2
 
 
-def test_trackstart_when_it_exists_then_the_current_state_is_told_all_the_same() -> None:
+def test_repeated_trackstart_still_sends_current_state() -> None:
     client = VotequorumClient(cluster(2), 1)
     assert client.order(ipc.encode_trackstart(1, TRACK_CURRENT)) == CsError.OK
     assert client.order(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.OK
@@ -166,7 +166,7 @@ def test_trackstart_when_it_exists_then_the_current_state_is_told_all_the_same()
     assert len(client.told) == 6
 
 
-# -- what is changed -------------------------------------------------------------------------------
+# -- commands ----------------------------------------------------------------------------------
 
 
 @in_one_test(
@@ -180,9 +180,7 @@ def test_trackstart_when_it_exists_then_the_current_state_is_told_all_the_same()
         (0xFFFF_FFFF, CsError.INVALID_PARAM),
     ],
 )
-def test_setexpected_when_three_are_there_then_they_must_stay_quorate(
-    expected: int, error: CsError
-) -> None:
+def test_setexpected_must_preserve_quorum(expected: int, error: CsError) -> None:
     bus = cluster(3)
     clients = [VotequorumClient(bus, one) for one in (1, 2, 3)]
     for client in clients:
@@ -194,8 +192,8 @@ def test_setexpected_when_three_are_there_then_they_must_stay_quorate(
         assert client.info().expected_votes == (5 if expected == 5 else 3)
 
 
-def test_setexpected_when_it_is_answered_then_it_holds() -> None:
-    """Corosync answers before anybody has heard of it."""
+def test_setexpected_is_applied_before_reply() -> None:
+    """Corosync replies before the change has been delivered."""
     bus = cluster(3)
     client = VotequorumClient(bus, 2)
     assert client.ask(ipc.encode_setexpected(4)) is None
@@ -215,7 +213,7 @@ def test_setexpected_when_it_is_answered_then_it_holds() -> None:
         (0xFFFF_FFFF, 2, CsError.INVALID_PARAM, (3, 3, 2)),
     ],
 )
-def test_setvotes_when_asked_then_counted_everywhere(
+def test_setvotes_applies_on_all_nodes(
     number: int, node: int, error: CsError, after: tuple[int, int, int]
 ) -> None:
     bus = cluster(3)
@@ -223,14 +221,14 @@ def test_setvotes_when_asked_then_counted_everywhere(
     assert [votes(bus, one) for one in (1, 2, 3)] == [after] * 3
 
 
-def test_setvotes_when_the_rest_would_have_no_majority_then_refused() -> None:
+def test_setvotes_that_loses_quorum_is_rejected() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
     assert client.order(ipc.encode_setvotes(0, 2)) == CsError.OK
     assert client.order(ipc.encode_setvotes(0, 3)) == CsError.INVALID_PARAM
 
 
-def test_client_when_it_is_no_administrator_then_it_may_only_ask() -> None:
+def test_unprivileged_client_can_only_query() -> None:
     bus = cluster(1)
     client = VotequorumClient(bus, 1)
     client.id = type(client.id)(99)
@@ -242,7 +240,7 @@ def test_client_when_it_is_no_administrator_then_it_may_only_ask() -> None:
     assert client.info().votes == 1
 
 
-def test_waiting_when_cancelled_then_a_majority_is_enough_everywhere() -> None:
+def test_cancel_wait_for_all_applies_on_all_nodes() -> None:
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
     bus.form([1, 2])
     bus.settle()
@@ -254,7 +252,7 @@ def test_waiting_when_cancelled_then_a_majority_is_enough_everywhere() -> None:
     assert quorate(bus) == [True, True]
 
 
-def test_waiting_when_cancelled_in_a_change_then_the_verdict_does_not_wait() -> None:
+def test_cancel_wait_for_all_works_during_sync() -> None:
     options = replace(PATIENT, expected_votes=4, device_model="net", device_votes=1)
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=options))) for one in (1, 2))
     bus.form([1, 2])
@@ -271,7 +269,7 @@ def test_waiting_when_cancelled_in_a_change_then_the_verdict_does_not_wait() -> 
     assert quorate(bus) == [True, True]
 
 
-def test_keys_when_votes_change_then_who_tracks_them_is_told() -> None:
+def test_vote_change_updates_cmap_keys() -> None:
     bus = cluster(3, quorum=PATIENT)
     told: list[str] = []
     found = service(bus)
@@ -293,10 +291,10 @@ def test_keys_when_votes_change_then_who_tracks_them_is_told() -> None:
     assert waits == [1]
 
 
-# -- time and disk ---------------------------------------------------------------------------------
+# -- timers and persistence --------------------------------------------------------------------
 
 
-def test_last_man_standing_when_the_window_is_over_then_fewer_votes_are_expected() -> None:
+def test_last_man_standing_lowers_expected_votes_after_window() -> None:
     bus = cluster(3, quorum=SHRINKS)
     client = VotequorumClient(bus, 1)
     client.order(ipc.encode_trackstart(0, TRACK_CHANGES_ONLY))
@@ -313,7 +311,7 @@ def test_last_man_standing_when_the_window_is_over_then_fewer_votes_are_expected
     assert (quorate(bus)[:2], votes(bus)) == ([False, False], (3, 1, 2))
 
 
-def test_downscale_when_a_node_leaves_in_good_order_then_fewer_votes_are_expected() -> None:
+def test_clean_leave_lowers_expected_votes_with_downscale() -> None:
     bus = cluster(4, quorum=DOWNSCALE)
     assert votes(bus) == (4, 4, 3)
     leaver = bus.nodes[NodeId(4)]
@@ -326,12 +324,12 @@ def test_downscale_when_a_node_leaves_in_good_order_then_fewer_votes_are_expecte
     bus.form([1, 2, 3])
     bus.settle()
     assert votes(bus) == (3, 3, 2)
-    bus.form([1, 2], [3])  # which did not leave in good order
+    bus.form([1, 2], [3])  # node 3 does not leave cleanly
     bus.settle()
     assert votes(bus) == (3, 2, 2)
 
 
-def test_expected_votes_when_tracked_then_the_next_life_knows_the_most() -> None:
+def test_tracked_expected_votes_survive_restart() -> None:
     quorum = QuorumSettings(votequorum=True, expected_votes=2, expected_votes_tracking=True)
     bus = cluster(4, quorum=quorum)
     kept = bus.nodes[NodeId(1)].highest_expected
@@ -353,7 +351,7 @@ def pair() -> Bus:
     return cluster(2, quorum=DEVICE)
 
 
-def test_device_when_it_votes_then_one_of_two_nodes_goes_on() -> None:
+def test_device_vote_keeps_one_of_two_nodes_quorate() -> None:
     bus = pair()
     devices = [DeviceProgram(bus, 1), DeviceProgram(bus, 2)]
     assert votes(bus) == votes(bus, 2) == (3, 3, 2)
@@ -372,7 +370,7 @@ def test_device_when_it_votes_then_one_of_two_nodes_goes_on() -> None:
     assert (info.device_votes, info.device_name) == (1, b"device")
 
 
-def test_device_when_it_stalls_then_its_vote_is_lost_and_nothing_else() -> None:
+def test_silent_device_loses_its_vote() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     bus.wait(9 * SECOND)
@@ -386,7 +384,7 @@ def test_device_when_it_stalls_then_its_vote_is_lost_and_nothing_else() -> None:
     assert votes(bus) == (3, 3, 2)
 
 
-def test_device_when_it_is_silent_in_a_change_then_the_change_ends_without_it() -> None:
+def test_sync_finishes_after_device_timeout() -> None:
     bus = pair()
     DeviceProgram(bus, 1)
     bus.form([1], [2])
@@ -397,7 +395,7 @@ def test_device_when_it_is_silent_in_a_change_then_the_change_ends_without_it() 
     assert quorate(bus) == [False, False]
 
 
-def test_tracker_when_a_device_is_registered_then_it_is_node_0_without_a_state() -> None:
+def test_tracker_lists_device_as_node_0() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     device.ask(ipc.encode_trackstart(7, TRACK_CURRENT))
@@ -406,7 +404,7 @@ def test_tracker_when_a_device_is_registered_then_it_is_node_0_without_a_state()
     assert event.nodes[-1] == (0, 0)
 
 
-def test_poll_when_it_names_another_ring_or_device_then_it_does_not_count() -> None:
+def test_poll_with_wrong_ring_or_name_is_rejected() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1, casts_vote=False)
     ring = bus.nodes[NodeId(1)].ring
@@ -417,7 +415,7 @@ def test_poll_when_it_names_another_ring_or_device_then_it_does_not_count() -> N
     assert votes(bus) == (3, 2, 2)
 
 
-def test_poll_when_it_comes_very_often_then_others_hear_of_changes_only() -> None:
+def test_frequent_polls_announce_only_changes() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     bus.sent.clear()
@@ -431,7 +429,7 @@ def test_poll_when_it_comes_very_often_then_others_hear_of_changes_only() -> Non
     assert votes(bus) == (3, 2, 2)
 
 
-def test_device_when_it_has_another_name_or_another_registers_then_refused() -> None:
+def test_device_name_must_match_across_cluster() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     other = VotequorumClient(bus, 2)
@@ -448,7 +446,7 @@ def test_device_when_it_has_another_name_or_another_registers_then_refused() -> 
     assert {one.info().device_name for one in (device, other)} == {b""}
 
 
-def test_registration_when_its_client_dies_then_it_does_not_come_about() -> None:
+def test_disconnect_cancels_pending_registration() -> None:
     bus = pair()
     client, other = VotequorumClient(bus, 1), VotequorumClient(bus, 1)
     assert client.ask(ipc.encode_device_name(REGISTER, b"device")) is None
@@ -460,7 +458,7 @@ def test_registration_when_its_client_dies_then_it_does_not_come_about() -> None
     assert other.info().flags == InfoFlag.QUORATE
 
 
-def test_master_wins_when_a_member_has_the_vote_then_all_its_companions_are_quorate() -> None:
+def test_master_wins_makes_whole_partition_quorate() -> None:
     quorum = QuorumSettings(
         votequorum=True,
         expected_votes=7,
@@ -483,7 +481,7 @@ def test_master_wins_when_a_member_has_the_vote_then_all_its_companions_are_quor
     assert "master_wins" in str(bus.nodes[NodeId(2)].engine.status()["quorum_reason"])
 
 
-def test_device_when_an_option_excludes_it_then_refused() -> None:
+def test_device_is_rejected_with_incompatible_option() -> None:
     client = VotequorumClient(cluster(3, quorum=SHRINKS), 1)
     assert client.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
     ring = RingId(NodeId(1), RingSeq(4))
@@ -492,7 +490,7 @@ def test_device_when_an_option_excludes_it_then_refused() -> None:
 
 
 @in_one_test("request_id", list(Request))
-def test_request_when_it_is_cut_then_the_client_is_dropped(request_id: Request) -> None:
+def test_truncated_request_disconnects_client(request_id: Request) -> None:
     client = VotequorumClient(cluster(1), 1)
     short = request_id.to_bytes(4, "little") + bytes(11)
     client.node.tell(ClientRequest(client.id, memoryview(short)))

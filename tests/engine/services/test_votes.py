@@ -1,4 +1,4 @@
-"""Votes: majority, two nodes, waiting for all, what peers say, what clients of QUORUM are told."""
+"""Tests of quorum decisions, nodeinfo messages and libquorum notifications."""
 
 from itertools import combinations
 
@@ -27,7 +27,7 @@ LARGE = (pytest.param(nodes, marks=pytest.mark.long) for nodes in (6, 7))
 
 
 class QuorumClient(Client):
-    """As libquorum speaks."""
+    """A client that speaks the libquorum protocol."""
 
     service = Service.QUORUM
 
@@ -67,7 +67,7 @@ def say(bus: Bus, origin: int, payload: bytes) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5, *LARGE])
-def test_partition_when_of_any_size_then_only_a_majority_is_quorate(nodes: int) -> None:
+def test_only_majority_partition_is_quorate(nodes: int) -> None:
     everyone = range(1, nodes + 1)
     for size in range(1, nodes + 1):
         for part in list(combinations(everyone, size))[:6]:
@@ -83,21 +83,21 @@ def test_partition_when_of_any_size_then_only_a_majority_is_quorate(nodes: int) 
             assert quorate(bus) == [True] * nodes
 
 
-def test_node_when_it_starts_alone_then_it_is_not_quorate() -> None:
+def test_lone_node_starts_without_quorum() -> None:
     bus = Bus([Node(1, ServiceManager(settings(1, 3)))])
     bus.form([1])
     bus.settle()
     assert quorate(bus) == [False]
 
 
-def test_two_nodes_when_one_goes_then_the_other_stays_quorate() -> None:
+def test_two_node_survivor_stays_quorate() -> None:
     bus = cluster(2, quorum=TWO_NODE)
     bus.form([1], [2])
     bus.settle()
     assert quorate(bus) == [True, True]
 
 
-def test_patient_node_when_not_all_were_seen_then_it_waits_and_after_that_no_more() -> None:
+def test_wait_for_all_applies_until_all_nodes_are_seen() -> None:
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
     bus.form([1, 2])
     bus.settle()
@@ -110,7 +110,7 @@ def test_patient_node_when_not_all_were_seen_then_it_waits_and_after_that_no_mor
     assert quorate(bus) == [True, True, False]
 
 
-def test_patient_node_when_it_restarts_into_a_quorate_partition_then_it_need_not_wait() -> None:
+def test_node_restarting_into_quorate_partition_does_not_wait() -> None:
     bus = cluster(3, quorum=PATIENT)
     bus.form([1, 2], [3])
     bus.settle()
@@ -128,7 +128,7 @@ def test_patient_node_when_it_restarts_into_a_quorate_partition_then_it_need_not
     assert [bus.nodes[NodeId(one)].engine.quorate for one in (1, 2, 3)] == [True] * 3
 
 
-def test_nodeinfo_when_sent_then_flags_tell_the_first_sync_and_the_quorum() -> None:
+def test_nodeinfo_carries_first_and_quorate_flags() -> None:
     bus = cluster(3)
     told: list[tuple[int, int]] = []
     for _, origin, message in bus.sent:
@@ -139,7 +139,7 @@ def test_nodeinfo_when_sent_then_flags_tell_the_first_sync_and_the_quorum() -> N
                 assert info.node_id == origin
                 told.append((origin, info.flags))
     first, both = int(NodeFlag.FIRST), int(NodeFlag.FIRST | NodeFlag.QUORATE)
-    # As real daemons do: at the start, and again in the phase, quorate by the others' first word.
+    # As in Corosync: once at start-up, and again in the phase, by then counting the peers' votes.
     assert told == [(1, first), (2, first), (3, first), (1, both), (2, both), (3, both)]
     bus.sent.clear()
     bus.form([1, 2])
@@ -161,10 +161,10 @@ def test_nodeinfo_when_sent_then_flags_tell_the_first_sync_and_the_quorum() -> N
         (QuorumSettings(votequorum=True, wait_for_all=True, allow_downscale=True), False),
     ],
 )
-def test_nodeinfo_when_a_minority_is_left_then_it_was_quorate_only_if_others_cannot_be(
+def test_minority_claims_quorum_only_with_fixed_majority(
     quorum: QuorumSettings, claims: bool
 ) -> None:
-    """Where less than a majority of all can be enough, others may go on without this node."""
+    """If less than a majority can be quorate, other nodes may have continued without this one."""
     bus = cluster(3, quorum=quorum)
     bus.sent.clear()
     bus.form([1], [2, 3])
@@ -177,7 +177,7 @@ def test_nodeinfo_when_a_minority_is_left_then_it_was_quorate_only_if_others_can
     assert flags == [int(claims), 0]
 
 
-def test_nodeinfo_when_it_names_another_node_then_it_is_ignored() -> None:
+def test_nodeinfo_about_another_node_is_ignored() -> None:
     bus = cluster(3)
     say(bus, 2, wire.encode_nodeinfo(NodeInfo(NodeId(3), 100, 300, 1)))
     votes = bus.nodes[NodeId(1)].engine.status()["votes"]
@@ -185,7 +185,7 @@ def test_nodeinfo_when_it_names_another_node_then_it_is_ignored() -> None:
     assert bus.nodes[NodeId(1)].logged(LogEvent.SERVICE_ORDER_IGNORED)
 
 
-def test_reconfigure_when_expected_votes_change_then_quorum_moves_at_all() -> None:
+def test_expected_votes_change_applies_on_all_nodes() -> None:
     bus = cluster(3)
     clients = [QuorumClient(bus, one) for one in (1, 2, 3)]
     change = wire.Reconfigure(NodeId(1), 7, wire.Parameter.EXPECTED_VOTES)
@@ -196,7 +196,7 @@ def test_reconfigure_when_expected_votes_change_then_quorum_moves_at_all() -> No
     for client in clients:
         verdicts = [one.quorate for one in client.told if isinstance(one, ipc.Notification)]
         assert verdicts == [False, True]
-    # A smaller cluster is what a newcomer must believe as well.
+    # A restarted node must adopt the cluster's expected votes too.
     bus.crash(3, ServiceManager(settings(3, 3)))
     bus.form([1], [2], [3])
     bus.settle()
@@ -205,14 +205,14 @@ def test_reconfigure_when_expected_votes_change_then_quorum_moves_at_all() -> No
     assert quorate(bus) == [True] * 3
 
 
-def test_reconfigure_when_votes_of_a_node_change_then_they_count() -> None:
+def test_reconfigure_changes_node_votes() -> None:
     bus = cluster(3)
     say(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 5, wire.Parameter.NODE_VOTES)))
     votes = bus.nodes[NodeId(3)].engine.status()["votes"]
     assert votes == {"expected": 7, "total": 7, "quorum": 4}
 
 
-def test_reconfigure_when_waiting_is_cancelled_then_majority_is_enough() -> None:
+def test_reconfigure_cancels_wait_for_all() -> None:
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
     bus.form([1, 2])
     bus.settle()
@@ -228,7 +228,7 @@ def test_reconfigure_when_waiting_is_cancelled_then_majority_is_enough() -> None
         wire.encode_reconfigure(wire.Reconfigure(NodeId(99), 4, 2)),
     ],
 )
-def test_order_when_it_cannot_be_obeyed_then_it_is_marked(payload: bytes) -> None:
+def test_invalid_reconfigure_is_logged_and_ignored(payload: bytes) -> None:
     bus = cluster(3)
     say(bus, 1, payload)
     assert bus.nodes[NodeId(2)].logged(LogEvent.SERVICE_ORDER_IGNORED)
@@ -238,7 +238,7 @@ def test_order_when_it_cannot_be_obeyed_then_it_is_marked(payload: bytes) -> Non
 # -- clients ---------------------------------------------------------------------------------------
 
 
-def test_client_when_it_tracks_then_each_change_is_told_in_its_model() -> None:
+def test_tracker_is_notified_in_its_api_model() -> None:
     bus = cluster(3)
     old, new = QuorumClient(bus, 1, 0), QuorumClient(bus, 1, 1)
     bus.form([1], [2, 3])
@@ -262,8 +262,8 @@ def test_client_when_it_tracks_then_each_change_is_told_in_its_model() -> None:
     ]
 
 
-def test_client_when_a_node_restarts_within_one_change_then_it_has_left_and_joined() -> None:
-    """Also if the synchronisation that would have told it is aborted."""
+def test_quick_restart_is_reported_as_leave_and_join() -> None:
+    """This holds even if the first synchronisation after the restart is aborted."""
     bus = cluster(3)
     client = QuorumClient(bus, 1, 1)
     bus.crash(3, ServiceManager(settings(3, 3)))
@@ -281,10 +281,10 @@ def test_client_when_a_node_restarts_within_one_change_then_it_has_left_and_join
 
 
 @pytest.mark.parametrize("messages", [1, 5, 10])
-def test_client_when_a_lone_ring_breaks_before_it_agrees_then_the_quorum_was_never_lost(
+def test_aborted_minority_ring_does_not_report_quorum_loss(
     messages: int,
 ) -> None:
-    """Corosync can tell of a tenth of a second without quorum, though the majority has it."""
+    """Corosync may briefly report a loss of quorum in this case."""
     bus = cluster(3)
     client = QuorumClient(bus, 1)
     bus.form([1], [2, 3])
@@ -297,7 +297,7 @@ def test_client_when_a_lone_ring_breaks_before_it_agrees_then_the_quorum_was_nev
 
 
 @pytest.mark.parametrize("messages", [0, 3, 8])
-def test_trackstart_when_another_ring_forms_then_the_verdict_comes_with_the_ring_it_is_about(
+def test_trackstart_during_sync_reports_previous_ring(
     messages: int,
 ) -> None:
     bus = cluster(3)
@@ -319,7 +319,7 @@ def test_trackstart_when_another_ring_forms_then_the_verdict_comes_with_the_ring
 
 
 @pytest.mark.parametrize("model", [0, 1])
-def test_trackstart_when_current_is_asked_then_events_come_even_if_it_exists(model: int) -> None:
+def test_repeated_trackstart_still_sends_current_state(model: int) -> None:
     bus = cluster(2)
     client = QuorumClient(bus, 2, model, track=False)
     assert client.status(ipc.encode_trackstart(3)) == CsError.OK
@@ -333,9 +333,7 @@ def test_trackstart_when_current_is_asked_then_events_come_even_if_it_exists(mod
 
 
 @pytest.mark.parametrize(("quorum", "kind"), [(NO_PROVIDER, ipc.TYPE_FREE), (None, ipc.TYPE_SET)])
-def test_type_when_asked_then_it_tells_whether_there_is_a_provider(
-    quorum: QuorumSettings | None, kind: int
-) -> None:
+def test_quorum_type_reflects_provider(quorum: QuorumSettings | None, kind: int) -> None:
     client = QuorumClient(cluster(1, quorum=quorum), 1)
     reply = client.ask(ipc.encode_gettype())
     assert reply is not None
@@ -346,7 +344,7 @@ def test_type_when_asked_then_it_tells_whether_there_is_a_provider(
     assert client.status(ipc.encode_model_gettype(9)) == CsError.INVALID_PARAM
 
 
-def test_client_when_there_is_no_provider_then_changes_are_told_as_quorate() -> None:
+def test_always_quorate_without_provider() -> None:
     bus = cluster(2, quorum=NO_PROVIDER)
     client = QuorumClient(bus, 1)
     bus.form([1], [2])
@@ -356,7 +354,7 @@ def test_client_when_there_is_no_provider_then_changes_are_told_as_quorate() -> 
     assert client.told == [ipc.Notification(True, ring.seq, [NodeId(1)])]
 
 
-def test_client_when_gone_then_nobody_is_told() -> None:
+def test_disconnected_tracker_is_not_notified() -> None:
     bus = cluster(2)
     client = QuorumClient(bus, 1)
     client.die()
@@ -365,7 +363,7 @@ def test_client_when_gone_then_nobody_is_told() -> None:
     assert client.told == []
 
 
-def test_request_when_unknown_or_without_provider_then_refused() -> None:
+def test_unknown_or_unsupported_request_is_rejected() -> None:
     bus = cluster(1)
     client = QuorumClient(bus, 1)
     assert client.status(encode_request(77)) == CsError.INVALID_PARAM
@@ -373,11 +371,11 @@ def test_request_when_unknown_or_without_provider_then_refused() -> None:
     assert other.order(encode_request(0, bytes(8))) == CsError.NOT_SUPPORTED
 
 
-# -- what the log and the status say ---------------------------------------------------------------
+# -- log and status ----------------------------------------------------------------------------
 
 
-def test_two_node_when_there_are_three_then_nobody_is_quorate_alone() -> None:
-    """votequorum(5): with more than two nodes the option is disabled, after a cut as well."""
+def test_two_node_is_disabled_with_three_nodes() -> None:
+    """votequorum(5) disables the option with more than two nodes, even after a partition."""
     quorum = QuorumSettings(votequorum=True, expected_votes=3, two_node=True)
     bus = cluster(3, quorum=quorum)
     bus.form([1], [2], [3])
@@ -401,7 +399,7 @@ def quorum_lines(bus: Bus, node: int) -> list[str]:
     ]
 
 
-def test_log_when_quorum_is_won_and_lost_then_it_says_so_and_why_not() -> None:
+def test_quorum_changes_are_logged_with_reason() -> None:
     bus = Bus(Node(one, ServiceManager(settings(one, 3))) for one in (1, 2, 3))
     for members in ([1], [1, 2], [1, 2, 3], [1]):
         bus.form(members)
@@ -414,7 +412,7 @@ def test_log_when_quorum_is_won_and_lost_then_it_says_so_and_why_not() -> None:
     ]
 
 
-def test_log_when_it_waits_for_all_then_corosyncs_line_and_the_status_say_so() -> None:
+def test_wait_for_all_is_shown_in_log_and_status() -> None:
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
     bus.form([1, 2])
     bus.settle()
@@ -424,14 +422,14 @@ def test_log_when_it_waits_for_all_then_corosyncs_line_and_the_status_say_so() -
     status = bus.nodes[NodeId(1)].engine.status()
     assert status["quorum_shortage"] == (
         "waits until all nodes were seen once (wait_for_all); 2 of 3 votes present; "
-        "quorum.cancel_wait_for_all ends the waiting"
+        "set quorum.cancel_wait_for_all to stop waiting"
     )
     bus.form([1, 2, 3])
     bus.settle()
     assert bus.nodes[NodeId(1)].engine.status()["quorum_shortage"] == ""
 
 
-def test_clients_when_the_ring_is_lost_for_long_then_told_until_the_services_agree_again() -> None:
+def test_lost_ring_revokes_quorum_until_next_sync() -> None:
     bus = cluster(3)
     node = bus.nodes[NodeId(1)]
     client = QuorumClient(bus, 1)
@@ -443,7 +441,7 @@ def test_clients_when_the_ring_is_lost_for_long_then_told_until_the_services_agr
     ) == (CsError.OK, False)
     assert quorate(bus) == [False, True, True]
     shortages = [str(each.engine.status()["quorum_shortage"]) for each in bus.nodes.values()]
-    assert [shortage[:16] for shortage in shortages] == ["the ring is lost", "", ""]
+    assert [shortage[:17] for shortage in shortages] == ["the ring was lost", "", ""]
     bus.form([1, 2, 3])
     assert quorate(bus) == [False, True, True]
     bus.settle()
@@ -452,9 +450,7 @@ def test_clients_when_the_ring_is_lost_for_long_then_told_until_the_services_agr
     assert changes[-2:] == [0, 1]
 
 
-def test_members_of_groups_when_the_ring_is_lost_for_long_then_a_view_says_so_and_one_the_end() -> (
-    None
-):
+def test_stream_views_report_quorum_loss_on_lost_ring() -> None:
     bus = cluster(3)
     bus.form([1, 2, 3])
     bus.settle()
@@ -471,14 +467,14 @@ def test_members_of_groups_when_the_ring_is_lost_for_long_then_a_view_says_so_an
     assert [client.verdicts for client in clients] == [[True, False, True], []]
 
 
-def test_node_when_nobody_counts_votes_then_a_lost_ring_changes_nothing() -> None:
+def test_lost_ring_has_no_effect_without_provider() -> None:
     bus = cluster(2, quorum=NO_PROVIDER)
     bus.nodes[NodeId(1)].take(RingLost())
     assert quorate(bus) == [True, True]
 
 
-def test_node_when_somebody_says_in_its_name_that_it_leaves_then_it_goes_on() -> None:
-    """A daemon with the same node id that ends, say."""
+def test_forged_leave_with_own_node_id_is_ignored() -> None:
+    """A daemon with a duplicate node id could send one when it exits."""
     bus = cluster(1)
     bus.form([1])
     bus.settle()
