@@ -140,7 +140,7 @@ def test_queries_are_answered_during_sync() -> None:
     ring, services = Ring(), Services()
     services.accepting = services.agreed = False
     core = NodeCore(ring, services)
-    assert AnswerClients() not in run_once(core), "there is nothing to tell before the first ring"
+    assert AnswerClients() not in run_once(core), "queries need a first sync"
     services.accepting = services.agreed = True
     services.effects.append(SyncFinished(all_unisono=True, ring=RING))
     core.receive(b"", None, Nanos(0))
@@ -149,7 +149,7 @@ def test_queries_are_answered_during_sync() -> None:
     assert run_once(core)[-1] == AnswerClients()
     ring.is_full = True
     submit_request(core, 1)
-    assert run_once(core) == [PauseClients()], "a message waits: nobody may add to it"
+    assert run_once(core) == [PauseClients()], "a refused message must pause queries too"
     ring.is_full = False
     assert run_once(core) == [AnswerClients()]
     services.accepting = services.agreed = True

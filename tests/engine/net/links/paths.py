@@ -113,7 +113,7 @@ class World:
         self.links.expire(self.now)
         self.expired += 1
         deadline = self.links.deadline
-        assert deadline is None or deadline > self.now, "the links would spin"
+        assert deadline is None or deadline > self.now, "a timer is still due after expire"
 
     def run(self, seconds: float) -> None:
         """Advance virtual time."""

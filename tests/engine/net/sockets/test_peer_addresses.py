@@ -20,7 +20,7 @@ def test_nodes_sharing_address_are_identified_by_port() -> None:
     peers = PeerAddresses("10.0.0.1", 7003, places)
     assert [peers.target(node) for node in places] == [("10.0.0.1", 7001), ("10.0.0.1", 7002)]
     assert peers.identify(("10.0.0.1", 7002)) == TWO
-    assert peers.identify(("10.0.0.1", 7003)) is None, "a stranger beside them"
+    assert peers.identify(("10.0.0.1", 7003)) is None, "unlisted port"
     assert peers.count_at("10.0.0.1") == 2
     assert peers.forget(TWO)
     assert not peers.forget(TWO)
@@ -34,7 +34,7 @@ def test_move_keeps_port_unless_given() -> None:
     peers.move(ONE, "fd00::2", 7002)
     peers.move(TWO, "10.0.0.1")
     assert peers.target(ONE) == ("fd00::2", 7002, 0, 0)
-    assert peers.target(TWO) is None, "of another family"
+    assert peers.target(TWO) is None, "wrong address family"
 
 
 def test_node_behind_missing_interface_has_no_target() -> None:

@@ -184,7 +184,7 @@ class World:
             if not behind:
                 return
             self._deliver(self.random.choice(behind))
-        raise AssertionError("the cluster talks for ever")
+        raise AssertionError("messages never stop")
 
     # -- helpers -----------------------------------------------------------------------------------
 

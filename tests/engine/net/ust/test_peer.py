@@ -70,7 +70,7 @@ class Side:
         header = decode_header(packet)
         found = self.context.sessions.get(header.key)
         if found is None:
-            raise WireError("no session opens it")
+            raise WireError("unknown session")
         records = found[1].open(header, packet)
         self.records += self.peer.on_pair(found[1], records, self.now) or []
 

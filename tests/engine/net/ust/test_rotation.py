@@ -577,7 +577,7 @@ def test_rotation_survives_crash_at_any_effect(
         if crash.left >= 0:
             assert crash_at > 5
             return
-    raise AssertionError("the script has no end")
+    raise AssertionError("the rotation never finishes")
 
 
 def check_convergence(seed: int) -> None:
