@@ -105,16 +105,16 @@ class AisDaemons:
             read_nodes=lambda _instance: self._nodes,
             has_quorum_provider=lambda _instance: True,
         )
-        tell = self._logger_for(daemon.process.node)
-        daemon.service = AisService(settings, [b"key"], Path("ais.sock"), tell, host)
+        log = self._logger_for(daemon.process.node)
+        daemon.service = AisService(settings, [b"key"], Path("ais.sock"), log, host)
         await daemon.service.serve()
 
     def _logger_for(self, node: int) -> Callable[[Level, str, str], None]:
-        def tell(level: Level, subsystem: str, text: str) -> None:
+        def log(level: Level, subsystem: str, text: str) -> None:
             if level != Level.DEBUG:
                 self.lines.append(f"{self._clock():.6f} node {node} {subsystem}: {text}")
 
-        return tell
+        return log
 
     def kill(self, node: int) -> None:
         """Kill the node's daemon without notifying its clients (SIGKILL)."""

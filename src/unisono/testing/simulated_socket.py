@@ -114,8 +114,8 @@ class SimulatedSocket(WatchableSocket):
         """The number of bytes that the daemon has written and the client has not read."""
         self.read_bytes = 0
         """The number of bytes that the client has read."""
-        self._there = outbound
-        self._back = inbound
+        self._outbound = outbound
+        self._inbound = inbound
         self._to_daemon = to_daemon
         self._hang_up = hang_up
         self._partial_frame = b""
@@ -145,7 +145,7 @@ class SimulatedSocket(WatchableSocket):
         self._partial_frame = stream[used:]
         for frame in frames:
             self._unread_bytes += len(frame)
-            self._there.schedule(self._to_daemon, bytes(frame))
+            self._outbound.schedule(self._to_daemon, bytes(frame))
         return len(data)
 
     def close(self) -> None:
@@ -154,7 +154,7 @@ class SimulatedSocket(WatchableSocket):
         if not self.is_closed:
             self.is_closed = True
             self.pending_read_bytes = 0
-            self._there.schedule(self._hang_up)
+            self._outbound.schedule(self._hang_up)
 
     def disown(self) -> None:
         """Do nothing: a forked child has no real descriptor to release."""
@@ -167,7 +167,7 @@ class SimulatedSocket(WatchableSocket):
             self.is_closed = self._peer_closed = True
             self._arrived.clear()
             self.pending_read_bytes = 0
-            self._there.schedule(self._hang_up)
+            self._outbound.schedule(self._hang_up)
             self._notify()
 
     # -- from the daemon ---------------------------------------------------------------------------
@@ -176,8 +176,8 @@ class SimulatedSocket(WatchableSocket):
         """Send data from the daemon to the client."""
         if not self.is_closed:
             self.pending_read_bytes += len(data)
-            self._back.schedule(self.arrive, data)
+            self._inbound.schedule(self.arrive, data)
 
     def end(self) -> None:
         """Close the daemon's end. Data that it already sent still reaches the client."""
-        self._back.schedule(self.arrive, None)
+        self._inbound.schedule(self.arrive, None)

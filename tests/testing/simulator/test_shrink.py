@@ -56,14 +56,14 @@ def drops_packets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Inject a bug that prevents every third packet from being delivered."""
     deliver = Delivery._unpack
 
-    def wrong(self: Delivery, message: object) -> None:
+    def faulty(self: Delivery, message: object) -> None:
         effects = self._effects
         before = len(effects)
         deliver(self, message)  # type: ignore[arg-type]  # Forwarded unchanged.
         if getattr(message, "seq", 0) % 3 == 0:
             del effects[before:]
 
-    monkeypatch.setattr(Delivery, "_unpack", wrong)
+    monkeypatch.setattr(Delivery, "_unpack", faulty)
 
 
 def first_failure() -> tuple[Plan, Outcome]:
@@ -84,20 +84,20 @@ def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     output: list[str] = []
     # The clock ticks once per check, which limits the search to 500 runs.
     shrunk = shrink(plan, outcome.name, seconds=500, progress=output.append, clock=count().__next__)
-    again = run_plan(shrunk)
-    assert again.name == outcome.name
+    rerun = run_plan(shrunk)
+    assert rerun.name == outcome.name
     assert len(shrunk.nodes) < len(plan.nodes)
     assert len(shrunk.faults) * 2 <= len(plan.faults)
     assert len(shrunk.messages) * 4 <= len(plan.messages)
     assert shrunk.length_ns <= plan.length_ns
     assert output[-1].endswith(describe(shrunk))
 
-    text = write_scenario(shrunk, again, origin=f"--seed {plan.seed} --stack ring")
+    text = write_scenario(shrunk, rerun, origin=f"--seed {plan.seed} --stack ring")
     assert text.startswith(f"# Shrunk from --seed {plan.seed} --stack ring. Result: ")
     assert run_script(text) == text
-    assert f"\nverdict: {again.text}\n" in text
+    assert f"\nverdict: {rerun.text}\n" in text
     lines = [line for line in text.splitlines() if line.startswith(("plan", "at "))]
-    assert run_plan(read_plan(lines)).digest == again.digest
+    assert run_plan(read_plan(lines)).digest == rerun.digest
 
 
 def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:

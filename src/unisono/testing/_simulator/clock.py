@@ -16,11 +16,11 @@ MILLION: Final = 1_000_000
 class NodeClock:
     """The monotonic clock of one node."""
 
-    __slots__ = ("_ppm", "_scheduler", "_since", "_skew", "_stopped_at", "is_own")
+    __slots__ = ("_ppm", "_scheduler", "_since", "_skew", "_stopped_at", "is_skewed")
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self.is_own = False
+        self.is_skewed = False
         """Whether this clock may differ from global time."""
         self._skew = 0
         self._ppm = 0
@@ -30,7 +30,7 @@ class NodeClock:
     @property
     def now(self) -> Nanos:
         """The current reading of this clock."""
-        if not self.is_own:
+        if not self.is_skewed:
             return self._scheduler.now
         if self._stopped_at is not None:
             return Nanos(self._stopped_at)
@@ -40,7 +40,7 @@ class NodeClock:
         world = self._scheduler.now
         return world + self._skew + (world - self._since) * self._ppm // MILLION
 
-    def in_world(self, due: int) -> int:
+    def to_global_time(self, due: int) -> int:
         """Return the global time at which this clock will have reached `due`."""
         ahead = due - self.now
         if ahead <= 0:
@@ -53,18 +53,18 @@ class NodeClock:
         self._skew += (world - self._since) * self._ppm // MILLION
         self._since = world
         self._ppm = parts_per_million
-        self.is_own = True
+        self.is_skewed = True
 
     def leap(self, nanoseconds: int) -> None:
         """Jump the clock forward."""
         self._skew += max(0, nanoseconds)
-        self.is_own = True
+        self.is_skewed = True
 
     def stop(self) -> None:
         """Stop the clock until `run` is called."""
         if self._stopped_at is None:
             self._stopped_at = self.now
-            self.is_own = True
+            self.is_skewed = True
 
     def run(self) -> None:
         """Restart a stopped clock from the time at which it stopped."""

@@ -232,7 +232,7 @@ class Cluster:
     def reload(self, node: NodeId) -> None:
         """Send SIGHUP to a daemon, which makes the whole ring reload its configuration."""
         self._fault(f"reload {node}")
-        self.nodes[node].hang_up()
+        self.nodes[node].request_reload()
 
     def configure(self, node: NodeId, token_ms: int, omitted: Sequence[NodeId]) -> None:
         """Change the settings that a node will use at its next start.

@@ -104,7 +104,7 @@ def reload(env: ScenarioEnv, args: list[str]) -> None:
     Usage: `reload N[,N]`
     """
     for host in env.hosts(args[0]):
-        host.hang_up()
+        host.request_reload()
 
 
 def leave(env: ScenarioEnv, args: list[str]) -> None:

@@ -16,7 +16,7 @@ from unisono.testing._simulator.fault_generators import GENERATORS
 from unisono.testing._simulator.fault_profiles import FaultProfile
 
 FAULTS_MAX: Final = 30
-ORDINARY: Final = (
+DEFAULT_GENERATORS: Final = (
     "crash", "lost_store", "leave", "pause", "partition", "one_way", "pace", "rain",
 )  # fmt: skip
 """The generators that are used when no fault profile is given."""
@@ -31,7 +31,9 @@ def plan_faults(
     random: Random, window: FaultWindow, profile: FaultProfile | None = None
 ) -> list[Fault]:
     """Return faults and their repairs in time order, from a random subset of the generators."""
-    weights = dict(profile.generators) if profile is not None else dict.fromkeys(ORDINARY, 1)
+    weights = (
+        dict(profile.generators) if profile is not None else dict.fromkeys(DEFAULT_GENERATORS, 1)
+    )
     minimum, maximum = profile.faults if profile is not None else (0, FAULTS_MAX)
     names = random.sample(list(weights), random.randint(1, len(weights))) if weights else []
     plan: list[Fault] = []
@@ -61,9 +63,9 @@ def is_byzantine(
 
 def apply(fault: Fault, cluster: Cluster) -> None:
     """Inject a fault by calling the cluster method that its verb names, or an adapter for it."""
-    act = _VERBS.get(fault.verb)
-    if act is not None:
-        act(cluster, *fault.arguments)
+    adapter = _VERBS.get(fault.verb)
+    if adapter is not None:
+        adapter(cluster, *fault.arguments)
     else:
         getattr(cluster, fault.verb)(*fault.arguments)
 

@@ -9,7 +9,7 @@ from typing import Final
 from unisono._engine.net.knet.packet_seal import CIPHERS, HASHES
 from unisono.testing._simulator.fault import Fault, FaultGenerator, FaultWindow, duration
 
-KEYS_DRAWN: Final = 3
+KEY_COUNT: Final = 3
 _HARMLESS: Final = frozenset({"write_crypto", "reload", "hint"})
 
 
@@ -31,7 +31,7 @@ def _crypto_change(random: Random, window: FaultWindow, begin: int) -> list[Faul
         cipher = "none" if hash_name == "none" else random.choice(tuple(CIPHERS))
         node = random.choice(window.nodes)
         faults.append(
-            Fault(begin, "write_crypto", (cipher, hash_name, random.randint(1, KEYS_DRAWN)))
+            Fault(begin, "write_crypto", (cipher, hash_name, random.randint(1, KEY_COUNT)))
         )
         begin += duration(random, window, 0.2)
         faults.append(Fault(begin, "reload", (node,)))

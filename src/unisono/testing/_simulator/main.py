@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Final
 
 from unisono._linux.command import between, run_command
-from unisono.testing._simulator.fault_profiles import NODES_DRAWN_MAX, load_fault_profiles
+from unisono.testing._simulator.fault_profiles import PROFILE_NODES_MAX, load_fault_profiles
 from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.plan import STACKS, draw_plan
 from unisono.testing._simulator.plan_text import write_scenario
 from unisono.testing._simulator.report import Tally, counters, describe, explain
 from unisono.testing._simulator.run import Outcome, Request, run_plan, run_seed
-from unisono.testing._simulator.shrink import SECONDS, shrink
+from unisono.testing._simulator.shrink import DEFAULT_SECONDS, shrink
 from unisono.testing._simulator.trace import Record, format_record
 
 SEEDS_MAX: Final = 1_000_000
@@ -52,7 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--nodes",
-        type=between(0, NODES_DRAWN_MAX, int),
+        type=between(0, PROFILE_NODES_MAX, int),
         default=0,
         metavar="COUNT",
         help="number of nodes (default 0: derived from the seed)",
@@ -94,8 +94,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--seconds",
         type=between(0, SECONDS_MAX, float),
-        default=SECONDS,
-        help=f"time limit for --shrink, in seconds (default {SECONDS:g})",
+        default=DEFAULT_SECONDS,
+        help=f"time limit for --shrink, in seconds (default {DEFAULT_SECONDS:g})",
     )
     parser.add_argument(
         "--commit",

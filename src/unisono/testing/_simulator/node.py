@@ -75,9 +75,9 @@ STORES_KEPT: Final = 64
 """The number of previously stored ring sequences to which a disk can be rolled back."""
 SYNC: Final = "sync"
 """The pseudo-state for the part of `State.OPERATIONAL` in which the services synchronise."""
-KEPT_MAX: Final = 512
+BUFFERED_MULTICASTS_MAX: Final = 512
 """The limit on multicasts buffered in the core. Clients are paused long before it is reached."""
-SHOWN: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
+TRACED_EVENTS: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
 """The events between ring and services that the core exposes for the trace."""
 
 Notification: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
@@ -323,7 +323,7 @@ class SimulatedNode:
             self.services,
             queues=tuple if ipc is None else ipc.queues,
             bounds=BOUNDS if ipc is None else ipc.bounds,
-            observed=SHOWN,
+            observed=TRACED_EVENTS,
             fast_path=self.world.short_way or FAST_PATH,
         )
         self.submit(Start())
@@ -391,7 +391,7 @@ class SimulatedNode:
 
     def drift(self, parts_per_million: int) -> None:
         """Make the node's clock run fast by the given rate, or slow if negative."""
-        if parts_per_million or self._clock.is_own:
+        if parts_per_million or self._clock.is_skewed:
             self._clock.drift(parts_per_million)
             self._clock_changed()
 
@@ -464,7 +464,7 @@ class SimulatedNode:
             and self.services.is_reloading
         )
 
-    def hang_up(self) -> None:
+    def request_reload(self) -> None:
         """Request a configuration reload (SIGHUP). This does nothing on a node without services."""
         if isinstance(self.services, ServiceManager):
             self.post_notification(ReloadAsked())
@@ -514,7 +514,7 @@ class SimulatedNode:
                 self._has_input = False
                 effects.extend(core.drain(now))
                 if core.refused:
-                    self._measure("kept multicasts", core.refused, KEPT_MAX)
+                    self._measure("kept multicasts", core.refused, BUFFERED_MULTICASTS_MAX)
             if self.trap is not None:
                 self._check_trap(self.trap)
             if not effects and not self._submit_notification(core) and not self._read_client(core):
@@ -584,8 +584,8 @@ class SimulatedNode:
         due = self._due()
         if due is None:
             return
-        if self._clock.is_own:
-            due = self._clock.in_world(due)
+        if self._clock.is_skewed:
+            due = self._clock.to_global_time(due)
         timer_at = self._timer_at
         if timer_at is None or due < timer_at:
             self._timer_at = due

@@ -20,7 +20,7 @@ from unisono.testing._simulator.run import Outcome, run_plan
 from unisono.testing._simulator.secure_options import SecureOptions
 from unisono.testing._simulator.shrink_moves import compress_time, smaller_messages, without_node
 
-SECONDS: Final = 60.0
+DEFAULT_SECONDS: Final = 60.0
 """The default time limit of a search."""
 RUNS_MAX: Final = 3_000
 """The maximum number of runs in a search, regardless of time."""
@@ -51,7 +51,7 @@ def shrink(
     plan: Plan,
     name: str,
     *,
-    seconds: float = SECONDS,
+    seconds: float = DEFAULT_SECONDS,
     progress: Callable[[str], None] | None = None,
     clock: Callable[[], float] = time.monotonic,
 ) -> Plan:

@@ -79,11 +79,11 @@ class ClientAction:
     stall_ns: int = 0
 
 
-def _draw_time(random: Random, length_ns: int, moments: Sequence[int], near: float) -> int:
-    """Return a random time, which is close to one of `moments` with probability `near`."""
-    if moments and random.random() < near:
+def _draw_time(random: Random, length_ns: int, fault_times: Sequence[int], near: float) -> int:
+    """Return a random time, which is close to one of `fault_times` with probability `near`."""
+    if fault_times and random.random() < near:
         distance = int(NEAR_FAULT_NS * 10 ** random.uniform(-3, 0))
-        return max(0, random.choice(moments) + random.choice((-distance, distance)))
+        return max(0, random.choice(fault_times) + random.choice((-distance, distance)))
     return random.randrange(length_ns)
 
 
@@ -91,16 +91,16 @@ def plan_messages(
     random: Random,
     nodes: Sequence[NodeId],
     length_ns: int,
-    moments: Sequence[int],
+    fault_times: Sequence[int],
     workload: Workload,
 ) -> list[Message]:
-    """Return bursts of messages in time order, many of them close to the given `moments`."""
+    """Return bursts of messages in time order, many of them close to the given `fault_times`."""
     plan: list[Message] = []
     budget = workload.bytes_max
     safe_share = random.choice(workload.safe_shares)
     for _ in range(random.randint(*workload.bursts)):
         node = random.choice(nodes)
-        time = _draw_time(random, length_ns, moments, workload.near_faults)
+        time = _draw_time(random, length_ns, fault_times, workload.near_faults)
         step = random.choice((0, MS // 10, 5 * MS))
         sizes = SIZES[random.choice(workload.sizes)]
         for _ in range(random.randint(*workload.burst_messages)):
@@ -121,7 +121,7 @@ def plan_clients(
     random: Random,
     nodes: Sequence[NodeId],
     length_ns: int,
-    moments: Sequence[int],
+    fault_times: Sequence[int],
     workload: Workload,
 ) -> list[ClientAction]:
     """Return client actions in time order: joining, sending, stalling, leaving and crashing."""
@@ -142,7 +142,7 @@ def plan_clients(
             budget -= sum(sizes)
         plan.append(
             ClientAction(
-                time=_draw_time(random, length_ns, moments, workload.near_faults),
+                time=_draw_time(random, length_ns, fault_times, workload.near_faults),
                 node=random.choice(nodes),
                 verb=verb,
                 choice=random.randrange(1 << 16),

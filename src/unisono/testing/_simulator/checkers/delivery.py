@@ -207,20 +207,20 @@ class ObligationSet(HistoryChecker):
     )
 
     def __init__(self) -> None:
-        self._together: dict[Process, frozenset[NodeId]] = {}
+        self._companions: dict[Process, frozenset[NodeId]] = {}
         self._beyond: dict[tuple[Process, Ring], Delivered] = {}
 
     def on_installed(self, record: Installed) -> None:
         """Track the members of the current transitional view, if any."""
         if record.regular:
-            self._together.pop(record.process, None)
+            self._companions.pop(record.process, None)
         else:
-            self._together[record.process] = frozenset(record.members)
+            self._companions[record.process] = frozenset(record.members)
 
     def on_delivered(self, record: Delivered) -> None:
         """Remember the latest message from a sender outside the transitional view."""
-        together = self._together.get(record.process)
-        if together is not None and record.ring is not None and record.origin not in together:
+        companions = self._companions.get(record.process)
+        if companions is not None and record.ring is not None and record.origin not in companions:
             self._beyond[record.process, record.ring] = record
 
     def conclude(self, time: int) -> None:

@@ -198,43 +198,51 @@ class GroupAgreement(Checker):
         for other in others:
             window = _window(log, other)
             if window is not None and window[0] != window[1]:
-                own_events, theirs = window
+                own_events, other_values = window
                 index = next(
-                    (i for i, (a, b) in enumerate(zip(own_events, theirs, strict=False)) if a != b),
-                    min(len(own_events), len(theirs)),
+                    (
+                        i
+                        for i, (a, b) in enumerate(zip(own_events, other_values, strict=False))
+                        if a != b
+                    ),
+                    min(len(own_events), len(other_values)),
                 )
                 raise self.fail(
                     time,
                     f"clients {log.member} and {other.member} of {log.group.decode()} both moved "
                     f"from {before} to {after}, but differ at event {index} (of {len(own_events)} "
-                    f"and {len(theirs)}): {_text(own_events, index)} versus {_text(theirs, index)}",
+                    f"and {len(other_values)}): {_text(own_events, index)} versus "
+                    f"{_text(other_values, index)}",
                 )
         others.append(log)
 
 
 def _window(first: _Log, second: _Log) -> tuple[list[Event], list[Event]] | None:
     """Return each client's events while both were members, or None if they never overlapped."""
-    own_events, theirs = first.events, second.events
+    own_events, other_values = first.events, second.events
     for member in (second.member, first.member):
         event = ("joins", member)
-        if event in own_events and event in theirs:
-            own_events, theirs = (
+        if event in own_events and event in other_values:
+            own_events, other_values = (
                 own_events[own_events.index(event) :],
-                theirs[theirs.index(event) :],
+                other_values[other_values.index(event) :],
             )
             break
     else:
-        alone = ("joins", first.member) in own_events or ("joins", second.member) in theirs
-        if alone and (first.left or second.left):
+        has_joined = ("joins", first.member) in own_events or (
+            "joins",
+            second.member,
+        ) in other_values
+        if has_joined and (first.left or second.left):
             return None
     for member in (first.member, second.member):
         event = ("leaves", member)
-        if event in own_events and event in theirs:
-            own_events, theirs = (
+        if event in own_events and event in other_values:
+            own_events, other_values = (
                 own_events[: own_events.index(event) + 1],
-                theirs[: theirs.index(event) + 1],
+                other_values[: other_values.index(event) + 1],
             )
-    return own_events, theirs
+    return own_events, other_values
 
 
 def _text(events: list[Event], index: int) -> str:
@@ -389,10 +397,10 @@ class NoStaleMembers(Checker):
         for member in self._views:
             groups.setdefault(self._live[member], set()).add(member)
         for member, view in self._views.items():
-            real = groups[view.group]
-            if real != set(view.members):
+            expected_members = groups[view.group]
+            if expected_members != set(view.members):
                 raise self.fail(
                     time,
                     f"client {member} sees members {sorted(map(str, view.members))}, expected "
-                    f"{sorted(map(str, real))}",
+                    f"{sorted(map(str, expected_members))}",
                 )

@@ -83,11 +83,11 @@ class SelfInclusion(Checker):
 
     def on_installed(self, record: Installed) -> None:
         process = record.process
-        alone: tuple[NodeId, ...] = (process.node,)
+        only_self: tuple[NodeId, ...] = (process.node,)
         if record.regular:
             self._has_view.add(process)
         elif process not in self._has_view:
-            if record.members not in ((), alone):
+            if record.members not in ((), only_self):
                 raise self.fail(
                     record.time, f"the first transitional view contains other nodes: {record}"
                 )
@@ -103,21 +103,21 @@ class _ViewChanges:
         self._view_changes: dict[Ring, dict[Process, tuple[Ring | None, frozenset[NodeId]]]] = {}
 
     def find_conflict(
-        self, process: Process, ring: Ring, before: Ring | None, together: frozenset[NodeId]
+        self, process: Process, ring: Ring, before: Ring | None, companions: frozenset[NodeId]
     ) -> str:
         """Record a view change and return how it conflicts with earlier ones, or "" if not."""
         view_changes = self._view_changes.setdefault(ring, {})
-        for other, (other_before, other_together) in view_changes.items():
+        for other, (other_before, other_companions) in view_changes.items():
             if before is not None and before == other_before:
-                conflicts = together != other_together or other.node not in together
+                conflicts = companions != other_companions or other.node not in companions
             else:
-                conflicts = other.node in together or process.node in other_together
+                conflicts = other.node in companions or process.node in other_companions
             if conflicts:
                 return (
-                    f"{process} came from {before} with {sorted(together)}, but {other} came from "
-                    f"{other_before} with {sorted(other_together)}"
+                    f"{process} came from {before} with {sorted(companions)}, but {other} "
+                    f"came from {other_before} with {sorted(other_companions)}"
                 )
-        view_changes[process] = (before, together)
+        view_changes[process] = (before, companions)
         return ""
 
 
@@ -167,23 +167,25 @@ class TransitionalViews(Checker):
             raise self.fail(
                 record.time, f"regular view without a preceding transitional view: {record}"
             )
-        together = frozenset(transitional.members)
+        companions = frozenset(transitional.members)
         if transitional.ring != record.ring:
             raise self.fail(
                 record.time,
                 f"the transitional view announced a different ring, {transitional.ring}: {record}",
             )
-        if not together <= members:
+        if not companions <= members:
             raise self.fail(
                 record.time,
-                f"transitional members {sorted(together - members)} are missing: {record}",
+                f"transitional members {sorted(companions - members)} are missing: {record}",
             )
-        if frozenset(record.joined) != members - together:
-            raise self.fail(record.time, f"expected joined={sorted(members - together)}: {record}")
+        if frozenset(record.joined) != members - companions:
+            raise self.fail(
+                record.time, f"expected joined={sorted(members - companions)}: {record}"
+            )
         before = self._regular.get(process)
         self._regular[process] = record
         text = self._view_changes.find_conflict(
-            process, record.ring, before.ring if before else None, together
+            process, record.ring, before.ring if before else None, companions
         )
         if text:
             raise self.fail(record.time, f"{text}: {record}")
@@ -211,8 +213,8 @@ class TransitionalAgreement(Checker):
         if record.regular:
             self._regular[process] = record.ring
             return
-        before, together = self._regular.get(process), frozenset(record.members)
-        text = self._view_changes.find_conflict(process, record.ring, before, together)
+        before, companions = self._regular.get(process), frozenset(record.members)
+        text = self._view_changes.find_conflict(process, record.ring, before, companions)
         if text:
             raise self.fail(record.time, f"{text}: {record}")
 
@@ -329,8 +331,8 @@ class Liveness(Checker):
         first = view_states[0]
         if first.ring is None or len(first.members) != len(view_states):
             return False
-        together = all(item.synced and item.ring == first.ring for item in view_states)
-        return together and first.members == {process.node for process in self._live}
+        companions = all(item.synced and item.ring == first.ring for item in view_states)
+        return companions and first.members == {process.node for process in self._live}
 
     @property
     def is_caught_up(self) -> bool:

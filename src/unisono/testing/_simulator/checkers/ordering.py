@@ -231,7 +231,7 @@ class AgreedOrder(Checker):
     def __init__(self) -> None:
         self._sends: dict[tuple[NodeId, int], int] = {}
         self._delivered: dict[Process, int] = {}
-        self._where: dict[tuple[NodeId, int], list[tuple[Process, int]]] = {}
+        self._deliveries_of: dict[tuple[NodeId, int], list[tuple[Process, int]]] = {}
         self._highest: dict[tuple[Process, Process], int] = {}
         self._last: dict[Process, tuple[Ring | None, int]] = {}
 
@@ -254,21 +254,21 @@ class AgreedOrder(Checker):
             return
         index = self._delivered.get(process, 0)
         self._delivered[process] = index + 1
-        where = self._where.setdefault(message, [])
+        deliveries = self._deliveries_of.setdefault(message, [])
         highest = self._highest
-        for other, other_place in where:
+        for other, other_index in deliveries:
             if other == process:
                 continue
             pair = (other, process)
-            if other_place < highest.get(pair, -1):
+            if other_index < highest.get(pair, -1):
                 raise self.fail(
                     record.time,
                     f"{other} and {process} delivered this message and an earlier one in opposite "
                     f"orders: {record}",
                 )
-            highest[pair] = other_place
+            highest[pair] = other_index
             highest[process, other] = index
-        where.append((process, index))
+        deliveries.append((process, index))
 
 
 class CausalOrder(Checker):

@@ -319,8 +319,10 @@ class CommonKey(Checker):
             return
         for node in record.members:
             incarnations = self._live.get(node, set())
-            theirs = [self._held.get(incarnation, frozenset()) for incarnation in incarnations]
-            if incarnations and not any(own & item for item in theirs):
+            other_values = [
+                self._held.get(incarnation, frozenset()) for incarnation in incarnations
+            ]
+            if incarnations and not any(own & item for item in other_values):
                 raise self.fail(
                     record.time,
                     f"node {node} shares no authkey with the process that installed this "

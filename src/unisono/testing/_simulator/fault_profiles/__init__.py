@@ -16,8 +16,8 @@ from typing import Any, Final, TypeVar
 from unisono.testing._simulator.fault_generators import GENERATORS
 from unisono.testing._simulator.workload import CLIENT_VERBS, SIZES, Workload
 
-NODES_DRAWN_MAX: Final = 64
-FAULTS_DRAWN_MAX: Final = 200
+PROFILE_NODES_MAX: Final = 64
+PROFILE_FAULTS_MAX: Final = 200
 LENGTH_TOKENS_MAX: Final = 3_000
 TOKEN_MS_BOUNDS: Final = (100, 10_000)
 WEIGHT_MAX: Final = 1_000
@@ -92,10 +92,10 @@ def read_fault_profile(name: str, text: str) -> FaultProfile:
         name=name,
         summary=top.text("summary"),
         weight=top.integer("weight", 0, WEIGHT_MAX),
-        nodes=cluster.pair("nodes", 1, NODES_DRAWN_MAX),
+        nodes=cluster.pair("nodes", 1, PROFILE_NODES_MAX),
         token_ms=cluster.integers("token_ms", *TOKEN_MS_BOUNDS),
         length_tokens=window.pair("length_tokens", 1, LENGTH_TOKENS_MAX),
-        faults=window.pair("faults", 0, FAULTS_DRAWN_MAX),
+        faults=window.pair("faults", 0, PROFILE_FAULTS_MAX),
         generators=generators.weights(GENERATORS),
         workload=_read_workload(top.table("messages"), top.table("clients")),
         stack=top.text("stack", ""),
@@ -134,8 +134,10 @@ class _Table:
         self._read_keys: list[str] = []
 
     def table(self, key: str) -> "_Table":
-        nothing: dict[str, Any] = {}
-        value = self._take(key, lambda v: v if isinstance(v, dict) else None, "a table", nothing)
+        empty_table: dict[str, Any] = {}
+        value = self._take(
+            key, lambda v: v if isinstance(v, dict) else None, "a table", empty_table
+        )
         return _Table(self._file, f"{self._path}{key}.", value)
 
     def text(self, key: str, default: str | None = None) -> str:
