@@ -62,7 +62,7 @@ def make_dump(
 
 
 EXPECTED_LINES = [
-    "debug   Nov 21 15:23:31.702 token_duplicate(103):1: Token from 5 seen before, dropped (b=7)",
+    "debug   Nov 21 15:23:31.702 token_duplicate(103):1: Dropped duplicate token from node 5 (b=7)",
     "warning Nov 21 15:23:31.703 main(20):8: 75% ?[31mof ä",
     f"crit    Nov 21 15:23:31.703 ended(0):0: {WITHOUT_A_WORD}",
 ]

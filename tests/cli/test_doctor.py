@@ -167,7 +167,10 @@ def test_config_error_is_reported_with_line_number(
     ("check", "expected"),
     [
         ("echo 'f: a (warning)' >&2; echo 'f:2: b' >&2; exit 1", "f:2: b"),
-        ("echo 'f:2: b\nunisonod: a start would wait for this' >&2; exit 1", "f:2: b"),
+        (
+            "echo 'f:2: b\nunisonod: the daemon would wait for this to be resolved' >&2; exit 1",
+            "f:2: b",
+        ),
         ("exec sleep 9", "`unisonod -t` timed out after 0.01 s; check the name server"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Calls in threads: they come back, or cost a thread and nothing else."""
+"""Tests for the thread pool that runs blocking calls."""
 
 import asyncio
 import threading
@@ -8,7 +8,7 @@ import pytest
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 
-async def test_call_when_made_then_its_result_or_its_error() -> None:
+async def test_run_returns_result_or_raises() -> None:
     calls = BlockingCalls("test", 2)
     assert await calls.run(divmod, 7, 2) == (3, 1)
     with pytest.raises(ZeroDivisionError):
@@ -17,7 +17,7 @@ async def test_call_when_made_then_its_result_or_its_error() -> None:
     calls.close()
 
 
-async def test_call_when_it_hangs_then_others_go_on_and_too_many_are_refused() -> None:
+async def test_hung_call_does_not_block_others_and_queue_is_bounded() -> None:
     calls = BlockingCalls("test", 2, waiting_max=1)
     begun, release = threading.Semaphore(0), threading.Event()
 

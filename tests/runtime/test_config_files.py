@@ -1,4 +1,4 @@
-"""The configuration is read again as it was read at the start."""
+"""Tests that a reload reads the configuration the same way as start-up does."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ def put_key(path: Path, key: bytes) -> None:
     path.chmod(0o400)
 
 
-def test_reader_when_started_as_corosync_then_it_reads_knet_and_the_key_that_is_there_now(
+def test_corosync_mode_defaults_to_knet_and_rereads_key(
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "corosync.conf"
@@ -35,7 +35,7 @@ def test_reader_when_started_as_corosync_then_it_reads_knet_and_the_key_that_is_
         assert (knet.key_file, knet.secret) == (str(tmp_path / "authkey"), key[:4096])
 
 
-def test_users_when_the_configuration_is_a_link_then_those_beside_the_link_may_connect(
+def test_uidgid_directory_is_found_next_to_symlink(
     tmp_path: Path,
 ) -> None:
     for place, uid in (("here", 1001), ("there", 1002)):
@@ -47,10 +47,10 @@ def test_users_when_the_configuration_is_a_link_then_those_beside_the_link_may_c
     assert read_configuration(str(link))[0].settings.access.uids == {1001}
 
 
-def test_reader_when_a_client_sets_a_key_then_what_else_has_changed_waits_for_a_reload(
+def test_setting_one_key_does_not_pick_up_other_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The file was edited, the key file is another, and no name server answers."""
+    """Meanwhile the file and the key have changed, and name resolution fails."""
     file = tmp_path / "corosync.conf"
     put_key(tmp_path / "authkey", bytes(128))
     nodes = node("here.example", 1) + node("there.example", 2)

@@ -1,4 +1,4 @@
-"""A whole daemon in ten lines: what `runtime` does for it."""
+"""End-to-end tests of `Daemon` with a minimal daemon program."""
 
 import os
 import select
@@ -34,15 +34,13 @@ sys.exit(Daemon("tiny", sys.argv[1], in_front="-f" in sys.argv).run(start))
 
 @pytest.fixture
 def command(tmp_path: Path) -> list[str]:
-    """Starts the daemon; its directory is `there`."""
+    """Return the command that starts the daemon in the instance directory `instance`."""
     program = tmp_path / "tiny.py"
     program.write_text(DAEMON)
     return [sys.executable, str(program), str(tmp_path / "there")]
 
 
-def test_daemon_when_started_then_ready_alone_and_gone_without_a_trace(
-    command: list[str], tmp_path: Path
-) -> None:
+def test_daemon_detaches_locks_pid_file_and_cleans_up(command: list[str], tmp_path: Path) -> None:
     starter = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
     assert (starter.returncode, starter.stderr) == (0, "")
     pid_file = tmp_path / "there" / "tiny.pid"
@@ -61,9 +59,7 @@ def test_daemon_when_started_then_ready_alone_and_gone_without_a_trace(
     assert not pid_file.exists()
 
 
-def test_daemon_when_it_fails_in_its_loop_then_told_in_the_log_and_status_15(
-    command: list[str], tmp_path: Path
-) -> None:
+def test_uncaught_exception_is_logged_and_exits_with_15(command: list[str], tmp_path: Path) -> None:
     fault = "asyncio.get_running_loop().call_soon(lambda: 1 / 0)"
     program = Path(command[1])
     text = program.read_text().replace('ready.set_result("up")', fault)

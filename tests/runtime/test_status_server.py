@@ -1,4 +1,4 @@
-"""The numbers that everybody on a host may read."""
+"""Tests for the status socket."""
 
 import asyncio
 import json

@@ -17,7 +17,7 @@ from unisono._runtime.cli_arguments import CommandParser, add_instance
 EXIT_PROBLEMS_FOUND: Final = 1
 CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for `unisonod -t`, which may block on name resolution."""
-NON_ERROR_SUFFIXES: Final = (" (warning)", ": a start would wait for this")
+NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
 """Suffixes of the `unisonod -t` output lines that are not errors."""
 _REMEDIES: Final = {
     CsError.ACCESS: "Run `unisono doctor` as root",

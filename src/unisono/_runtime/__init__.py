@@ -1,6 +1,5 @@
-"""Runtime: what every daemon needs: its process, readiness, configuration files, key files.
+"""Infrastructure shared by all daemons: process life cycle, logging and the blackbox.
 
-Interface:   `Daemon`, `Instance`, `ConfigReloader`, `PeerResolver`, key files.
-Invariants:  knows no daemon; files are read outside the ring's path.
-Corosync:    exec/main.c, exec/coroparse.c.
+Nothing here depends on a particular daemon. The Corosync counterparts are in exec/main.c and
+exec/logsys.c.
 """

@@ -1,6 +1,6 @@
-"""Arguments: the parser that every daemon has, with its exit statuses.
+"""The base command-line parser for daemons.
 
-Invariants:  `--help`, the manual pages and shell completion are made from these parsers alone.
+The `--help` output, the manual pages and shell completion are all generated from these parsers.
 """
 
 import argparse
@@ -18,11 +18,11 @@ from unisono._runtime.daemon import (
 
 
 def exit_statuses(name: str, own: Mapping[int, str]) -> dict[int, str]:
-    """What each exit status of a daemon means: those that all have, and its own."""
+    """Return descriptions of the common exit statuses merged with the daemon's own, sorted."""
     common = {
-        0: "the daemon runs in the background, or has ended as requested",
-        STATUS_BAD: "wrong arguments, or an invalid configuration",
-        STATUS_FORK: "cannot go into the background",
+        0: "the daemon started in the background, or stopped on request",
+        STATUS_BAD: "invalid arguments or configuration",
+        STATUS_FORK: "cannot fork into the background",
         STATUS_NO_STATE_DIR: "the state directory is missing",
         STATUS_PID_FILE: "cannot write the PID file",
         STATUS_RUNNING: f"another {name} is running",
@@ -31,14 +31,14 @@ def exit_statuses(name: str, own: Mapping[int, str]) -> dict[int, str]:
 
 
 class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
-    """As wide as a small terminal: to ask for the width costs 8 ms and 0.5 MB at each start."""
+    """A fixed-width help formatter. Querying the terminal costs 8 ms and 0.5 MB per start."""
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=78)
 
 
 class DaemonParser(argparse.ArgumentParser):
-    """Parser of one daemon; `statuses` says what each exit status means."""
+    """An argument parser whose help ends with a table of the daemon's exit statuses."""
 
     def __init__(self, name: str, description: str, statuses: Mapping[int, str]) -> None:
         rows = "\n".join(f"  {status:<5}{text}" for status, text in statuses.items())
@@ -50,6 +50,6 @@ class DaemonParser(argparse.ArgumentParser):
         )
 
     def error(self, message: str) -> NoReturn:
-        """End with the status for wrong arguments."""
+        """Print the usage and `message`, and exit with status 1 instead of argparse's 2."""
         self.print_usage(sys.stderr)
         self.exit(STATUS_BAD, f"{self.prog}: {message}\n")

@@ -1,7 +1,7 @@
-"""Blocking calls: a few threads for libraries that know no event loop.
+"""A small thread pool for calling blocking libraries from the event loop.
 
-Invariants:  a call that never comes back costs one thread and nothing else: nobody waits for it at
-             the end, and whoever asked may go on earlier.
+A call that hangs ties up one thread and nothing else: its caller can cancel the wait, and the
+process does not join the thread on exit.
 """
 
 import asyncio
@@ -16,16 +16,16 @@ from unisono._base.errors import UnisonoError
 
 WAITING_MAX: Final = 1_024
 at_once: Final[ContextVar[bool]] = ContextVar("unisono_calls_at_once", default=False)
-"""Where machines are simulated: threads would bring their own order of events."""
+"""Whether calls run inline. Simulations set this, because threads are not deterministic."""
 _Answer = TypeVar("_Answer")
 
 
 class TooManyCalls(UnisonoError):
-    """All threads are busy, and enough calls wait already."""
+    """All worker threads are busy and the queue of pending calls is full."""
 
 
 class BlockingCalls:
-    """Threads that are started when they are needed, and end with `close` or the process."""
+    """A pool of worker threads that start on demand and run until `close` or process exit."""
 
     def __init__(self, name: str, threads_max: int, *, waiting_max: int = WAITING_MAX) -> None:
         self._name = name
@@ -39,30 +39,38 @@ class BlockingCalls:
         self._is_closed = False
 
     async def run(self, function: Callable[..., _Answer], *arguments: Any) -> _Answer:
-        """What `function` returns or raises. TooManyCalls; cancelled, the call still goes on."""
+        """Call `function` in a worker thread and return its result or raise its exception.
+
+        Cancelling the caller does not cancel the call.
+
+        Raises:
+            TooManyCalls: If the queue of pending calls is full.
+        """
         if at_once.get():
             return function(*arguments)
         answer: asyncio.Future[_Answer] = self._loop.create_future()
         with self._condition:
             if len(self._calls) >= self._waiting_max:
-                raise TooManyCalls(f"{self._name}: {len(self._calls)} calls wait")
+                raise TooManyCalls(
+                    f"{self._name}: too many pending calls (maximum {self._waiting_max})"
+                )
             self._calls.append(partial(self._call, answer, function, arguments))
             if self._idle >= len(self._calls):
                 self._condition.notify()
             elif self._threads < self._threads_max:
-                # A daemon thread: an executor would be waited for when the process ends.
+                # Use a daemon thread, because an executor's threads are joined at exit.
                 threading.Thread(target=self._work, name=self._name, daemon=True).start()
                 self._threads += 1
         return await answer
 
     def close(self) -> None:
-        """Let the threads end as soon as they can; what waits is not called any more."""
+        """Discard pending calls and let each thread exit after its current call."""
         with self._condition:
             self._is_closed = True
             self._calls.clear()
             self._condition.notify_all()
 
-    # -- in the threads ----------------------------------------------------------------------------
+    # -- worker threads ----------------------------------------------------------------------------
 
     def _work(self) -> None:
         while True:
@@ -85,12 +93,12 @@ class BlockingCalls:
         try:
             result: Any = function(*arguments)
             tell = partial(_set, answer, answer.set_result, result)
-        except Exception as error:  # noqa: BLE001  it belongs to whoever has called
+        except Exception as error:  # noqa: BLE001  re-raised in the caller
             tell = partial(_set, answer, answer.set_exception, error)
         try:
             self._loop.call_soon_threadsafe(tell)
         except RuntimeError:
-            return  # the loop was closed meanwhile: nobody wants to know
+            return  # the loop is closed, so the caller is gone
 
 
 def _set(answer: "asyncio.Future[Any]", setter: Callable[[Any], None], value: Any) -> None:

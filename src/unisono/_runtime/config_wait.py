@@ -1,9 +1,10 @@
-"""Waiting for the configuration: a host that boots may get addresses and names after the daemon.
+"""Waiting at start-up until the host can satisfy the configuration.
 
-Interface:   `report_errors` and `await_configuration` before there is a loop, `await_addresses` in it.
-Corosync:    corosync with knet, which starts and joins when the address is there.
-Invariants:  what mends itself never ends the daemon; one line says what it waits for. The file is
-             read again each time, so that a correction counts as well.
+During boot, addresses and name resolution may become available after the daemon starts. The daemon
+then reports once what it is waiting for and retries instead of exiting, much as Corosync with knet
+joins once its address appears. Each attempt rereads the file, so edits take effect too.
+
+`report_errors` and `await_configuration` run before the event loop starts.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ Read = Callable[[], tuple[Loaded, str]]
 
 
 def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
-    """Say once what is missing, to who started the daemon and to the service manager."""
+    """Report the temporary errors to stderr and the service manager, and return the message."""
     text = f"Waiting until this host is ready: {'; '.join(error.errors)}"
     sys.stderr.write(f"{name}: {text}\n")
     sys.stderr.flush()
@@ -39,9 +40,17 @@ def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
 def await_configuration(
     name: str, read: Read, text: str, ready: ReadyPipe | None
 ) -> tuple[Loaded, str]:
-    """Read until nothing is missing any more. ConfigErrors when the file itself is at fault.
+    """Retry `read` until it succeeds, and return the configuration and its path.
 
-    `text` was told; `ready` leads to a starter, who is let go after a while.
+    Args:
+        name: The program name, used in messages.
+        read: Loads the configuration.
+        text: The message returned by `report_errors`.
+        ready: The pipe to the invoking process, which is released after READY_TIMEOUT_SECONDS. None
+            in the foreground.
+
+    Raises:
+        ConfigErrors: If the configuration has an error that is not temporary.
     """
     began = time.monotonic()
     while True:
@@ -60,7 +69,7 @@ def await_configuration(
 
 
 async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:
-    """Give an address that was configured a moment ago time to become usable; then go on anyway."""
+    """Wait up to a second for the local node's newly configured addresses to become bindable."""
     own = next(node for node in settings.nodes if node.node_id == settings.node_id)
     addresses = [socket_address(address, 0) for address in own.addresses if address]
     for _ in range(ADDRESS_ATTEMPTS_MAX):

@@ -1,10 +1,14 @@
-"""Daemon: a process from its first line to its exit status.
+"""The life cycle of a daemon process, from start-up to exit status.
 
-Interface:   `Daemon.run` calls what starts the daemon, which calls `detach` and then `serve`; what
-             is served gets a `Running`, with its log, for signals and readiness.
-Invariants:  whatever keeps the daemon from running is a line for whoever started it, and an exit
-             status; signals wait while something is made or unmade: nobody would remove it.
-Corosync:    exec/main.c; exit statuses as in its exec/util.h where they fit.
+`Daemon.run` calls a start function, which calls `Daemon.detach` and then `Daemon.serve`. The served
+coroutine receives a `RunningDaemon`, which provides the log, signal handling and readiness
+notification.
+
+Every start-up failure is reported to the invoking process as a message and an exit status. Signals
+are blocked while resources are being created or released, because an interruption there would leak
+them.
+
+This corresponds to Corosync's exec/main.c. Exit statuses follow its exec/util.h where applicable.
 """
 
 import asyncio
@@ -46,10 +50,10 @@ from unisono._runtime.readiness import Readiness
 
 STATUS_BAD: Final = 1
 STATUS_TRY_AGAIN: Final = os.EX_TEMPFAIL
-"""What is in the way may go by itself: service managers start the daemon again."""
+"""Exit status for a transient failure, after which a service manager should restart the daemon."""
 STATUS_FORK: Final = 4
 EXIT_FATAL_ERROR: Final = 15
-"""After an error that nobody foresaw, as Corosync's."""
+"""Exit status after an unexpected exception. Corosync uses the same value."""
 STATUS_NO_STATE_DIR: Final = 16
 STATUS_PID_FILE: Final = 17
 STATUS_RUNNING: Final = 18
@@ -57,12 +61,12 @@ STATUS_NULL_DEVICE: Final = 19
 STATE_DIR_MODE: Final = 0o755
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _IGNORED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
-"""Their defaults would kill a member of the ring; they mean nothing."""
+"""Signals that have no meaning for the daemon and whose default action would kill it."""
 _HELD_SIGNALS: Final = (*_STOP_SIGNALS, signal.SIGHUP, *_IGNORED_SIGNALS)
 
 
 class Refused(UnisonoError):
-    """The daemon cannot start: text for the administrator and exit status."""
+    """The daemon cannot start. `status` is the exit status for the process."""
 
     def __init__(self, text: str, status: int = STATUS_BAD) -> None:
         super().__init__(text)
@@ -70,14 +74,14 @@ class Refused(UnisonoError):
 
 
 class Stop(Protocol):
-    """Ends what is served, at once when not `clean`."""
+    """A callback that stops the service."""
 
     def __call__(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
-        """The reason is for the log."""
+        """Log `reason` and stop with `status`. Skip the graceful shutdown if `clean` is False."""
 
 
 class Running:
-    """The daemon in its loop."""
+    """Logging, signal handling and readiness notification for a daemon in its event loop."""
 
     def __init__(self, log: DaemonLog, readiness: Readiness) -> None:
         self.log = log
@@ -86,7 +90,14 @@ class Running:
 
     @contextmanager
     def signals(self, stop: Stop, hang_up: Callable[[], None]) -> Iterator[None]:
-        """Within it signals, and errors that nobody expected, are heard; after it they wait."""
+        """Handle signals and uncaught event loop errors for the duration of the block.
+
+        Signals are blocked again on exit.
+
+        Args:
+            stop: Called on SIGTERM, SIGINT, SIGQUIT or an uncaught exception.
+            hang_up: Called on SIGHUP.
+        """
         loop = asyncio.get_running_loop()
 
         def on_stop() -> None:
@@ -108,14 +119,16 @@ class Running:
         try:
             yield
         finally:
-            block_signals(_HELD_SIGNALS)  # the loop leaves them to their defaults, which kill
+            block_signals(_HELD_SIGNALS)  # closing the loop restores the fatal default actions
             if self._collector is not None:
                 self._collector.stop()
 
     def started(self, ready: "asyncio.Future[str]", work: Callable[[], int] = lambda: 0) -> None:
-        """All went well so far: tell who waits when `ready` has a result, a sentence for people.
+        """Start readiness notification and idle garbage collection.
 
-        `work` counts what is done; garbage is collected while that is little.
+        Args:
+            ready: Resolves to a human-readable status line when the daemon is ready.
+            work: Returns a running count of work done, which is used to detect idle periods.
         """
         self._readiness.follow(ready)
         self._collector = IdleGarbageCollector(asyncio.get_running_loop(), work)
@@ -123,14 +136,23 @@ class Running:
 
 
 Serve: TypeAlias = Callable[[Running], Coroutine[Any, Any, int]]
-"""What the daemon does; its exit status."""
+"""A daemon's main coroutine function, which returns the exit status."""
 
 
 class Daemon:
-    """The process of one daemon."""
+    """A daemon process, with its PID file, working directory and start-up error reporting.
+
+    Args:
+        name: The program name, used in messages and for the PID file.
+        directory: The instance directory, or None for the default instance.
+        foreground: Whether to stay in the foreground. Otherwise the daemon forks, and the invoking
+            process exits once the daemon is ready.
+        ready_state: What "ready" means for this daemon, as in "not yet a member of a ring".
+        pid_file: A path to use instead of the instance's default PID file.
+    """
 
     started_in: Path
-    """The working directory of whoever started it: relative paths are seen from there."""
+    """The working directory at start-up, against which relative paths are resolved."""
     instance: Instance
 
     def __init__(
@@ -142,27 +164,24 @@ class Daemon:
         goal: str = "ready",
         pid_file: str | None = None,
     ) -> None:
-        """`directory` is the instance's; a daemon that is not `in_front` leaves its starter as soon
-        as it is its `goal`, in words.
-        """
         self.name = name
         self._goal = goal
         self._directory = directory
         self._own_pid_file = pid_file
         self.in_front = in_front
-        """May be changed until `detach`."""
+        """Whether to stay in the foreground. It may be changed until `detach` is called."""
         self._notifier = Notifier(os.environ)
         self._ready: ReadyPipe | None = None
         self._pid_file: PidFile | None = None
 
     def run(self, start: Callable[["Daemon"], int]) -> int:
-        """Start the daemon; the exit status of the process."""
+        """Call `start`, report any start-up error, and return the exit status for the process."""
         open_standard_streams()
-        for number in _STOP_SIGNALS:  # until the loop takes them over
+        for number in _STOP_SIGNALS:  # until the event loop installs its handlers
             signal.signal(number, signal.default_int_handler)
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # lines for a terminal must not stop us
+        signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # writing to a terminal must not suspend us
         try:
-            unblock_signals(_STOP_SIGNALS)  # held while all this was loaded
+            unblock_signals(_STOP_SIGNALS)  # blocked by run_program during imports
             if is_setuid():
                 raise Refused("refusing to run set-uid or set-gid")
             self.started_in = self._working_directory()
@@ -171,7 +190,11 @@ class Daemon:
             self.instance = Instance(directory, self.name, own_pid_file)
             return start(self)
         except ConfigErrors as error:
-            hint = [f"{self.name}: a start would wait for this"] if error.is_temporary else []
+            hint = (
+                [f"{self.name}: the daemon would wait for this to be resolved"]
+                if error.is_temporary
+                else []
+            )
             return self._refuse(STATUS_BAD, "\n".join(error.errors + hint))
         except AddressUnavailable as error:
             return self._refuse(STATUS_TRY_AGAIN, f"{self.name}: {error}")
@@ -185,7 +208,14 @@ class Daemon:
             self._unlock()
 
     def read(self, read: config_wait.Read) -> tuple[Loaded, str]:
-        """The configuration and its path; while only this host is not ready for it, wait."""
+        """Return the configuration and its path, waiting for temporary errors to clear.
+
+        An error is temporary if the host is not ready yet, for example if an address is missing.
+
+        Raises:
+            ConfigErrors: If the configuration itself is invalid.
+            StartupError: With status 0, if a stop signal arrives during the wait.
+        """
         try:
             return read()
         except ConfigErrors as error:
@@ -194,16 +224,21 @@ class Daemon:
             temporary = error
         try:
             missing = config_wait.report_errors(self.name, temporary, self._notifier)
-            self._enter(str(self.started_in))  # who waits can be stopped as who runs
+            self._enter(str(self.started_in))  # write the PID file so that it can be stopped
             unblock_signals(_STOP_SIGNALS)
             return config_wait.await_configuration(self.name, read, missing, self._ready)
         except KeyboardInterrupt:
-            raise Refused("stopped while it waited", 0) from None
+            raise Refused("stopped while waiting for the host to become ready", 0) from None
 
     def detach(self, state_dir: str, *, option: str = "system.state_dir") -> None:
-        """Go into the background, unless told otherwise, and work in `state_dir`. Signals wait.
+        """Fork into the background, unless running in the foreground, and lock the PID file.
 
-        `option` of the configuration names another one.
+        Signals stay blocked until `RunningDaemon.handle_signals` is entered.
+
+        Args:
+            state_dir: The state directory, which is created if necessary. A background daemon uses
+                it as its working directory.
+            option: The configuration key that sets `state_dir`, for use in error messages.
         """
         directory = Path(state_dir).absolute()
         try:
@@ -223,7 +258,7 @@ class Daemon:
         self._enter(str(directory))
 
     def serve(self, serve: Serve, settings: LoggingSettings, *, node_id: int = 0) -> int:
-        """Run `serve` in an event loop, with a log, until it returns the exit status."""
+        """Open the log, run `serve` in a new event loop and return its exit status."""
         try:
             log = DaemonLog(settings, name=self.name, node_id=node_id)
         except OSError as error:
@@ -248,11 +283,14 @@ class Daemon:
         try:
             return Path.cwd()
         except OSError as error:
-            text = "the working directory was deleted or cannot be read; start {} in another one"
+            text = (
+                "the working directory was deleted or is unreadable; start {} from another "
+                "directory"
+            )
             raise Refused(text.format(self.name)) from error
 
     def _enter(self, directory: str) -> None:
-        """Become the daemon, and the only one of the instance; later only change the directory."""
+        """Daemonise and lock the PID file. If already in the background, only change directory."""
         block_signals(_HELD_SIGNALS)
         if self._ready is not None:
             os.chdir(directory)
@@ -262,7 +300,7 @@ class Daemon:
             except NoNullDevice as error:
                 raise Refused(str(error), STATUS_NULL_DEVICE) from error
             except OSError as error:
-                text = f"cannot go into the background: {error.strerror}"
+                text = f"cannot fork into the background: {error.strerror}"
                 raise Refused(text, STATUS_FORK) from error
         if self._pid_file is None:
             self._lock()
@@ -284,7 +322,7 @@ class Daemon:
 
     def _refuse(self, status: int, text: str) -> int:
         self._unlock()
-        if self._ready is not None:  # no daemon runs, so that the starter fails in any case
+        if self._ready is not None:  # no daemon is running, so the invoking process must fail
             self._ready.report_status(status or STATUS_BAD, text)
         else:
             sys.stderr.write(f"{text}\n")
@@ -292,7 +330,7 @@ class Daemon:
 
 
 def ask_for_priority(on_log: Callable[[Log], None], *, real_time: bool) -> None:
-    """Priority and locked memory: better with them, and good enough without."""
+    """Try to raise the scheduling priority and lock memory. Failures are only logged."""
     if refused := raise_priority(real_time=real_time):
         on_log(Log(LogEvent.PRIORITY_REFUSED, text=refused))
     if refused := lock_memory():

@@ -1,7 +1,4 @@
-"""Hints for errno: what an administrator can do about a file system that refuses.
-
-Invariants:  a few words for each reason that has a remedy; nothing for the others.
-"""
+"""Suggested remedies for common file system errors."""
 
 import errno
 from typing import Final
@@ -9,16 +6,16 @@ from typing import Final
 _REMEDIES: Final = {
     errno.ENOENT: "create its directory",
     errno.ENOTDIR: "create its directory",
-    errno.ENOSPC: "make space on its file system",
-    errno.EDQUOT: "make space on its file system",
+    errno.ENOSPC: "free up space on its file system",
+    errno.EDQUOT: "free up space on its file system",
     errno.EROFS: "make its file system writable",
-    errno.EACCES: "let the user of the daemon write there",
-    errno.EPERM: "let the user of the daemon write there",
+    errno.EACCES: "grant the daemon's user write access",
+    errno.EPERM: "grant the daemon's user write access",
 }
 
 
 def errno_hint(error: OSError) -> str:
-    """Why it is refused, and what to do."""
+    """Return the error's description, followed by a remedy if one is known."""
     remedy = _REMEDIES.get(error.errno or 0)
     text = error.strerror or str(error)
     return f"{text}; {remedy}" if remedy else text

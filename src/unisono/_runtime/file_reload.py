@@ -1,8 +1,8 @@
-"""File reload: a daemon without a ring of its own reads its configuration again.
+"""Configuration reload for daemons that do not run a ring of their own.
 
-Invariants:  the new configuration holds as a whole or not at all, and the log says which; the loop
-             does not wait for a disk or a name server.
-See also:    `config_reloader` for the daemon of the ring, where all nodes have to agree.
+A reload is applied completely or not at all, and the outcome is logged. The file is read in a
+thread so that the event loop never waits for a disk or a name server. The ring daemon, whose nodes
+must agree on a reload, uses `config_reloader` instead.
 """
 
 import asyncio
@@ -25,7 +25,10 @@ async def reload_file(
     read: Callable[[], _Configuration],
     apply: Callable[[_Configuration], None],
 ) -> None:
-    """`read` in a thread, then `apply`; either may refuse with a UnisonoError or an OSError."""
+    """Call `read` in a thread, pass the result to `apply` and log the outcome.
+
+    Either callback may reject the configuration by raising UnisonoError or OSError.
+    """
     try:
         async with asyncio.timeout(RELOAD_SECONDS_MAX):
             configuration = await calls.run(read)
@@ -37,7 +40,7 @@ async def reload_file(
     except (UnisonoError, OSError) as error:
         reasons = [str(error)]
     else:
-        log.write(Level.NOTICE, "MAIN", "The configuration was read again and holds now")
+        log.write(Level.NOTICE, "MAIN", "Configuration reloaded")
         return
-    for reason in (*reasons, "The configuration of before stays in force"):
+    for reason in (*reasons, "Reload failed; keeping the previous configuration"):
         log.write(Level.ERROR, "MAIN", reason)

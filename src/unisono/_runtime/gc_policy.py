@@ -1,7 +1,7 @@
-"""The garbage collector's place: never while the token is here, only while little happens.
+"""Garbage collection that is scheduled for idle periods, so that it does not delay the token.
 
-Invariants:  what start-up left is frozen; a cycle made later is found in an idle moment, or when
-             COLLECT_OBJECTS_MAX new containers exist, whatever the load.
+Objects created during start-up are frozen. Later reference cycles are collected when the daemon is
+idle, or regardless of load once more than COLLECT_OBJECTS_MAX new containers exist.
 """
 
 import asyncio
@@ -11,15 +11,15 @@ from typing import Final
 
 CHECK_SECONDS: Final = 10.0
 IDLE_DATAGRAMS_PER_CHECK: Final = 2_000
-"""Reads within CHECK_SECONDS below which the daemon counts as idle."""
+"""The daemon is idle if it performs fewer reads than this within CHECK_SECONDS."""
 COLLECT_OBJECTS_MAX: Final = 500_000
-"""New containers above which a collection is due even under load."""
+"""Number of new containers that forces a collection even under load."""
 COLLECT_OBJECTS_MIN: Final = 500
-"""New containers below which a collection is not worth its wake-up."""
+"""Number of new containers below which an idle collection is skipped."""
 
 
 class IdleGarbageCollector:
-    """Runs the collector by hand; `work` tells how many reads were made so far."""
+    """A timer that runs the garbage collector. `work` returns the total number of reads so far."""
 
     __slots__ = ("_loop", "_timer", "_work", "_work_before")
 
@@ -30,14 +30,14 @@ class IdleGarbageCollector:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Freeze what exists and take over from the automatic collector."""
+        """Freeze existing objects, disable automatic collection and start the timer."""
         gc.collect()
         gc.freeze()
         gc.disable()
         self._arm()
 
     def stop(self) -> None:
-        """Give back to the automatic collector."""
+        """Stop the timer and restore automatic collection."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -45,7 +45,7 @@ class IdleGarbageCollector:
             gc.enable()
 
     def check(self) -> bool:
-        """Collect if it is time; whether it was."""
+        """Run a collection if one is due, and return True if it ran."""
         work = self._work()
         idle = work - self._work_before < IDLE_DATAGRAMS_PER_CHECK
         self._work_before = work

@@ -1,7 +1,6 @@
-"""This host, as the configuration asks about it: names, addresses, users.
+"""Lookups of host names, local addresses, users and groups for the configuration parser.
 
-See also:    getaddrinfo(3), getpwnam(3), getgrnam(3), uname(2).
-Invariants:  `unisono._base.config.hosts` stays free of input and output; these are its answers.
+These implement the interfaces in `unisono._base.config.hosts`, which performs no I/O itself.
 """
 
 import grp
@@ -16,28 +15,28 @@ from typing import Final
 from unisono._linux.interfaces import LocalAddress, local_addresses
 
 UIDGID_FILES_MAX: Final = 1_024
-"""Files of uidgid.d that are read (ours)."""
+"""Maximum number of files read from uidgid.d. This limit is specific to Unisono."""
 _FAMILIES: Final = {"ipv4": socket.AF_INET, "ipv6": socket.AF_INET6}
 
 
 class SystemResolver:
-    """Answers from the system's databases."""
+    """A resolver backed by the system's host, user and group databases."""
 
     def resolve(self, name: str, ip_version: str) -> Sequence[str]:
-        """Numeric addresses of a host, best first; OSError when it is unknown."""
+        """Return a host's numeric addresses in order of preference. Raises OSError if unknown."""
         family = _FAMILIES.get(ip_version, socket.AF_UNSPEC)
         found = socket.getaddrinfo(name, None, family, socket.SOCK_DGRAM)
         return [str(entry[4][0]) for entry in found]
 
     def user(self, name: str) -> int | None:
-        """Number of a user, None when there is none of that name."""
+        """Return the UID for a user name, or None if there is no such user."""
         try:
             return pwd.getpwnam(name).pw_uid
         except KeyError:
             return None
 
     def group(self, name: str) -> int | None:
-        """Number of a group, None when there is none of that name."""
+        """Return the GID for a group name, or None if there is no such group."""
         try:
             return grp.getgrnam(name).gr_gid
         except KeyError:
@@ -45,7 +44,7 @@ class SystemResolver:
 
 
 def name_user(number: int) -> str:
-    """Its name on this host; empty without one."""
+    """Return the user name for a UID, or an empty string if there is none."""
     try:
         return pwd.getpwuid(number).pw_name
     except (KeyError, OverflowError, OSError):
@@ -53,7 +52,7 @@ def name_user(number: int) -> str:
 
 
 def name_group(number: int) -> str:
-    """The same of a group."""
+    """Return the group name for a GID, or an empty string if there is none."""
     try:
         return grp.getgrgid(number).gr_name
     except (KeyError, OverflowError, OSError):
@@ -61,12 +60,12 @@ def name_group(number: int) -> str:
 
 
 class ThisHost:
-    """The machine that the daemon runs on; `node_id` as told on the command line."""
+    """The local host's name and addresses, and the node ID given on the command line, if any."""
 
     __slots__ = ("addresses", "names", "node_id")
 
     def __init__(self, node_id: int | None = None) -> None:
-        """OSError when the kernel does not list its addresses."""
+        """Query the kernel for the host name and addresses. Raises OSError on failure."""
         self.node_id = node_id
         self.names: Sequence[str] = (os.uname().nodename,)
         self.addresses: Sequence[str] = [
@@ -75,15 +74,16 @@ class ThisHost:
 
 
 def _with_zone(entry: LocalAddress) -> str:
-    """Link-local addresses say on which interface they are."""
+    """Return the address, with a `%interface` suffix if it is an IPv6 link-local address."""
     is_link_local = ipaddress.ip_address(entry.address).is_link_local and ":" in entry.address
     return f"{entry.address}%{entry.interface}" if is_link_local else entry.address
 
 
 def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
-    """Name and text of each regular file in uidgid.d beside the configuration; unreadable: none.
+    """Return the path and content of each file in the uidgid.d next to `config_file`.
 
-    Where the file is a link it is beside the link, as with Corosync.
+    Unreadable files are skipped. As in Corosync, if `config_file` is a symlink, the directory is
+    looked up next to the link rather than its target.
     """
     found = []
     try:

@@ -1,8 +1,8 @@
-"""Instance: where one daemon keeps its state and meets its clients.
+"""The paths of a daemon instance: state directory, PID file and client sockets.
 
-Corosync:    corosync exec/main.c (paths), corosync.conf(5) system.state_dir.
-Invariants:  the default instance uses the names and paths that Corosync's clients and scripts know,
-             the pid file included, so that the two never run side by side unnoticed.
+The default instance uses the names and paths that Corosync's clients and scripts expect (see
+exec/main.c and system.state_dir in corosync.conf(5)). That includes the PID file, which keeps the
+two daemons from running side by side by accident.
 """
 
 from dataclasses import dataclass
@@ -27,30 +27,30 @@ SERVICE_NAMES: Final = {
     Service.QUORUM: "quorum",
     Service.VOTEQUORUM: "votequorum",
 }
-"""libqb names of the services, which are also the socket names."""
+"""The libqb name of each service, which is also its socket name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """One daemon of this host; `directory` is None for the default instance."""
+    """The file locations of one daemon. `directory` is None for the default instance."""
 
     directory: Path | None = None
     name: str = "unisonod"
     own_pid_file: Path | None = None
-    """In place of the usual one."""
+    """A path to use instead of the default PID file."""
 
     def prepare(self) -> None:
-        """Create the directory, or check it; OSError says what is wrong."""
+        """Create the instance directory, or validate an existing one. Raises OSError on failure."""
         if self.directory is not None:
             make_instance_directory(self.directory)
 
     def state_dir(self, settings: Settings) -> str:
-        """Where the ring-id file lives, and the daemon's working directory."""
+        """Return the daemon's working directory, which holds the ring ID file."""
         return settings.state_dir if self.directory is None else str(self.directory)
 
     @property
     def pid_file(self) -> Path:
-        """The locked pid file."""
+        """The path of the PID file."""
         if self.own_pid_file is not None:
             return self.own_pid_file
         if self.directory is not None:
@@ -58,7 +58,7 @@ class Instance:
         return PID_FILES / f"{'corosync' if self.name == 'unisonod' else self.name}.pid"
 
     def endpoint(self, service: Service) -> Endpoint:
-        """Where clients of `service` connect."""
+        """Return the endpoint that clients of `service` connect to."""
         if service is Service.STREAM:
             if self.directory is None:
                 return Endpoint(STREAM_NAME)

@@ -4,46 +4,46 @@ from typing import Final
 
 from unisono._base.limits import KIB, MIB
 
-# -- transport and daemon (ours) -----------------------------------------------------------------
+# -- logging (specific to Unisono) ----------------------------------------------------------------
 LOG_LINES_PER_EVENT: Final = 5
-"""Lines that one log event may write within LOG_WINDOW_SECONDS; the others are counted."""
+"""Maximum lines per log event within LOG_WINDOW_SECONDS. Further lines are only counted."""
 LOG_SUBJECTS_MAX: Final = 256
-"""Nodes, links and settings of which such lines are counted each for itself; of more, together."""
+"""Maximum number of nodes, links and settings with their own rate limit; the rest share one."""
 LOG_TEXT_CHARACTERS_MAX: Final = 512
-"""Longer text of one line is cut, as Corosync does."""
+"""Maximum length of a log message. Longer ones are truncated, as in Corosync."""
 LOG_QUEUE_LINES_MAX: Final = 2_000
-"""Lines that wait for one target; what comes beyond is counted, and told when it is empty again."""
+"""Maximum lines queued per target. Further lines are dropped, and their number is logged later."""
 LOG_ORDERS_MAX: Final = 64
-"""Orders (reopen, change) that wait for one target beside its lines."""
+"""Extra queue slots per target for commands such as reopening or reconfiguring."""
 LOG_FLUSH_SECONDS_MAX: Final = 1
-"""Longest wait of a clean stop for targets that have lines to write."""
+"""Maximum time that a clean shutdown waits for queued lines to be written."""
 
-# -- blackbox (ours; libqb lib/log_blackbox.c, lib/ringbuffer.c) --------------------------
+# -- blackbox (compare libqb's lib/log_blackbox.c and lib/ringbuffer.c) ---------------------------
 BLACKBOX_CELLS: Final = 104_448
-"""Cells of 40 bytes in the recorder's ring, 4 MiB: as many log events, or fewer with texts."""
+"""Default number of 40-byte cells in the ring buffer (4 MiB). An event without text takes one."""
 BLACKBOX_TEXT_BYTES_MAX: Final = 1_024
-"""Bytes of text in one record; the rest is cut."""
+"""Maximum size of a record's text. Longer text is truncated."""
 BLACKBOX_NAME_BYTES_MAX: Final = 63
-"""Bytes of a function's or subsystem's name in one record; the rest is cut."""
+"""Maximum size of a record's function or subsystem name. Longer names are truncated."""
 BLACKBOX_DUMPS_MAX: Final = 8
-"""Dumps kept in one directory; the oldest is removed."""
+"""Maximum number of dumps kept in a directory. The oldest are removed first."""
 BLACKBOX_DUMPS_BYTES_MAX: Final = 64 * MIB
-"""Bytes of these dumps together; the newest is kept whatever it takes."""
+"""Maximum total size of the dumps in a directory. The newest is kept regardless of its size."""
 BLACKBOX_FOR_LIBQB_BYTES_MAX: Final = 8 * MIB
-"""A larger ring is not written for libqb's tools as well: that takes ten times its memory."""
+"""Largest dump that is also converted to libqb's format, which takes ten times its size in RAM."""
 BLACKBOX_REQUEST_SECONDS_MIN: Final = 1
-"""Requests for a dump that come faster are refused."""
+"""Minimum interval between dump requests."""
 BLACKBOX_DAMAGES_MAX: Final = 100
-"""Faults told about one damaged dump; the rest is counted."""
+"""Maximum number of defects listed for a damaged dump. The rest are only counted."""
 BLACKBOX_LAST_WORDS_BYTES: Final = 32 * KIB
-"""Space behind the recorder's ring for what Python says of a fatal signal: 100 frames at most."""
+"""Space after the ring buffer for faulthandler's report, which has at most 100 frames."""
 BLACKBOX_LAST_LINES_MAX: Final = 256
-"""Lines of these last words that a reader believes in; the rest is left out."""
+"""Maximum number of lines read from a fault report."""
 LIBQB_DUMP_BYTES_MAX: Final = 256 * MIB
-"""Largest dump of libqb that is read."""
+"""Maximum size of a libqb dump."""
 LIBQB_MESSAGE_BYTES_MAX: Final = 512
-"""QB_LOG_MAX_LEN, format and arguments together: qb-blackbox ends at a longer message."""
+"""libqb's QB_LOG_MAX_LEN, covering format and arguments. qb-blackbox stops at a longer message."""
 LIBQB_ENTRY_BYTES_MAX: Final = 64 * KIB
-"""Largest entry that a reader believes in; libqb's own have at most some kilobytes."""
+"""Maximum size of an entry in a libqb dump. Genuine entries are a few kilobytes at most."""
 PRINTF_WIDTH_MAX: Final = 1_024
-"""Widths and precisions in a dump's format strings: a damaged one cannot ask for gigabytes."""
+"""Maximum printf width or precision, so that a corrupt dump cannot allocate gigabytes."""

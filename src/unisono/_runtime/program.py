@@ -1,7 +1,7 @@
-"""Program: how the process of a daemon loads what it runs.
+"""The entry point that imports and runs a daemon's main module.
 
-Invariants:  who wants it to stop is heard also while it loads: Python now and then loses an
-             interrupt that comes in the middle of an import, so it waits until all are done.
+Stop signals are blocked during the imports, because Python occasionally loses a KeyboardInterrupt
+that is raised in the middle of one. `Daemon.run` unblocks them.
 """
 
 import gc
@@ -11,11 +11,11 @@ from importlib import import_module
 
 
 def run_program(module: str) -> int:
-    """Load a module and run its `main`; the exit status."""
+    """Import `module`, call its `main` and return the exit status."""
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM))
-    # asyncio does without; it would load an OpenSSL beside the one in `cryptography`: 5 MB.
-    sys.modules["ssl"] = None  # type: ignore[assignment]  # documented: its import fails
-    gc.disable()  # what is loaded stays: a tenth of the time would go into looking for garbage
+    # Keep asyncio from loading a second OpenSSL (5 MB) besides the one in `cryptography`.
+    sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import fail
+    gc.disable()  # imports create little garbage; collecting would add 10% to their time
     main = import_module(module).main
     gc.freeze()
     gc.enable()

@@ -1,9 +1,8 @@
-"""Readiness: who started this daemon hears how it goes, and the watchdog that it lives.
+"""Readiness and liveness notifications.
 
-Interface:   the pipe to the starter in the background, sd_notify(3) to a service manager.
-Corosync:    corosync exec/main.c, which tells systemd, and nobody else.
-Invariants:  ready is said once. A starter is not kept waiting for ever, though the daemon may have
-             to wait.
+The invoking process is notified through a pipe, and the service manager through sd_notify(3).
+Corosync (exec/main.c) notifies only systemd. Readiness is reported once. The invoking process is
+released after a timeout even if the daemon is still not ready.
 """
 
 import asyncio
@@ -14,12 +13,22 @@ from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
 
 STARTER_SECONDS_MAX: Final = 60.0
-"""After that the starter hears that the daemon runs, but is no member of a ring yet."""
+"""Time after which the invoking process is told that the daemon is running but not ready."""
 STATUS_STOPPED: Final = 1
 
 
 class Readiness:
-    """Follows one daemon: `follow` the future of its being ready, then `close`."""
+    """A reporter of one daemon's readiness. Call `watch` after start-up and `close` on exit.
+
+    Args:
+        name: The program name, used in messages.
+        ready_state: What "ready" means for this daemon, used in messages.
+        pipe: The pipe to the invoking process, or None in the foreground.
+        notifier: The connection to the service manager.
+        loop: The event loop for timers.
+        flush: Flushes the log. It is called before the invoking process is notified, because
+            standard error is shared with that process only until then.
+    """
 
     __slots__ = (
         "_alive_timer",
@@ -43,12 +52,6 @@ class Readiness:
         *,
         flush: Callable[[], object],
     ) -> None:
-        """The daemon of this name is ready when it is its `goal`, in words.
-
-        `pipe` leads to the process that put this one into the background.
-        `flush` writes what the log holds: standard error is the starter's, and ours only until it
-        has been told.
-        """
         self._name = name
         self._goal = goal
         self._pipe = pipe
@@ -60,19 +63,17 @@ class Readiness:
         self._alive_timer: asyncio.TimerHandle | None = None
 
     def follow(self, formed: "asyncio.Future[str]") -> None:
-        """Start-up went well so far: tell when the node is in a configuration."""
+        """Report readiness when `formed` resolves, and start sending watchdog keep-alives."""
         formed.add_done_callback(self._on_formed)
         self._patience_timer = self._loop.call_later(STARTER_SECONDS_MAX, self._on_patience)
         self._live()
 
     def stopping(self) -> None:
-        """The daemon leaves."""
+        """Notify the service manager that the daemon is shutting down."""
         self._notifier.stopping()
 
     def close(self, status: int) -> None:
-        """The daemon ends with `status`; a starter that still waits learns that it never was a
-        member, and fails with it.
-        """
+        """Stop the timers. If the invoking process is still waiting, make it fail with `status`."""
         for timer in (self._patience_timer, self._alive_timer):
             if timer is not None:
                 timer.cancel()
@@ -94,7 +95,7 @@ class Readiness:
             self._pipe.report_status(status, text)
 
     def _live(self) -> None:
-        """Twice as often as the manager wants it."""
+        """Send a watchdog keep-alive, and schedule the next after half the watchdog interval."""
         seconds = self._notifier.watchdog_seconds
         if seconds is not None:
             self._notifier.alive()

@@ -1,7 +1,7 @@
-"""Status server: numbers of the daemon for everybody on this host, for `unisono metrics`.
+"""A world-readable Unix socket that serves daemon statistics to `unisono metrics`.
 
-Interface:   a Unix socket; whoever connects gets one JSON object, and the connection is closed.
-Invariants:  nothing is read and nobody is waited for; what is told names no machine and no agent.
+Each client receives one JSON object and is then disconnected. The server never reads from a client
+or waits for one. Since any local user can connect, the status must not name VMs or fence agents.
 """
 
 import json
@@ -18,10 +18,10 @@ MODE: Final = 0o666
 
 
 class StatusServer:
-    """Answers until it is closed."""
+    """A server that sends the result of `status()` to each client as JSON."""
 
     def __init__(self, path: Path, status: Callable[[], dict[str, Any]]) -> None:
-        """ListenError."""
+        """Listen on `path`. Raises ListenError on failure."""
         self._status = status
         self._listener = Listener(f"unix:{path}")
         path.chmod(MODE)
@@ -29,7 +29,7 @@ class StatusServer:
         self._acceptor.start()
 
     def close(self) -> None:
-        """Remove the socket."""
+        """Stop accepting connections and remove the socket."""
         self._acceptor.stop()
         self._listener.close()
 

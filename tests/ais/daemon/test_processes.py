@@ -152,12 +152,12 @@ def test_configuration_reload_is_atomic(
     file.write_text(text.replace(f"uid={BOB}", "uid=nobody-knows-him"))
     cluster.daemons[0].send_signal(signal.SIGHUP)
     cluster.wait_for(0, "aisd.conf:5: ais.admit: found uid=nobody-knows-him")
-    cluster.wait_for(0, "The configuration of before stays in force")
+    cluster.wait_for(0, "keeping the previous configuration")
     file.write_text(text + "quota {\n    locks_per_user: 5\n}\n")
     cluster.daemons[0].send_signal(signal.SIGHUP)
     cluster.wait_for(0, "raise ais.version above 1")
     file.write_text(text.replace(f"admit: uid={BOB}", "version: 2"))
     cluster.daemons[0].send_signal(signal.SIGHUP)
-    cluster.wait_for(0, "was read again and holds now")
+    cluster.wait_for(0, "Configuration reloaded")
     assert cluster.ask(0, BOB, READER) == "ACCESS"
     assert cluster.ask(0, ANN, READER) == "NOT_EXIST"

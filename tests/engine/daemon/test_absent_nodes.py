@@ -96,5 +96,7 @@ async def test_swapped_addresses_are_each_reported_once(ring: Ring, tmp_path: Pa
     node.start()
     await node.until(lambda: node.counters.counts[LogEvent.SOURCE_DIFFERS] > 4)
     node._log.flush()
-    lines = [line for line in file.read_text().splitlines() if "sends from the address" in line]
+    lines = [
+        line for line in file.read_text().splitlines() if "is sending from the address" in line
+    ]
     assert len(lines) == 2

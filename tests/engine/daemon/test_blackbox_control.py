@@ -186,7 +186,7 @@ def test_bb20_dump_contains_no_message_payloads(host, start):
     process.kill()
     process.wait(SECONDS_MAX)
     wait_for_dump(host)
-    assert "The token was here: sequence" in blackbox(host).stdout
+    assert "Token received: sequence" in blackbox(host).stdout
     data = (host.instance / dumps(host)[0]).read_bytes()
     assert secret not in data
     assert b"membership" in data

@@ -248,7 +248,7 @@ def test_config_check_accepts_valid_key_files(host, tmp_path) -> None:
     secured(host, f"keyfile: {path}")
     result = host.run("-t")
     assert (result.returncode, result.stderr) == (0, "")
-    assert result.stdout.startswith(f"{host.config}: good\ntransport ust: ")
+    assert result.stdout.startswith(f"{host.config}: configuration is valid\ntransport ust: ")
 
 
 def test_config_check_reports_a_missing_key_file(host, tmp_path) -> None:

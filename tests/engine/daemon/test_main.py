@@ -63,7 +63,9 @@ def test_daemon_does_not_import_unneeded_heavy_modules():
 def test_config_check_succeeds_without_creating_files(host):
     result = host.run("-t")
     assert result.returncode == 0
-    assert result.stdout == f"{host.config}: good\ntransport udpu: totem.transport\n"
+    assert (
+        result.stdout == f"{host.config}: configuration is valid\ntransport udpu: totem.transport\n"
+    )
     assert not host.instance.exists()
 
 

@@ -60,7 +60,9 @@ def test_config_check_reports_a_missing_address(
     without_address(host)
     result = host.run("-t")
     assert result.returncode == 1
-    assert result.stderr.splitlines()[-1] == "unisonod: a start would wait for this"
+    assert (
+        result.stderr.splitlines()[-1] == "unisonod: the daemon would wait for this to be resolved"
+    )
 
 
 @pytest.mark.long
@@ -87,7 +89,10 @@ def test_stopping_a_waiting_daemon_exits_0(host: Host) -> None:
     assert int(pid_file.read_text()) == process.pid
     assert host.run("-f").returncode == 18
     process.send_signal(signal.SIGTERM)
-    assert process.communicate(timeout=SECONDS_MAX)[1] == "unisonod: stopped while it waited\n"
+    assert (
+        process.communicate(timeout=SECONDS_MAX)[1]
+        == "unisonod: stopped while waiting for the host to become ready\n"
+    )
     assert process.returncode == 0
     assert not pid_file.exists()
 
@@ -100,7 +105,9 @@ def test_parent_fails_if_the_waiting_daemon_is_stopped(host: Host) -> None:
             time.sleep(0.002)
         os.kill(int(pid_file.read_text()), signal.SIGTERM)
         assert starter.wait(SECONDS_MAX) == 1
-        assert starter.stderr.read().endswith("unisonod: stopped while it waited\n")
+        assert starter.stderr.read().endswith(
+            "unisonod: stopped while waiting for the host to become ready\n"
+        )
     assert not pid_file.exists()
 
 

@@ -132,7 +132,7 @@ async def test_reload_changes_key_and_keeps_vm_state(files: Files, start: Start)
     await files.ask(OFF, "web")
     files.write(key="other")
     service.reload()
-    await wait_for_log(files, "was read again and holds now")
+    await wait_for_log(files, "Configuration reloaded")
     assert await files.ask(STATUS, "web") == b""
     assert await files.ask(STATUS, "web", b"other") == bytes((STATUS_OFF,))
 
@@ -152,7 +152,7 @@ async def test_failed_reload_keeps_previous_configuration(
         else:
             (files.directory / "conf").write_text("fence_virtd {")
         service.reload()
-        await wait_for_log(files, "The configuration of before stays in force")
+        await wait_for_log(files, "keeping the previous configuration")
     assert await files.ask(STATUS, "web") == bytes((SUCCESS,))
     assert files.lines[-3].startswith({
         "syntax": f"{files.directory}/conf:1: found the end", "port": "listener tcp: cannot listen",
@@ -166,7 +166,7 @@ async def test_reload_moves_listener_to_new_port(files: Files, start: Start) -> 
         port = reserve_port(stack)
         files.write(port=port)
         service.reload()
-        await wait_for_log(files, "was read again and holds now")
+        await wait_for_log(files, "Configuration reloaded")
         assert await files.ask(STATUS, "web", port=port) == bytes((SUCCESS,))
     with pytest.raises(ConnectionRefusedError):
         await files.ask(STATUS, "web")
@@ -177,10 +177,10 @@ async def test_reload_changes_address_on_same_port(files: Files, start: Start) -
     files.write(listener='address = "0.0.0.0";')
     with socket.create_server(("127.0.0.2", files.port)):
         service.reload()
-        await wait_for_log(files, "The configuration of before stays in force")
+        await wait_for_log(files, "keeping the previous configuration")
     assert await files.ask(STATUS, "web") == bytes((SUCCESS,))
     service.reload()
-    await wait_for_log(files, "was read again and holds now")
+    await wait_for_log(files, "Configuration reloaded")
     assert await files.ask(STATUS, "web") == bytes((SUCCESS,))
 
 
@@ -209,7 +209,7 @@ async def test_multicast_listeners_share_a_port(files: Files, start: Start) -> N
     assert service.ready.result() == "Serving 1 VMs on a, b"
     file.write_text(MULTICAST.format(port=files.port, interface="other"))
     service.reload()
-    await wait_for_log(files, "was read again and holds now")
+    await wait_for_log(files, "Configuration reloaded")
 
 
 async def test_start_fails_if_port_is_in_use(files: Files, start: Start) -> None:

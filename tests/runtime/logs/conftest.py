@@ -1,4 +1,4 @@
-"""Logs that are closed again, their lines, and a syslog receiver of the test's own."""
+"""Fixtures for log tests: logs that close automatically, a fake clock and a fake syslog."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ from unisono._runtime.logs.daemon_log import DaemonLog
 
 SILENT = LoggingSettings(to_stderr=False, to_syslog=False)
 SECONDS_MAX = 30
-"""How long a test waits for what happens within milliseconds."""
+"""Timeout that only ends hung tests; the awaited events take milliseconds."""
 
 
 class Clock:
@@ -23,7 +23,7 @@ class Clock:
 
 
 class Kept(DaemonLog):
-    """A log to a file whose lines can be read at any time."""
+    """A file log whose lines can be read back at any time."""
 
     path: Path
 
@@ -33,7 +33,7 @@ class Kept(DaemonLog):
 
 
 class Receiver:
-    """Who reads /dev/log, elsewhere."""
+    """A datagram socket that stands in for /dev/log."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -59,7 +59,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def keep() -> Iterator[Callable[[DaemonLog], DaemonLog]]:
-    """Closes a log when the test is over."""
+    """Provide a function that registers a log to be closed after the test."""
     made: list[DaemonLog] = []
 
     def note(log: DaemonLog) -> DaemonLog:
@@ -75,7 +75,7 @@ def keep() -> Iterator[Callable[[DaemonLog], DaemonLog]]:
 def make(
     tmp_path: Path, clock: Clock, keep: Callable[[DaemonLog], DaemonLog]
 ) -> Callable[..., Kept]:
-    """A log that writes to a file, unless told otherwise."""
+    """Provide a factory for logs, which write to a file by default."""
 
     def factory(node_id: int = 0, **changes: object) -> Kept:
         settings = replace(SILENT, to_logfile=True, logfile=str(tmp_path / "log"))
@@ -90,7 +90,7 @@ def make(
 
 @pytest.fixture
 def receiver(tmp_path: Path) -> Iterator[Receiver]:
-    """Syslog of the test's own, where `make` looks for it."""
+    """Provide a fake syslog at the path that `make_log` uses."""
     made = Receiver(tmp_path / "devlog")
     yield made
     made.stop()

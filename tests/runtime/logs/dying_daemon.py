@@ -1,7 +1,7 @@
-"""A process that records 50,000 times a second until it is killed, for test_crash_dumper.py.
+"""A process that records events in a tight loop until test_crash_dumper.py kills it.
 
-python dying_daemon.py DIRECTORY COUNTER_FILE: prints its dumper's pid when both run; the counter
-file always has the number that was recorded last.
+Usage: `python dying_daemon.py DIRECTORY COUNTER_FILE`. It prints its crash dumper's PID once both
+are running. The counter file always holds the last recorded number.
 """
 
 import mmap

@@ -1,4 +1,4 @@
-"""The recorder: requirements BB3, BB6 (seals), BB9 (fork) and BB19 (failure is seen, and ends)."""
+"""Tests for the recorder: requirements BB3, BB6 (seals), BB9 (fork) and BB19 (failures)."""
 
 import mmap
 import os
@@ -27,7 +27,7 @@ def read(recorder: Blackbox) -> Dump:
     return decode_dump(encode_dump(ring, REQUESTED, 0, 0))
 
 
-def test_records_when_read_back_then_what_was_recorded() -> None:
+def test_records_round_trip() -> None:
     recorder = Blackbox(3, cells=CELLS)
     assert recorder.open()
     recorder.on_log(LogEvent.TOKEN_LOST, 1, 2**64 - 1)
@@ -48,7 +48,7 @@ def test_records_when_read_back_then_what_was_recorded() -> None:
     assert times == sorted(times)
 
 
-def test_shortcut_when_marks_come_then_each_is_counted_and_recorded_or_told() -> None:
+def test_fast_listener_counts_events_and_records_or_forwards_them() -> None:
     recorder = Blackbox(3, cells=CELLS)
     counts, told = dict.fromkeys(LogEvent, 0), {LogEvent.TOKEN_LOST}
     heard: list[Log] = []
@@ -74,7 +74,7 @@ def test_shortcut_when_marks_come_then_each_is_counted_and_recorded_or_told() ->
     assert not dump.damage
 
 
-def test_shortcut_when_the_numbers_are_large_then_recorded_all_the_same() -> None:
+def test_fast_listener_records_out_of_range_values() -> None:
     recorder = Blackbox(3, cells=CELLS)
     listener = recorder.shortcut(dict.fromkeys(LogEvent, 0), (), lambda _entry: None)
     listener(Log(LogEvent.TOKEN_VISITED))
@@ -87,7 +87,7 @@ def test_shortcut_when_the_numbers_are_large_then_recorded_all_the_same() -> Non
     assert found == [(2**40, -7), (1, 2)]
 
 
-def test_marks_when_played_then_the_log_s_words_and_what_the_log_leaves_out() -> None:
+def test_events_are_formatted_with_log_text_and_omitted_fields() -> None:
     recorder = Blackbox(3, cells=CELLS)
     assert recorder.open()
     recorder.on_log(LogEvent.TOKEN_DUPLICATE, 5, 77)
@@ -97,7 +97,7 @@ def test_marks_when_played_then_the_log_s_words_and_what_the_log_leaves_out() ->
     entries = format_records(read(recorder))
     recorder.close()
     assert [(each.priority, each.function, each.line, each.tag, each.text) for each in entries] == [
-        (7, "token_duplicate", 103, 1, "Token from 5 seen before, dropped (b=77)"),
+        (7, "token_duplicate", 103, 1, "Dropped duplicate token from node 5 (b=77)"),
         (8, "token_rested", 211, 2, "a=1 b=2"),
         (8, "mark_60000", 60_000, 600, "a=1 b=2"),
         (4, "main", 12, 8, "text"),
@@ -105,7 +105,7 @@ def test_marks_when_played_then_the_log_s_words_and_what_the_log_leaves_out() ->
 
 
 @pytest.mark.parametrize("text_bytes", [1, 39, 40, 200, 400, 1024])
-def test_ring_when_used_again_and_again_then_the_last_records_in_order(text_bytes: int) -> None:
+def test_wrapped_ring_keeps_newest_records_in_order(text_bytes: int) -> None:
     recorder = Blackbox(3, cells=CELLS)
     assert recorder.open()
     for number in range(500):
@@ -118,7 +118,7 @@ def test_ring_when_used_again_and_again_then_the_last_records_in_order(text_byte
     recorder.close()
 
 
-def test_bb6_memory_when_somebody_cuts_or_grows_it_then_refused() -> None:
+def test_bb6_shared_memory_cannot_be_resized() -> None:
     recorder = Blackbox(3, cells=CELLS)
     assert recorder.open()
     for size in (0, recorder.ring_bytes - 1, recorder.ring_bytes + 1):
@@ -127,7 +127,7 @@ def test_bb6_memory_when_somebody_cuts_or_grows_it_then_refused() -> None:
     recorder.close()
 
 
-def test_bb9_child_when_forked_then_it_writes_nothing_into_its_parent_s_memory() -> None:
+def test_bb9_forked_child_does_not_write_to_parent_ring() -> None:
     recorder = Blackbox(3, cells=CELLS)
     assert recorder.open()
     recorder.on_log(201, 1)
@@ -171,7 +171,7 @@ assert faulthandler.is_enabled()
 
 
 def run_catching(source: str) -> subprocess.CompletedProcess[str]:
-    """In a process of its own: Python has one fault handler, and pytest uses it here."""
+    """Run `source` in a subprocess, because pytest owns this process's fault handler."""
     environment = {**os.environ, "PYTHONPATH": str(Path(module.__file__).parents[2])}
     environment.pop("PYTHONFAULTHANDLER", None)
     command = [sys.executable, "-c", CATCHING + source]
@@ -180,7 +180,7 @@ def run_catching(source: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_bb8_fault_handler_when_the_recorder_is_closed_then_off() -> None:
+def test_bb8_closing_recorder_disables_fault_handler() -> None:
     ran = run_catching("""
 recorder.close()
 assert not faulthandler.is_enabled()
@@ -191,7 +191,7 @@ recorder.close()
     assert ran.returncode == 0
 
 
-def test_bb9_child_when_a_fatal_signal_kills_it_then_nothing_in_its_parent_s_last_words() -> None:
+def test_bb9_child_crash_leaves_no_fault_report_in_parent() -> None:
     ran = run_catching("""
 child = os.fork()
 if child == 0:
@@ -205,8 +205,8 @@ recorder.close()
     assert ran.returncode == 0
 
 
-def test_bb8_last_words_when_they_find_no_space_then_cut_and_the_process_still_dies() -> None:
-    """A text that is too long is refused by the seal; it neither waits nor overwrites a record."""
+def test_bb8_oversized_fault_report_does_not_prevent_exit() -> None:
+    """The size seal rejects the write, which neither blocks nor overwrites a record."""
     ran = run_catching("""
 os.lseek(recorder.descriptor, -8, os.SEEK_END)
 copy, ring_bytes = os.dup(recorder.descriptor), recorder.ring_bytes - BLACKBOX_LAST_WORDS_BYTES
@@ -224,7 +224,7 @@ os.kill(os.getpid(), signal.SIGSEGV)
     assert (ran.returncode, ran.stdout) == (-signal.SIGSEGV, "same")
 
 
-def test_bb19_recorder_when_memory_is_refused_then_announced_and_resumed_later(
+def test_bb19_allocation_failure_is_reported_and_recoverable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     heard: list[Log] = []
@@ -247,7 +247,7 @@ def _refuse(*_arguments: int) -> None:
     raise OSError(12, "Cannot allocate memory")
 
 
-def test_bb19_recorder_when_closed_and_opened_then_it_begins_anew() -> None:
+def test_bb19_reopened_recorder_starts_empty() -> None:
     recorder = Blackbox(3, cells=CELLS)
     for number in range(3):
         assert recorder.open()
@@ -258,7 +258,7 @@ def test_bb19_recorder_when_closed_and_opened_then_it_begins_anew() -> None:
         recorder.close()
 
 
-def test_bb3_module_when_imported_then_nothing_is_made() -> None:
+def test_bb3_import_allocates_no_resources() -> None:
     source = (
         "import os; before = os.listdir('/proc/self/fd')\n"
         f"import {module.__name__}, unisono._runtime.blackbox.crash_dumper\n"
@@ -269,8 +269,8 @@ def test_bb3_module_when_imported_then_nothing_is_made() -> None:
     subprocess.run([sys.executable, "-c", source], check=True, env=environment)
 
 
-def test_memory_when_made_then_every_page_is_there() -> None:
-    """A page that is missing is taken at the first write: refused then, it would be SIGBUS."""
+def test_all_pages_are_allocated_up_front() -> None:
+    """A page that failed to allocate on first write would raise SIGBUS."""
     recorder = Blackbox(3, cells=4096)
     assert recorder.open()
     about = os.fstat(recorder.descriptor)
@@ -280,6 +280,6 @@ def test_memory_when_made_then_every_page_is_there() -> None:
 
 
 @pytest.mark.parametrize("cells", [0, TEXT_CELLS_MAX - 1, 1 << 40])
-def test_recorder_when_its_size_is_absurd_then_usage_error(cells: int) -> None:
+def test_invalid_size_raises_usage_error(cells: int) -> None:
     with pytest.raises(UsageError):
         Blackbox(3, cells=cells)

@@ -1,4 +1,4 @@
-"""libqb's dumps: requirements BB14 (damage) and BB15 (the same messages as qb-blackbox)."""
+"""Tests for libqb dumps: requirements BB14 (damage) and BB15 (same output as qb-blackbox)."""
 
 import random
 import struct
@@ -16,7 +16,7 @@ from unisono._runtime.limits import BLACKBOX_DAMAGES_MAX, LIBQB_MESSAGE_BYTES_MA
 VECTORS = Path(__file__).parents[2] / "vectors" / "blackbox"
 MUTATIONS = [10_000, pytest.param(100_000, marks=pytest.mark.slow)]
 RING_AT = 40
-"""Marker and header."""
+"""Offset of the ring, after the marker and the header."""
 MAGIC = struct.pack("<I", 0xA1A1A1A1)
 
 
@@ -25,7 +25,7 @@ def dump(name: str) -> bytes:
 
 
 def printed(name: str) -> list[str]:
-    """FUNCTION(LINE):TAG: MESSAGE of each line that qb-blackbox printed."""
+    """Return the `FUNCTION(LINE):TAG: MESSAGE` part of each line that qb-blackbox printed."""
     lines = (VECTORS / f"{name}.txt").read_text().splitlines()
     return [line.split(maxsplit=4)[4] for line in lines]
 
@@ -35,7 +35,7 @@ def shown(entries: list[Entry]) -> list[str]:
 
 
 def shortened(data: bytes, first: int) -> bytes:
-    """A dump of three entries only, from the one at place `first` on."""
+    """Return a dump with only the three entries that start at index `first`."""
     starts = [at - 4 for at in range(RING_AT, len(data), 4) if data[at : at + 4] == MAGIC]
     chunks = data[starts[first] : starts[first + 3]]
     fields = (len(chunks) // 4 + 1, len(chunks) // 4, 0, 1)
@@ -43,13 +43,13 @@ def shortened(data: bytes, first: int) -> bytes:
 
 
 @pytest.mark.parametrize("name", ["plain", "wrapped"])
-def test_bb15_dump_when_decoded_then_as_qb_blackbox_prints_it(name: str) -> None:
+def test_bb15_decoded_dump_matches_qb_blackbox_output(name: str) -> None:
     entries, damage = decode_libqb(dump(name))
     assert shown(entries) == printed(name)
     assert not damage
 
 
-def test_bb15_percent_sign_when_decoded_then_the_rest_of_the_line_is_right() -> None:
+def test_bb15_percent_sign_does_not_corrupt_rest_of_line() -> None:
     entries, damage = decode_libqb(dump("percent"))
     assert [(each.priority, each.text) for each in entries[-4:]] == [
         (5, "every 1237 ms (75% of all)"),
@@ -60,7 +60,7 @@ def test_bb15_percent_sign_when_decoded_then_the_rest_of_the_line_is_right() -> 
     assert not damage
 
 
-def test_bb15_dump_without_marker_when_decoded_then_its_times_are_seconds() -> None:
+def test_bb15_legacy_dump_has_timestamps_in_seconds() -> None:
     with_marker = dump("plain")
     entries, _ = decode_libqb(with_marker)
     first = entries[0]
@@ -79,7 +79,7 @@ def test_bb15_dump_without_marker_when_decoded_then_its_times_are_seconds() -> N
     assert not damage
 
 
-def test_encoded_dump_when_decoded_then_the_same_entries() -> None:
+def test_entries_round_trip() -> None:
     entries = [
         Entry(1_795_274_611_703_000_001, 4, "main", 20, 7, "75% of %s is not a format"),
         Entry(1_795_274_611_704_000_002, 8, "ä", 2**32 - 1, 2**31, ""),
@@ -90,20 +90,20 @@ def test_encoded_dump_when_decoded_then_the_same_entries() -> None:
     assert decode_libqb(encode_libqb([]))[0] == []
 
 
-def test_encoded_text_when_longer_than_qb_blackbox_takes_then_cut() -> None:
+def test_text_is_truncated_to_qb_blackbox_limit() -> None:
     data = encode_libqb([Entry(0, 6, "f", 1, 1, "ä" * LIBQB_MESSAGE_BYTES_MAX)])
     ((entry,), _) = decode_libqb(data)
     assert entry.text == "ä" * ((LIBQB_MESSAGE_BYTES_MAX - 4) // 2)
 
 
-def test_bb14_dump_when_cut_anywhere_then_refused_or_told() -> None:
+def test_bb14_truncated_dump_is_rejected() -> None:
     data = dump("wrapped")
     for length in range(len(data)):
         with pytest.raises(WireError):
             decode_libqb(data[:length])
 
 
-def test_bb14_chunk_when_broken_then_the_others_are_shown_and_it_is_told() -> None:
+def test_bb14_corrupt_chunk_is_skipped_and_reported() -> None:
     data = bytearray(dump("plain"))
     second = data.index(MAGIC, RING_AT + 8)
     data[second] ^= 1
@@ -113,11 +113,11 @@ def test_bb14_chunk_when_broken_then_the_others_are_shown_and_it_is_told() -> No
     assert len(damage.words()) == 1
 
 
-def test_bb14_damage_when_everywhere_then_told_up_to_a_bound() -> None:
+def test_bb14_damage_report_is_bounded() -> None:
     data = bytearray(encode_libqb([Entry(0, 6, "f", 1, 1, "x")] * 500))
     for at in range(RING_AT, len(data) - 4, 4):
         if data[at : at + 4] == MAGIC:
-            data[at + 4 + 9 : at + 4 + 13] = b"\xff" * 4  # the length of the name
+            data[at + 4 + 9 : at + 4 + 13] = b"\xff" * 4  # function name length
     entries, damage = decode_libqb(bytes(data))
     assert not entries
     assert len(damage.words()) == BLACKBOX_DAMAGES_MAX + 1
@@ -126,8 +126,8 @@ def test_bb14_damage_when_everywhere_then_told_up_to_a_bound() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", MUTATIONS)
-def test_bb14_dump_when_mutated_then_nothing_but_wire_errors(count: int) -> None:
-    """Most mutations are below the header, where they reach the entries."""
+def test_bb14_mutated_dump_raises_only_wire_error(count: int) -> None:
+    """Most mutations skip the header, so that they reach the entry decoder."""
     dice = random.Random(14)
     whole = [shortened(dump(name), at) for name in ("plain", "percent") for at in (0, 3, 5)]
     survived = told = 0
@@ -165,11 +165,11 @@ def test_bb14_dump_when_mutated_then_nothing_but_wire_errors(count: int) -> None
         ("%s", "ä\0".encode(), "ä"),
     ],
 )
-def test_format_when_rendered_then_as_printf(template: str, raw: bytes, text: str) -> None:
+def test_render_matches_printf(template: str, raw: bytes, text: str) -> None:
     assert render(template, raw) == text
 
 
-def test_format_when_it_asks_for_gigabytes_then_bounded() -> None:
+def test_huge_field_width_is_clamped() -> None:
     raw = struct.pack("<i", 1)
     assert len(render("%2000000000d", raw)) == PRINTF_WIDTH_MAX
     assert len(render("%" + "9" * 5000 + "d", raw)) == PRINTF_WIDTH_MAX
@@ -177,6 +177,6 @@ def test_format_when_it_asks_for_gigabytes_then_bounded() -> None:
 
 
 @pytest.mark.parametrize(("template", "raw"), [("%d", b"123"), ("%s", b"endless"), ("%c%c", b"x")])
-def test_format_when_arguments_are_missing_then_wire_error(template: str, raw: bytes) -> None:
+def test_missing_arguments_raise_wire_error(template: str, raw: bytes) -> None:
     with pytest.raises(WireError):
         render(template, raw)

@@ -1,4 +1,4 @@
-"""Our ring and our dumps: requirements BB13 (whose it is) and BB14 (damage)."""
+"""Tests for the ring and dump formats: requirements BB13 (origin) and BB14 (damage)."""
 
 import random
 from zlib import crc32
@@ -58,31 +58,31 @@ def numbers(dump: Dump) -> list[int]:
     return [record.number for record in dump.records]
 
 
-def test_bb13_header_when_encoded_and_decoded_then_the_same() -> None:
+def test_bb13_header_round_trips() -> None:
     assert decode_header(encode_header(HEADER)) == HEADER
     assert read(b"").header == HEADER
 
 
 @in_one_test("at", range(76))
-def test_bb14_header_when_any_byte_is_changed_then_wire_error(at: int) -> None:
+def test_bb14_any_corrupt_header_byte_raises_wire_error(at: int) -> None:
     data = bytearray(encode_header(HEADER))
     data[at] ^= 0x40
     with pytest.raises(WireError):
         decode_header(bytes(data))
 
 
-def test_record_when_its_time_is_asked_then_by_the_clocks_at_the_dump() -> None:
+def test_record_time_uses_clock_offset_at_dump() -> None:
     dump = read(event_cell(0))
     assert dump.when_ns(dump.records[0]) == 10**18
 
 
-def test_records_when_decoded_then_the_same() -> None:
+def test_records_round_trip() -> None:
     record = BlackboxRecord(1, 7_000, 0, -1, 2**100, 4, "main", 12, 9, "text ä")
     first = BlackboxRecord(0, 1_000, 201, 1, 2)
     assert read(event_cell(0) + encode_record(1, 7_000, record)).records == [first, record]
 
 
-def test_record_when_its_texts_are_too_long_then_cut_and_within_the_largest() -> None:
+def test_oversized_name_and_text_are_truncated() -> None:
     record = BlackboxRecord(0, 0, 5, 0, 0, 4, "f" * 100, 1, 1, "ä" * BLACKBOX_TEXT_BYTES_MAX)
     data = encode_record(0, 0, record)
     assert len(data) == TEXT_CELLS_MAX * CELL_BYTES
@@ -91,7 +91,7 @@ def test_record_when_its_texts_are_too_long_then_cut_and_within_the_largest() ->
     assert back.text == "ä" * (BLACKBOX_TEXT_BYTES_MAX // 2)
 
 
-def test_ring_when_used_again_then_the_oldest_first() -> None:
+def test_wrapped_ring_is_decoded_oldest_first() -> None:
     cells = b"".join(event_cell(CELLS + place if place < 5 else place) for place in range(CELLS))
     dump = read(cells)
     assert numbers(dump) == list(range(5, CELLS + 5))
@@ -99,8 +99,8 @@ def test_ring_when_used_again_then_the_oldest_first() -> None:
 
 
 @pytest.mark.parametrize("stores", range(5))
-def test_mark_when_torn_after_any_store_then_left_out_and_no_damage(stores: int) -> None:
-    """The fields are stored one after the other, over zeros; the number comes last."""
+def test_torn_event_is_skipped_without_damage(stores: int) -> None:
+    """Fields are stored in order over a zeroed cell, with the trailing number last."""
     torn = event_cell(CELLS + 1)[: 8 * stores].ljust(CELL_BYTES, b"\0")
     cells = [event_cell(CELLS), torn, *map(event_cell, range(2, CELLS))]
     dump = read(b"".join(cells))
@@ -108,7 +108,7 @@ def test_mark_when_torn_after_any_store_then_left_out_and_no_damage(stores: int)
     assert not dump.damage
 
 
-def test_text_when_torn_then_left_out_and_no_damage() -> None:
+def test_torn_text_record_is_skipped_without_damage() -> None:
     data = encode_record(1, 0, BlackboxRecord(1, 0, 201, 0, 0, text="x" * 200))
     whole = read(event_cell(0) + data)
     assert numbers(whole) == [0, 1]
@@ -118,7 +118,7 @@ def test_text_when_torn_then_left_out_and_no_damage() -> None:
         assert not torn.damage
 
 
-def test_skip_when_the_end_of_the_ring_was_left_free_then_no_gap_is_told() -> None:
+def test_skip_cell_is_not_reported_as_gap() -> None:
     last = 2 * CELLS - 3
     skip = CELL_LAYOUT.pack(last, 0, 0, 0, 0, KIND_SKIP, 3, last)
     text = encode_record(2 * CELLS, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 100))
@@ -129,12 +129,12 @@ def test_skip_when_the_end_of_the_ring_was_left_free_then_no_gap_is_told() -> No
     assert not dump.damage
 
 
-def test_cell_when_it_lies_at_a_foreign_place_then_left_out() -> None:
+def test_misplaced_cell_is_ignored() -> None:
     assert numbers(read(event_cell(0) + event_cell(5))) == [0]
 
 
-def test_text_when_it_looks_like_a_cell_then_it_is_only_text() -> None:
-    """Wherever it lies in the text, and whatever number it claims."""
+def test_text_cannot_forge_a_cell() -> None:
+    """The forged cell is tried at every offset and with several sequence numbers."""
     for claimed in (*range(2, 12), CELLS + 3, 2**62):
         forged = CELL_LAYOUT.pack(claimed, 0, 2, 1, 100, KIND_EVENT, 1, claimed)
         for offset in range(CELL_BYTES):
@@ -143,23 +143,23 @@ def test_text_when_it_looks_like_a_cell_then_it_is_only_text() -> None:
             assert numbers(read(event_cell(0) + encode_record(1, 0, record))) == [0, 1]
 
 
-def test_bb14_cell_when_broken_then_the_gap_is_told_and_the_rest_is_shown() -> None:
+def test_bb14_corrupt_cell_is_reported_as_gap() -> None:
     cells = bytearray(b"".join(map(event_cell, range(10))))
     cells[4 * CELL_BYTES] ^= 1
     dump = read(bytes(cells))
     assert numbers(dump) == [0, 1, 2, 3, 5, 6, 7, 8, 9]
-    assert dump.damage.words() == ["1 cells are lost before record 5"]
+    assert dump.damage.words() == ["1 cells are missing before record 5"]
 
 
-def test_bb14_batch_when_its_file_was_damaged_then_the_other_batches_are_shown() -> None:
+def test_bb14_corrupt_block_does_not_affect_other_blocks() -> None:
     data = bytearray(encode_dump(ring(b"".join(map(event_cell, range(CELLS)))), DIED, 0, 0))
-    data[ABOUT_BYTES + RING_HEADER_BYTES + 17] ^= 1  # a number of a log event, in the first batch
+    data[ABOUT_BYTES + RING_HEADER_BYTES + 17] ^= 1  # an event field in the first block
     dump = decode_dump(bytes(data))
     assert numbers(dump) == list(range(BLOCK_BYTES // CELL_BYTES, CELLS))
     assert dump.damage.words() == [f"block 0 of {BLOCKS} is damaged"]
 
 
-def test_bb14_dump_when_cut_anywhere_then_refused_or_told() -> None:
+def test_bb14_truncated_dump_is_rejected_or_reported() -> None:
     data = encode_dump(ring(b"".join(map(event_cell, range(CELLS)))), DIED, 0, 0)
     for length in range(0, len(data), 7):
         try:
@@ -172,10 +172,10 @@ def test_bb14_dump_when_cut_anywhere_then_refused_or_told() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", MUTATIONS)
-def test_bb14_dump_when_mutated_then_nothing_but_wire_errors_and_never_unnoticed(
+def test_bb14_every_mutation_is_detected(
     count: int,
 ) -> None:
-    """Whatever is changed is refused or told."""
+    """A changed byte outside the padding raises WireError or is reported as damage."""
     dice = random.Random(14)
     text = encode_record(CELLS - 40, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 100))
     data = encode_dump(ring(b"".join(map(event_cell, range(CELLS - 40))) + text), DIED, 0, 0)
@@ -193,8 +193,8 @@ def test_bb14_dump_when_mutated_then_nothing_but_wire_errors_and_never_unnoticed
         changed[at] = data[at]
 
 
-def test_bb14_cells_when_nonsense_has_right_checksums_then_no_exception() -> None:
-    """What a broken process leaves in its memory gets a right checksum from the crash dumper."""
+def test_bb14_garbage_cells_with_valid_checksums_do_not_raise() -> None:
+    """The crash dumper checksums whatever the crashed process left in memory."""
     dice = random.Random(15)
     whole = b"".join(map(event_cell, range(60))) + encode_record(
         60, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 300)
@@ -209,7 +209,7 @@ def test_bb14_cells_when_nonsense_has_right_checksums_then_no_exception() -> Non
         assert all(0 <= number < 2**64 for number in numbers(dump))
 
 
-def test_kinds_are_never_zero() -> None:
+def test_cell_kinds_are_nonzero() -> None:
     assert 0 not in {KIND_EVENT, KIND_TEXT, KIND_SKIP}
 
 
@@ -232,9 +232,7 @@ Stack (most recent call first):
         ("Something new", ""),
     ],
 )
-def test_bb8_last_words_when_a_fatal_signal_left_them_then_lines_and_its_name(
-    text: str, signal: str
-) -> None:
+def test_bb8_fault_report_yields_lines_and_signal_name(text: str, signal: str) -> None:
     dump = read(b"".join(map(event_cell, range(CELLS))), WORDS % text.encode())
     assert dump.signal == signal
     assert dump.last_words == [
@@ -246,23 +244,23 @@ def test_bb8_last_words_when_a_fatal_signal_left_them_then_lines_and_its_name(
     assert not dump.damage
 
 
-def test_last_words_when_there_are_none_then_no_signal() -> None:
+def test_empty_fault_report_has_no_signal() -> None:
     dump = read(event_cell(0))
     assert (dump.last_words, dump.signal) == ([], "")
 
 
-def test_last_words_when_they_look_like_cells_then_they_are_only_words() -> None:
+def test_fault_report_cannot_forge_a_cell() -> None:
     forged = CELL_LAYOUT.pack(CELLS, 0, 2, 1, 100, KIND_EVENT, 1, CELLS)
     dump = read(b"".join(map(event_cell, range(CELLS))), forged)
     assert numbers(dump) == list(range(CELLS))
 
 
-def test_last_words_when_they_are_forged_then_as_many_lines_as_are_believed_in() -> None:
+def test_fault_report_line_count_is_bounded() -> None:
     dump = read(event_cell(0), b"\xff\x1b\n" * (BLACKBOX_LAST_WORDS_BYTES // 3))
     assert dump.last_words == ["\ufffd\x1b"] * BLACKBOX_LAST_LINES_MAX
 
 
-def test_bb14_last_words_when_their_batch_was_damaged_then_none_and_told() -> None:
+def test_bb14_corrupt_fault_report_block_is_reported() -> None:
     data = bytearray(encode_dump(ring(event_cell(0), b"." * BLACKBOX_LAST_WORDS_BYTES), DIED, 0, 0))
     data[ABOUT_BYTES + RING_HEADER_BYTES + (BLOCKS - 1) * BLOCK_BYTES] ^= 1
     dump = decode_dump(bytes(data))
@@ -271,9 +269,9 @@ def test_bb14_last_words_when_their_batch_was_damaged_then_none_and_told() -> No
     assert sum(map(len, dump.last_words)) < BLACKBOX_LAST_WORDS_BYTES
 
 
-def test_header_when_its_space_for_last_words_is_foreign_then_wire_error() -> None:
+def test_unsupported_fault_report_size_raises_wire_error() -> None:
     body = bytearray(encode_header(HEADER))
     body[20:24] = b"\0" * 4
     body[72:76] = crc32(body[:72]).to_bytes(4, "little")
-    with pytest.raises(WireError, match="last words of 0 bytes"):
+    with pytest.raises(WireError, match="fault report size 0"):
         decode_header(bytes(body))

@@ -1,4 +1,4 @@
-"""Changes while the log is in use: rotation, other settings, other files. No line is lost."""
+"""Tests that rotation and reconfiguration of a running log lose no lines."""
 
 import shutil
 import threading
@@ -29,7 +29,7 @@ def write(log, *texts, level=Level.NOTICE, subsystem="MAIN") -> None:
 # -- rotation --------------------------------------------------------------------------------------
 
 
-def test_reopen_when_the_file_was_moved_then_the_new_one_is_there_before_any_line(make, tmp_path):
+def test_reopen_creates_new_file_immediately(make, tmp_path):
     log = make()
     write(log, 1)
     assert log.flush(SECONDS_MAX)
@@ -40,9 +40,7 @@ def test_reopen_when_the_file_was_moved_then_the_new_one_is_there_before_any_lin
     assert (numbers(log.lines(tmp_path / "log.1")), numbers(log.lines())) == ([1], [2])
 
 
-def test_file_when_moved_and_nobody_says_so_then_lines_go_into_a_new_one_all_the_same(
-    make, tmp_path
-):
+def test_rotation_is_detected_without_reopen(make, tmp_path):
     log = make()
     write(log, 1)
     assert log.flush(SECONDS_MAX)
@@ -51,7 +49,7 @@ def test_file_when_moved_and_nobody_says_so_then_lines_go_into_a_new_one_all_the
     assert numbers(log.lines()) == [2]
 
 
-def test_reopen_when_lines_come_all_the_time_then_each_is_in_exactly_one_file(make, tmp_path):
+def test_repeated_rotation_writes_each_line_exactly_once(make, tmp_path):
     log = make()
     files = [log.path]
     for number in range(2_000):
@@ -65,7 +63,7 @@ def test_reopen_when_lines_come_all_the_time_then_each_is_in_exactly_one_file(ma
     assert sorted(numbers(found)) == list(range(2_000))
 
 
-def test_file_when_cut_short_in_place_then_lines_begin_at_its_start(make):
+def test_truncated_file_is_written_from_the_start(make):
     log = make()
     write(log, 1)
     assert numbers(log.lines()) == [1]
@@ -76,9 +74,7 @@ def test_file_when_cut_short_in_place_then_lines_begin_at_its_start(make):
     assert b"\0" not in log.path.read_bytes()
 
 
-def test_reopen_when_the_file_cannot_be_opened_then_the_old_one_goes_on_and_says_so_each_time(
-    make, tmp_path
-):
+def test_failed_reopen_keeps_old_file_and_warns_each_time(make, tmp_path):
     (tmp_path / "d" / "e").mkdir(parents=True)
     log = make(logfile=str(tmp_path / "d" / "e" / "log"))
     write(log, "first")
@@ -94,7 +90,7 @@ def test_reopen_when_the_file_cannot_be_opened_then_the_old_one_goes_on_and_says
     assert all(
         line.endswith(
             f"Log target {log.path} cannot be opened: No such file or directory; "
-            "the file before stays in use"
+            "still writing to the previous file"
         )
         for line in said
     )
@@ -103,12 +99,10 @@ def test_reopen_when_the_file_cannot_be_opened_then_the_old_one_goes_on_and_says
     assert [line[-5:] for line in log.lines()] == ["third"]
 
 
-# -- other settings --------------------------------------------------------------------------------
+# -- reconfiguration -------------------------------------------------------------------------------
 
 
-def test_configure_when_the_file_is_another_then_every_line_is_in_one_of_them_in_order(
-    make, tmp_path
-):
+def test_switching_files_preserves_all_lines_in_order(make, tmp_path):
     log = make()
     write(log, *range(500))
     log.configure(to_file(tmp_path / "other"))
@@ -117,9 +111,7 @@ def test_configure_when_the_file_is_another_then_every_line_is_in_one_of_them_in
     assert numbers(log.lines(tmp_path / "other")) == list(range(500, 1000))
 
 
-def test_configure_when_the_other_file_cannot_be_opened_then_the_old_one_goes_on_and_says_so(
-    make, tmp_path
-):
+def test_unusable_new_file_keeps_old_file_and_warns(make, tmp_path):
     log = make()
     write(log, "one")
     log.configure(to_file("/no/such/directory/log"))
@@ -127,15 +119,13 @@ def test_configure_when_the_other_file_cannot_be_opened_then_the_old_one_goes_on
     write(log, "two")
     one, said, two = log.lines()
     assert one.endswith("one") and two.endswith("two")
-    assert "/no/such/directory/log cannot be opened: No such file or directory; the file" in said
+    assert "/no/such/directory/log cannot be opened: No such file or directory; still" in said
     log.configure(to_file(log.path))
     write(log, "three")
     assert log.lines()[-1].endswith("three")
 
 
-def test_configure_when_a_first_file_cannot_be_opened_then_the_others_say_so_and_it_comes_later(
-    make, tmp_path, receiver
-):
+def test_unusable_first_file_is_reported_and_opened_later(make, tmp_path, receiver):
     log = make(to_logfile=False, to_syslog=True)
     path = tmp_path / "later" / "below" / "log"
     log.configure(to_file(path, to_syslog=True))
@@ -145,11 +135,11 @@ def test_configure_when_a_first_file_cannot_be_opened_then_the_others_say_so_and
     path.parent.mkdir(parents=True)
     write(log, "kept")
     gap, kept = log.lines(path)
-    assert "Lines missing here: 2" in gap  # the complaint about the file is one of them
+    assert "Lost 2 log lines" in gap  # includes the warning about the file itself
     assert kept.endswith("kept")
 
 
-def test_configure_when_levels_change_then_marks_and_sentences_follow_at_once(make):
+def test_level_change_takes_effect_immediately(make):
     log = make()
     log.on_log(Log(LogEvent.STATE_ENTERED, text="silent"))
     log.configure(to_file(log.path, debug="on"))
@@ -161,7 +151,7 @@ def test_configure_when_levels_change_then_marks_and_sentences_follow_at_once(ma
     assert [line.split()[-1] for line in log.lines()] == ["told", "error"]
 
 
-def test_configure_when_levels_change_then_who_asks_which_marks_are_told_need_not_ask_anew(make):
+def test_enabled_events_are_updated_in_place(make):
     log = make()
     told = log.told
     assert LogEvent.STATE_ENTERED not in told and LogEvent.TOKEN_LOST in told
@@ -173,7 +163,7 @@ def test_configure_when_levels_change_then_who_asks_which_marks_are_told_need_no
     assert not told
 
 
-def test_configure_when_the_form_changes_then_lines_before_it_keep_theirs(make):
+def test_format_change_applies_only_to_later_lines(make):
     log = make(timestamp="off")
     write(log, "one")
     log.configure(to_file(log.path, format="json"))
@@ -182,9 +172,7 @@ def test_configure_when_the_form_changes_then_lines_before_it_keep_theirs(make):
     assert first.endswith("[MAIN  ] one") and second.startswith('{"time": ')
 
 
-def test_configure_when_a_subsystem_goes_its_own_way_and_comes_back_then_lines_follow(
-    make, tmp_path
-):
+def test_subsystem_file_can_be_added_and_removed(make, tmp_path):
     own = SubsystemLogging(False, False, True, str(tmp_path / "own"), subsystem="TOTEM")
     log = make()
     write(log, 1, subsystem="TOTEM")
@@ -196,9 +184,7 @@ def test_configure_when_a_subsystem_goes_its_own_way_and_comes_back_then_lines_f
     assert numbers(log.lines()) == [1, 3]
 
 
-def test_configure_when_targets_go_and_come_then_only_those_that_are_wanted_get_lines(
-    make, receiver, capfd
-):
+def test_only_configured_targets_receive_lines(make, receiver, capfd):
     log = make(to_stderr=True)
     write(log, 1)
     log.configure(to_file(log.path, to_syslog=True, syslog_facility="local0"))
@@ -211,9 +197,7 @@ def test_configure_when_targets_go_and_come_then_only_those_that_are_wanted_get_
     assert numbers(capfd.readouterr().err.splitlines()) == [1, 3]
 
 
-def test_configure_when_a_file_gives_way_to_standard_error_then_no_file_takes_its_place(
-    make, tmp_path, monkeypatch, capfd
-):
+def test_switching_to_stderr_creates_no_stray_file(make, tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     log = make()
     write(log, 1)
@@ -225,7 +209,7 @@ def test_configure_when_a_file_gives_way_to_standard_error_then_no_file_takes_it
 
 
 @pytest.mark.parametrize("times", [50])
-def test_configure_when_done_again_and_again_then_nothing_piles_up(make, tmp_path, times):
+def test_repeated_reconfiguration_leaks_no_threads_or_lines(make, tmp_path, times):
     log = make()
     for number in range(times):
         write(log, number)

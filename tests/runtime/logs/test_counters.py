@@ -1,11 +1,11 @@
-"""Counters of log events."""
+"""Tests for the log event counters."""
 
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._runtime.logs.counters import Counters
 
 
-def test_counters_count_by_mark_and_show_only_what_happened():
+def test_snapshot_lists_only_events_that_occurred():
     counters = Counters()
     for _ in range(3):
         counters.count(Log(LogEvent.TOKEN_LOST))

@@ -1,4 +1,4 @@
-"""The crash dumper: BB7 and BB8 (the dump after a death), BB11 (no delay), and its life."""
+"""Tests for the crash dumper: BB7 and BB8 (dump after a crash), BB11 and its life cycle."""
 
 import mmap
 import os
@@ -67,7 +67,7 @@ def answers(dumper: CrashDumper) -> list[DumpMade | DumpFailed]:
 
 
 def await_end(pid: int) -> None:
-    """Until a process that is not ours has ended."""
+    """Wait for a process that is not our child to exit."""
     try:
         watch = pidfd_open(pid)
     except ProcessLookupError:
@@ -79,7 +79,7 @@ def await_end(pid: int) -> None:
 
 
 class Dying:
-    """The process of dying_daemon.py."""
+    """A running dying_daemon.py process."""
 
     def __init__(self, directory: Path, counter: Path) -> None:
         counter.write_bytes(bytes(8))
@@ -126,9 +126,7 @@ def dying_daemon_path() -> str:
 
 
 @pytest.mark.parametrize("name", FATAL)
-def test_bb7_bb8_daemon_when_killed_then_the_dump_ends_with_the_last_record(
-    name: str, tmp_path: Path
-) -> None:
+def test_bb7_bb8_crash_dump_holds_last_record_and_cause(name: str, tmp_path: Path) -> None:
     directory = tmp_path / "state"
     directory.mkdir()
     dying = Dying(directory, tmp_path / "counter")
@@ -136,7 +134,7 @@ def test_bb7_bb8_daemon_when_killed_then_the_dump_ends_with_the_last_record(
     await_end(dying.dumper)
     (path,) = directory.glob("*.dump")
     dump = decode_dump(path.read_bytes())
-    # The record is made before the counter is: between the two, it may be one ahead.
+    # The counter is updated after the record is written, so it may lag by one.
     assert dump.records[-1].b in {dying.recorded, dying.recorded + 1}
     numbers = [record.b for record in dump.records]
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
@@ -147,9 +145,7 @@ def test_bb7_bb8_daemon_when_killed_then_the_dump_ends_with_the_last_record(
 
 
 @pytest.mark.parametrize("name", CAUGHT)
-def test_bb8_daemon_when_a_fatal_signal_kills_it_then_the_dump_ends_with_the_fatal_record(
-    name: str, tmp_path: Path
-) -> None:
+def test_bb8_merged(name: str, tmp_path: Path) -> None:
     dying = Dying(tmp_path, tmp_path / "counter")
     dying.kill(signal.Signals[name])
     await_end(dying.dumper)
@@ -164,7 +160,7 @@ def test_bb8_daemon_when_a_fatal_signal_kills_it_then_the_dump_ends_with_the_fat
     assert last[0].when_ns >= dump.when_ns(dump.records[-1])
 
 
-def test_bb8_daemon_when_it_is_killed_outright_then_the_dump_says_that_it_said_nothing(
+def test_bb8_merged_sigkill(
     tmp_path: Path,
 ) -> None:
     dying = Dying(tmp_path, tmp_path / "counter")
@@ -180,10 +176,10 @@ def test_bb8_daemon_when_it_is_killed_outright_then_the_dump_says_that_it_said_n
     assert last.when_ns == dump.realtime_ns
 
 
-def test_bb8_daemon_when_a_second_fatal_signal_meets_the_first_then_one_whole_dump(
+def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
     tmp_path: Path,
 ) -> None:
-    """Both wait while it is stopped, so the kernel starts both handlers before either has run."""
+    """Both signals are pending while the process is stopped, so their handlers are nested."""
     dying = Dying(tmp_path, tmp_path / "counter")
     dying.await_records()
     dying.process.send_signal(signal.SIGSTOP)
@@ -200,7 +196,7 @@ def test_bb8_daemon_when_a_second_fatal_signal_meets_the_first_then_one_whole_du
     assert dump.records
 
 
-def test_dumper_when_the_daemon_ends_well_then_no_dump_and_no_zombie(
+def test_clean_shutdown_leaves_no_dump_or_zombie(
     tmp_path: Path, recorder: Blackbox, heard: list[Log]
 ) -> None:
     dumper = CrashDumper(tmp_path, announce=heard.append)
@@ -215,7 +211,7 @@ def test_dumper_when_the_daemon_ends_well_then_no_dump_and_no_zombie(
     dumper.finish()
 
 
-def test_bb11_dump_when_asked_for_then_made_by_the_dumper_and_told(
+def test_bb11_requested_dump_is_written_by_dumper(
     tmp_path: Path, recorder: Blackbox, dumper: CrashDumper
 ) -> None:
     for number in range(100):
@@ -230,9 +226,7 @@ def test_bb11_dump_when_asked_for_then_made_by_the_dumper_and_told(
     assert not dump.damage
 
 
-def test_dump_when_made_then_a_file_for_libqb_s_tools_follows_with_the_same_entries(
-    recorder: Blackbox, dumper: CrashDumper
-) -> None:
+def test_libqb_copy_has_the_same_entries(recorder: Blackbox, dumper: CrashDumper) -> None:
     for number in range(500):
         recorder.record(201, 1, number, "text" if number % 10 == 0 else "")
     assert dumper.request()
@@ -247,9 +241,7 @@ def test_dump_when_made_then_a_file_for_libqb_s_tools_follows_with_the_same_entr
     assert entries == format_records(decode_dump(path.read_bytes()))
 
 
-def test_dumper_when_it_ends_while_it_writes_for_libqb_then_no_process_is_left(
-    recorder: Blackbox, dumper: CrashDumper
-) -> None:
+def test_finish_kills_running_conversion(recorder: Blackbox, dumper: CrashDumper) -> None:
     for number in range(50_000):
         recorder.on_log(201, 1, number)
     assert dumper.request()
@@ -267,7 +259,7 @@ def test_dumper_when_it_ends_while_it_writes_for_libqb_then_no_process_is_left(
         os.close(renderer)
 
 
-def test_bb11_dump_when_made_while_much_is_recorded_then_nothing_half_and_no_hole(
+def test_bb11_dump_under_load_has_no_torn_records_or_gaps(
     recorder: Blackbox, dumper: CrashDumper
 ) -> None:
     number = 0
@@ -285,9 +277,7 @@ def test_bb11_dump_when_made_while_much_is_recorded_then_nothing_half_and_no_hol
     assert {record.a for record in dump.records} == {7}
 
 
-def test_bb10_dumps_when_asked_for_too_often_then_refused(
-    tmp_path: Path, recorder: Blackbox
-) -> None:
+def test_bb10_dump_requests_are_rate_limited(tmp_path: Path, recorder: Blackbox) -> None:
     clock = Clock()
     dumper = CrashDumper(tmp_path, clock=clock)
     assert not dumper.request()
@@ -300,7 +290,7 @@ def test_bb10_dumps_when_asked_for_too_often_then_refused(
     assert len(list(tmp_path.iterdir())) == 2
 
 
-def test_dump_when_its_directory_is_gone_then_told(tmp_path: Path, recorder: Blackbox) -> None:
+def test_missing_directory_fails_the_request(tmp_path: Path, recorder: Blackbox) -> None:
     directory = tmp_path / "state"
     directory.mkdir()
     dumper = CrashDumper(directory)
@@ -311,13 +301,13 @@ def test_dump_when_its_directory_is_gone_then_told(tmp_path: Path, recorder: Bla
     dumper.finish()
 
 
-def test_bb19_dumper_when_killed_then_announced_and_another_may_follow(
+def test_bb19_killed_dumper_is_reported_and_can_be_restarted(
     recorder: Blackbox, dumper: CrashDumper, heard: list[Log]
 ) -> None:
     pid = dumper.pid
     os.kill(pid, signal.SIGKILL)
     assert answers(dumper) == []
-    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has ended")]
+    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited")]
     with pytest.raises(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
     assert not dumper.request()
@@ -326,7 +316,7 @@ def test_bb19_dumper_when_killed_then_announced_and_another_may_follow(
     assert isinstance(answers(dumper)[0], DumpMade)
 
 
-def test_bb19_dumper_when_it_cannot_be_started_then_announced(
+def test_bb19_start_failure_is_reported(
     tmp_path: Path, recorder: Blackbox, heard: list[Log]
 ) -> None:
     dumper = CrashDumper(tmp_path / "absent", announce=heard.append)
@@ -334,15 +324,13 @@ def test_bb19_dumper_when_it_cannot_be_started_then_announced(
     assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 2, 0, "No such file or directory")]
 
 
-def test_bb19_dumper_when_the_recorder_is_closed_then_announced(
-    tmp_path: Path, heard: list[Log]
-) -> None:
+def test_bb19_start_with_closed_recorder_is_reported(tmp_path: Path, heard: list[Log]) -> None:
     dumper = CrashDumper(tmp_path, announce=heard.append)
     assert not dumper.start(Blackbox(3))
-    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "there is no recorder to keep")]
+    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the blackbox recorder is not open")]
 
 
-def test_dumper_when_told_to_end_by_a_terminal_or_politely_then_it_stays(
+def test_dumper_ignores_terminal_and_termination_signals(
     dumper: CrashDumper, recorder: Blackbox
 ) -> None:
     assert os.getsid(dumper.pid) == os.getpgid(dumper.pid) == dumper.pid
@@ -352,13 +340,13 @@ def test_dumper_when_told_to_end_by_a_terminal_or_politely_then_it_stays(
     assert isinstance(answers(dumper)[0], DumpMade)
 
 
-def test_dumper_when_it_runs_then_it_holds_its_own_descriptors_and_no_environment(
+def test_dumper_inherits_no_extra_descriptors_or_environment(
     tmp_path: Path, dumper: CrashDumper
 ) -> None:
     inherited = os.dup(1)
     os.set_inheritable(inherited, True)
     assert dumper.request()
-    answers(dumper)  # it is certainly up now
+    answers(dumper)  # the response proves that start-up has finished
     held = Path(f"/proc/{dumper.pid}/fd")
     targets = {int(each.name): os.readlink(each) for each in held.iterdir()}
     os.close(inherited)
@@ -373,9 +361,7 @@ def test_dumper_when_it_runs_then_it_holds_its_own_descriptors_and_no_environmen
     assert Path(f"/proc/{dumper.pid}/comm").read_text() == "unisono-dumper\n"
 
 
-def test_bb9_child_when_forked_then_the_dumper_is_its_parent_s_alone(
-    tmp_path: Path, dumper: CrashDumper
-) -> None:
+def test_bb9_forked_child_cannot_control_parent_dumper(tmp_path: Path, dumper: CrashDumper) -> None:
     child = os.fork()
     if child == 0:
         dumper.finish()
@@ -385,10 +371,10 @@ def test_bb9_child_when_forked_then_the_dumper_is_its_parent_s_alone(
     assert isinstance(answers(dumper)[0], DumpMade)
 
 
-def test_dumper_when_its_daemon_has_a_child_that_goes_on_then_it_dumps_all_the_same(
+def test_crash_is_detected_despite_surviving_child(
     tmp_path: Path,
 ) -> None:
-    """What a child keeps open of its parent does not hide the parent's death."""
+    """The child keeps the control socket open, so the dumper cannot rely on EOF."""
     told, tell = os.pipe()
     wait, go = os.pipe()
     daemon = os.fork()
@@ -414,7 +400,7 @@ def test_dumper_when_its_daemon_has_a_child_that_goes_on_then_it_dumps_all_the_s
             os.close(descriptor)
 
 
-def test_bb11_ring_when_it_changes_while_it_is_read_then_what_changed_is_left_out(
+def test_bb11_cells_that_change_during_read_are_zeroed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     header, cell = b"h" * RING_HEADER_BYTES, bytes(range(CELL_BYTES))
@@ -427,5 +413,5 @@ def test_bb11_ring_when_it_changes_while_it_is_read_then_what_changed_is_left_ou
     assert steady == header + cell * 3 + bytes(CELL_BYTES) + cell * 4
 
 
-def test_dying_daemon_is_as_busy_as_it_says() -> None:
+def test_busy_merged() -> None:
     assert dying_daemon.BURST / dying_daemon.BURST_SECONDS == 50_000

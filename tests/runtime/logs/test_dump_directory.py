@@ -1,4 +1,4 @@
-"""The directory of dumps: requirements BB4 (foreign names), BB10 (bounds) and BB12 (mode)."""
+"""Tests for the dump directory: requirements BB4 (unrelated files), BB10 (limits), BB12 (mode)."""
 
 import errno
 import os
@@ -26,7 +26,7 @@ def directory(tmp_path: Path) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("how", ["nameless", "named", "without proc"])
-def test_bb12_dump_when_written_then_whole_and_for_its_owner_alone(
+def test_bb12_dump_is_complete_and_readable_only_by_owner(
     tmp_path: Path, directory: int, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if how == "named":
@@ -46,7 +46,7 @@ def test_bb12_dump_when_written_then_whole_and_for_its_owner_alone(
 
 
 @pytest.mark.long
-def test_bb10_dumps_when_many_then_the_newest_few_stay(tmp_path: Path, directory: int) -> None:
+def test_bb10_only_newest_dumps_are_kept(tmp_path: Path, directory: int) -> None:
     names = []
     for _ in range(100):
         names.append(write_dump(directory, b"dump"))
@@ -55,7 +55,7 @@ def test_bb10_dumps_when_many_then_the_newest_few_stay(tmp_path: Path, directory
 
 
 @pytest.mark.parametrize("space", [400, 50])
-def test_bb10_dump_when_the_disk_is_full_then_the_oldest_makes_space_but_not_all_in_vain(
+def test_bb10_full_disk_removes_only_as_many_dumps_as_needed(
     directory: int, monkeypatch: pytest.MonkeyPatch, space: int
 ) -> None:
     names = [write_dump(directory, b"x" * 100) for _ in range(4)]
@@ -75,14 +75,14 @@ def test_bb10_dump_when_the_disk_is_full_then_the_oldest_makes_space_but_not_all
     assert [name for name, _ in list_dumps(directory)] == names[1:]
 
 
-def test_bb10_dumps_when_large_then_their_bytes_are_bounded(directory: int) -> None:
+def test_bb10_total_dump_size_is_bounded(directory: int) -> None:
     names = [write_dump(directory, b"x" * 100) for _ in range(5)]
     assert prune_dumps(directory, names[-1], bytes_max=250) == [names[2], names[1], names[0]]
     assert prune_dumps(directory, names[-1], bytes_max=10) == [names[3]]
     assert list_dumps(directory) == [(names[-1], 100)]
 
 
-def test_bb10_dumps_when_there_is_a_file_for_libqb_too_then_both_count_and_go_together(
+def test_bb10_libqb_copy_is_counted_and_pruned_with_its_dump(
     tmp_path: Path, directory: int
 ) -> None:
     names = [write_dump(directory, b"x" * 100) for _ in range(3)]
@@ -97,7 +97,7 @@ def test_bb10_dumps_when_there_is_a_file_for_libqb_too_then_both_count_and_go_to
     assert left == {names[2]: 0o600, beside[2]: 0o600}
 
 
-def test_dump_when_the_clock_was_set_back_then_the_new_one_stays(directory: int) -> None:
+def test_newest_dump_survives_clock_going_backwards(directory: int) -> None:
     newest = write_dump(directory, b"x")
     later = "blackbox-29990101T000000.000000Z-0123456789abcdef.dump"
     os.close(os.open(later, os.O_CREAT | os.O_WRONLY, dir_fd=directory))
@@ -105,9 +105,7 @@ def test_dump_when_the_clock_was_set_back_then_the_new_one_stays(directory: int)
     assert list_dumps(directory) == [(newest, 1)]
 
 
-def test_bb4_foreign_files_when_in_the_directory_then_untouched(
-    tmp_path: Path, directory: int
-) -> None:
+def test_bb4_unrelated_files_are_not_touched(tmp_path: Path, directory: int) -> None:
     target = tmp_path / "target"
     target.write_text("precious")
     old_style = ["fdata", "qb-corosync-1-blackbox-header", "fdata-2026-11-21T15:00:00-1"]

@@ -1,4 +1,4 @@
-"""Formats: Corosync's lines byte for byte, syslog, JSON, and texts that are no mere texts."""
+"""Tests for log formats: Corosync's lines byte for byte, syslog, JSON and hostile text."""
 
 import json
 import os
@@ -38,7 +38,7 @@ TIME_2026 = 1_795_000_000.25
 
 
 def record(seconds: float, level: Level, subsystem: str, text: str, **more: object) -> LogRecord:
-    """As the log makes it."""
+    """Build a record like those that `DaemonLog` creates."""
     millis = float(int(seconds % 1 * 1000))
     values = {"created": seconds, "msecs": millis, "levelno": level, "name": subsystem, "msg": text}
     return makeLogRecord({**values, "process": os.getpid(), **more})
@@ -53,7 +53,7 @@ def cases() -> list[tuple[str, str]]:
 
 
 @in_one_test("name, line", cases())
-def test_line_when_corosync_wrote_it_then_ours_is_the_same(name: str, line: str) -> None:
+def test_lines_match_corosync_output(name: str, line: str) -> None:
     options = (VECTORS / f"{name}.txt").read_text().partition("----\n")[0]
     settings = read(conf(more=f"logging {{\n{options}}}")).settings.logging
     found = CAPTURED.fullmatch(line)
@@ -81,7 +81,7 @@ def test_line_when_corosync_wrote_it_then_ours_is_the_same(name: str, line: str)
     assert render.format(told) == expected
 
 
-def test_vectors_cover_every_option_of_a_line() -> None:
+def test_vectors_cover_all_format_options() -> None:
     assert {name for name, _ in cases()} >= {
         "default", "fileline", "fileline-function", "function", "logfile", "ts-off", "ts-on",
     }  # fmt: skip
@@ -90,13 +90,13 @@ def test_vectors_cover_every_option_of_a_line() -> None:
 # -- syslog ----------------------------------------------------------------------------------------
 
 
-def test_syslog_when_a_line_is_made_then_it_names_the_process_and_has_no_time() -> None:
+def test_syslog_line_has_pid_and_no_timestamp() -> None:
     render = format_of_syslog(LoggingSettings(), "unisonod")
     line = render.format(record(0, Level.ERROR, "TOTEM", "text"))
     assert line == f"unisonod[{os.getpid()}]:   [TOTEM ] text"
 
 
-def test_syslog_when_places_are_shown_then_also_here() -> None:
+def test_syslog_line_includes_source_location() -> None:
     render = format_of_syslog(LoggingSettings(fileline=True, timestamp="on"), "unisonod")
     line = render.format(record(0, Level.INFO, "MAIN", "text", filename="main.py", lineno=7))
     assert line.endswith("]:   [MAIN  ] main.py:7 text")
@@ -105,7 +105,7 @@ def test_syslog_when_places_are_shown_then_also_here() -> None:
 # -- JSON ------------------------------------------------------------------------------------------
 
 
-def test_json_when_a_mark_is_told_then_its_name_and_numbers_are_fields() -> None:
+def test_json_includes_event_name_and_fields() -> None:
     entry = Log(LogEvent.CLIENT_REFUSED, 13, 4, "uid 1000")
     told = record(TIME_2026, Level.WARNING, "MAIN", "Denied: uid 1000", entry=entry)
     settings = LoggingSettings(format="json")
@@ -121,7 +121,7 @@ def test_json_when_a_mark_is_told_then_its_name_and_numbers_are_fields() -> None
         }  # fmt: skip
 
 
-def test_json_when_it_is_a_sentence_then_there_is_no_mark_and_a_place_on_demand() -> None:
+def test_json_message_has_null_event_and_source_location() -> None:
     settings = LoggingSettings(format="json", fileline=True)
     place = {"filename": "main.py", "funcName": "main", "lineno": 7}
     told = record(TIME_2026, Level.INFO, "MAIN", "x", **place)
@@ -130,13 +130,13 @@ def test_json_when_it_is_a_sentence_then_there_is_no_mark_and_a_place_on_demand(
     assert (fields["file"], fields["function"], fields["line"]) == ("main.py", "main", 7)
 
 
-# -- texts from outside ----------------------------------------------------------------------------
+# -- untrusted text --------------------------------------------------------------------------------
 
 HOSTILE = 'evil\nNov 21 fake\r\x1b[2J\x9b2J\x7f\0\u2028\u202e\ud800 "quoted\\" ü'
 
 
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_text_when_hostile_then_it_stays_one_printable_line(form: str) -> None:
+def test_control_characters_are_replaced(form: str) -> None:
     settings = LoggingSettings(format=form, timestamp="off")
     line = format_of_stream(settings, 1).format(record(0, Level.ERROR, "MAIN", HOSTILE))
     assert line.encode().decode().isprintable()
@@ -148,7 +148,7 @@ def test_text_when_hostile_then_it_stays_one_printable_line(form: str) -> None:
 
 
 @given(st.text(st.characters()))
-def test_text_when_anything_then_every_form_is_one_line(text: str) -> None:
+def test_any_text_formats_as_one_line(text: str) -> None:
     told = record(0, Level.ERROR, "MAIN", text)
     for settings in (LoggingSettings(), LoggingSettings(format="json")):
         for render in (format_of_stream(settings, 1), format_of_file(settings, 1, "unisonod")):

@@ -1,4 +1,4 @@
-"""The log: which lines are written, how often, and what they say."""
+"""Tests for log filtering, rate limiting and line content."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
 LEVELS = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace"]
 
 
-def test_line_on_standard_error_has_corosyncs_form(capfd):
+def test_stderr_line_has_corosync_format(capfd):
     log = DaemonLog(LoggingSettings(to_syslog=False))
     log.write(Level.NOTICE, "TOTEM", "A new membership (1.c) was formed. Members joined: 2 3")
     log.close()
@@ -31,7 +31,7 @@ def test_line_on_standard_error_has_corosyncs_form(capfd):
 @pytest.mark.parametrize(
     ("timestamp", "expected"), [("off", ""), ("on", r"\w{3} \d\d [\d:]{8} ")], ids=["off", "on"]
 )
-def test_line_in_a_file_names_process_and_host(make, timestamp, expected):
+def test_file_line_includes_pid_and_host(make, timestamp, expected):
     log = make(timestamp=timestamp)
     log.write(Level.WARNING, "QUORUM", "text")
     assert re.fullmatch(
@@ -41,7 +41,7 @@ def test_line_in_a_file_names_process_and_host(make, timestamp, expected):
     )
 
 
-def test_mark_when_it_comes_too_often_is_told_a_few_times_then_counted(make, clock):
+def test_frequent_event_is_rate_limited(make, clock):
     log = make()
     for _ in range(100):
         log.on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text="192.0.2.9"))
@@ -51,12 +51,12 @@ def test_mark_when_it_comes_too_often_is_told_a_few_times_then_counted(make, clo
     log.on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text="x" * 2 * LOG_TEXT_CHARACTERS_MAX))
     suppressed = 100 - LOG_LINES_PER_EVENT
     counted, last = log.lines()[-2:]
-    assert counted.endswith(f"{suppressed} more lines like the next one were not logged")
+    assert counted.endswith(f"Suppressed {suppressed} messages similar to the next one")
     assert last.endswith("xxx")
 
 
-def test_mark_when_it_is_about_another_link_or_setting_then_each_is_told(make, clock):
-    """The line about the one link that is still down must not be among those that are counted."""
+def test_rate_limit_is_per_link_or_setting(make, clock):
+    """Lines about other links must not suppress the one about a link that is still down."""
     log = make()
     for event in (LogEvent.LINK_DOWN, LogEvent.LINK_UP):
         for _ in range(LOG_LINES_PER_EVENT + 1):
@@ -74,8 +74,8 @@ def test_mark_when_it_is_about_another_link_or_setting_then_each_is_told(make, c
     assert log.lines()[-1].endswith("another")
 
 
-def test_mark_when_the_last_ones_are_suppressed_then_the_very_last_is_told_soon(make, clock):
-    """A log whose last line about the membership is of one long past would lie."""
+def test_last_suppressed_event_is_logged_when_window_ends(make, clock):
+    """Otherwise the last membership line in the log could be out of date."""
     log = make()
     timers = []
     log.later = lambda seconds, what: timers.append((seconds, what))
@@ -83,28 +83,28 @@ def test_mark_when_the_last_ones_are_suppressed_then_the_very_last_is_told_soon(
         log.on_log(Log(LogEvent.MEMBERS_AGREED, text=f"Members[{size}]"))
     [(seconds, settle)] = timers
     assert seconds == LOG_WINDOW_SECONDS
-    settle()  # too early: nothing happens
+    settle()  # too early, so it has no effect
     assert len(log.lines()) == LOG_LINES_PER_EVENT
     clock.now += seconds
     settle()
-    assert log.lines()[-2].endswith("[QUORUM] 2 more lines like the next one were not logged")
+    assert log.lines()[-2].endswith("[QUORUM] Suppressed 2 messages similar to the next one")
     assert log.lines()[-1].endswith(f"[QUORUM] Members[{LOG_LINES_PER_EVENT + 3}]")
     settle()
     assert len(log.lines()) == LOG_LINES_PER_EVENT + 2
 
 
-def test_mark_when_suppressed_and_never_seen_again_is_told_at_the_end(make):
+def test_last_suppressed_event_is_logged_on_close(make):
     log = make()
     for _ in range(LOG_LINES_PER_EVENT + 7):
         log.on_log(Log(LogEvent.INVALID_DIGEST, text="from 192.0.2.9"))
     log.close()
     counted, last = log.path.read_text().splitlines()[-2:]
     assert last.endswith("from 192.0.2.9")
-    assert counted.endswith("6 more lines like the next one were not logged")
+    assert counted.endswith("Suppressed 6 messages similar to the next one")
 
 
 @pytest.mark.parametrize(("debug", "lines"), [("off", 0), ("on", 1), ("trace", 1)])
-def test_debug_lines_are_written_only_when_asked_for(make, debug, lines):
+def test_debug_lines_require_debug_setting(make, debug, lines):
     log = make(debug=debug)
     log.on_log(Log(LogEvent.STATE_ENTERED, text="gather"))
     assert [line.endswith("debug   [TOTEM ] Entering gather") for line in log.lines()] == (
@@ -113,14 +113,14 @@ def test_debug_lines_are_written_only_when_asked_for(make, debug, lines):
 
 
 @pytest.mark.parametrize("least", LEVELS)
-def test_priority_when_set_then_lower_levels_are_left_out(make, least):
+def test_priority_filters_lower_levels(make, least):
     log = make(logfile_priority=least, timestamp="off")
     for level in LEVELS:
         log.write(Level[level.upper()], "MAIN", level)
     assert [line.split()[-1] for line in log.lines()] == LEVELS[: LEVELS.index(least) + 1]
 
 
-def test_standard_error_when_logfile_priority_is_set_then_it_follows(make, capfd):
+def test_stderr_follows_logfile_priority(make, capfd):
     log = make(to_stderr=True, to_logfile=False, logfile_priority="error")
     log.write(Level.WARNING, "MAIN", "left out")
     log.write(Level.ERROR, "MAIN", "told")
@@ -128,7 +128,7 @@ def test_standard_error_when_logfile_priority_is_set_then_it_follows(make, capfd
     assert [line.endswith("told") for line in capfd.readouterr().err.splitlines()] == [True]
 
 
-def test_debug_when_on_then_it_goes_before_both_priorities(make, receiver):
+def test_debug_overrides_both_priorities(make, receiver):
     log = make(debug="on", logfile_priority="crit", syslog_priority="crit", to_syslog=True)
     log.write(Level.DEBUG, "MAIN", "text")
     log.write(Level.TRACE, "MAIN", "not this")
@@ -136,7 +136,7 @@ def test_debug_when_on_then_it_goes_before_both_priorities(make, receiver):
     assert receiver.read().endswith("text")
 
 
-def test_subsystem_when_it_debugs_then_only_its_debug_lines_are_written(make, tmp_path):
+def test_subsystem_debug_affects_only_that_subsystem(make, tmp_path):
     own = SubsystemLogging(False, False, True, str(tmp_path / "log"), debug="on", subsystem="CPG")
     log = make(subsystems=(own,))
     for subsystem in ("CPG", "TOTEM"):
@@ -145,13 +145,11 @@ def test_subsystem_when_it_debugs_then_only_its_debug_lines_are_written(make, tm
     log.on_log(Log(LogEvent.STATE_ENTERED, text="gather"))
     assert [line.partition("debug   ")[2] for line in log.lines()] == [
         "[CPG   ] text",
-        "[CPG   ] Process of node 5 that is gone removed",
+        "[CPG   ] Removed stale group member on node 5",
     ]
 
 
-def test_subsystem_when_it_has_a_file_of_its_own_then_its_lines_are_there_and_not_elsewhere(
-    make, tmp_path
-):
+def test_subsystem_can_log_to_its_own_file(make, tmp_path):
     own = SubsystemLogging(False, False, True, str(tmp_path / "own"), subsystem="TOTEM")
     log = make(subsystems=(own,))
     log.write(Level.NOTICE, "TOTEM", "one")
@@ -160,14 +158,14 @@ def test_subsystem_when_it_has_a_file_of_its_own_then_its_lines_are_there_and_no
     assert [line[-3:] for line in log.lines()] == ["two"]
 
 
-def test_subsystem_when_its_targets_are_off_then_it_is_silent(make):
+def test_subsystem_without_targets_is_silent(make):
     log = make(subsystems=(SubsystemLogging(False, False, subsystem="TOTEM"),))
     log.write(Level.EMERG, "TOTEM", "text")
     log.on_log(Log(LogEvent.TOKEN_LOST))
     assert log.lines() == []
 
 
-def test_fileline_when_on_then_a_sentence_shows_who_wrote_it(make):
+def test_fileline_shows_caller_location(make):
     log = make(fileline=True, function_name=True)
 
     def wrapper():
@@ -181,7 +179,7 @@ def test_fileline_when_on_then_a_sentence_shows_who_wrote_it(make):
         assert re.search(rf"\[MAIN  \] test_logs\.py:{name}:\d+ ", line)
 
 
-def test_fileline_when_on_then_a_mark_shows_its_name_and_number(make):
+def test_fileline_shows_event_name_and_number(make):
     log = make(fileline=True, function_name=True)
     log.on_log(Log(LogEvent.TOKEN_LOST))
     assert (
@@ -190,7 +188,7 @@ def test_fileline_when_on_then_a_mark_shows_its_name_and_number(make):
     )
 
 
-def test_failure_is_told_with_where_it_came_from(make):
+def test_exception_is_logged_with_traceback(make):
     log = make()
     try:
         raise OSError("broken\nline")
@@ -201,7 +199,7 @@ def test_failure_is_told_with_where_it_came_from(make):
     assert "test_logs.py:" in second
 
 
-def test_every_line_can_be_written(make):
+def test_every_message_template_can_be_formatted(make):
     log = make(debug="trace")
     for number, event in enumerate(LOG_MESSAGES, 1):
         log.on_log(Log(event, 12, 34, "words"))

@@ -1,4 +1,4 @@
-"""Queues: they are bounded, gaps are told in their place, threads come and go."""
+"""Tests for target queues: size limits, gap reports and the life cycle of writer threads."""
 
 import logging
 import threading
@@ -14,7 +14,7 @@ from unisono._runtime.logs.targets import Target, ToTarget
 
 
 class Stuck(logging.Handler):
-    """Hangs until it is let go, and may refuse lines."""
+    """A handler that blocks until released, and that fails while `error_text` is set."""
 
     def __init__(self, hanging=True):
         super().__init__()
@@ -34,7 +34,7 @@ class Stuck(logging.Handler):
 
 
 class Writer:
-    """A target whose lines are the bare texts."""
+    """A target that writes unformatted messages and collects its error reports."""
 
     def __init__(self, handler):
         self.told = []
@@ -62,10 +62,10 @@ def write_to():
 
 
 def gap(count):
-    return f"Lines missing here: {count} that came too fast or could not be written"
+    return f"Lost {count} log lines here: the queue was full or a write failed"
 
 
-def test_put_when_the_target_hangs_then_it_never_waits_and_the_gap_is_told_where_it_is(write_to):
+def test_hung_target_drops_lines_without_blocking(write_to):
     target = Stuck()
     writer = write_to(target)
     writer.put("first")
@@ -81,7 +81,7 @@ def test_put_when_the_target_hangs_then_it_never_waits_and_the_gap_is_told_where
     assert target.lines == ["first", *kept, gap(300), "last"]
 
 
-def test_gap_when_lines_follow_at_once_then_it_is_told_between_them(write_to):
+def test_gap_is_reported_before_the_following_line(write_to):
     target = Stuck()
     writer = write_to(target)
     writer.put("first")
@@ -96,7 +96,7 @@ def test_gap_when_lines_follow_at_once_then_it_is_told_between_them(write_to):
     assert target.lines[-2:] == [gap(7), "last"]
 
 
-def test_gap_when_the_log_ends_then_it_is_told_last(write_to):
+def test_trailing_gap_is_reported_on_shutdown(write_to):
     target = Stuck()
     writer = write_to(target)
     writer.put("first")
@@ -109,7 +109,7 @@ def test_gap_when_the_log_ends_then_it_is_told_last(write_to):
     assert target.lines[-1] == gap(7)
 
 
-def test_write_when_it_failed_for_a_while_then_the_count_stands_where_the_lines_are_missing(
+def test_write_failures_are_reported_as_a_gap(
     write_to,
 ):
     target = Stuck(hanging=False)
@@ -125,10 +125,10 @@ def test_write_when_it_failed_for_a_while_then_the_count_stands_where_the_lines_
     writer.drain()
     assert target.lines == ["before", gap(32), "after"]
     assert writer.target.lost_lines == 32
-    assert writer.told == ["Log target stuck loses lines: x"]
+    assert writer.told == ["Log target stuck is losing lines: x"]
 
 
-def test_order_when_too_many_wait_then_it_is_left_out(write_to):
+def test_commands_beyond_queue_limit_are_dropped(write_to):
     target = Stuck()
     writer = write_to(target)
     writer.put("first")
@@ -141,7 +141,7 @@ def test_order_when_too_many_wait_then_it_is_left_out(write_to):
     assert done == list(range(LOG_QUEUE_LINES_MAX + LOG_ORDERS_MAX))
 
 
-def test_threads_when_the_log_is_closed_then_they_have_ended(make):
+def test_close_stops_writer_threads(make):
     before = threading.active_count()
     log = make(to_stderr=True)
     log.write(Level.NOTICE, "MAIN", "text")
@@ -150,7 +150,7 @@ def test_threads_when_the_log_is_closed_then_they_have_ended(make):
     assert threading.active_count() == before
 
 
-def test_thread_when_it_cannot_start_then_lines_wait_for_the_next_attempt(make, monkeypatch):
+def test_failed_thread_start_is_retried_on_next_line(make, monkeypatch):
     with monkeypatch.context() as context:
         context.setattr(threading.Thread, "start", _refuse)
         log = make()
@@ -163,7 +163,7 @@ def _refuse(_thread):
     raise RuntimeError("can't start new thread")
 
 
-def test_log_when_it_has_no_target_then_it_takes_everything_in_silence(capfd):
+def test_log_without_targets_discards_everything(capfd):
     log = DaemonLog(SILENT)
     log.write(Level.EMERG, "MAIN", "text")
     assert log.flush()

@@ -1,4 +1,4 @@
-"""Targets that fail: full disks and pipes, a syslog that is absent, restarted or does not read."""
+"""Tests for failing targets: full disks and pipes, and an absent, restarted or stalled syslog."""
 
 import errno
 import fcntl
@@ -22,27 +22,27 @@ from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.logs.targets import LineStream
 
 RING_SECONDS_MAX = 20.0
-"""What thousands of lines may cost who logs them, on a slow machine; who waits does so for ever."""
-MISSING = re.compile(r"Lines missing here: (\d+)")
+"""Generous time limit for logging thousands of lines. A blocked logger would hang forever."""
+MISSING = re.compile(r"Lost (\d+) log lines")
 
 
 # -- files -----------------------------------------------------------------------------------------
 
 
-def test_disk_when_full_then_nothing_is_raised_and_the_other_targets_say_so(make, receiver):
+def test_full_disk_is_reported_to_other_targets(make, receiver):
     log = make(logfile="/dev/full", to_syslog=True)
     for _ in range(50):
         log.write(Level.NOTICE, "MAIN", "text")
     told = [receiver.read() for _ in range(51)]
     assert log.flush(SECONDS_MAX)
-    assert log.lost_lines()["/dev/full"] == 51  # with the one about itself
+    assert log.lost_lines()["/dev/full"] == 51  # includes the warning about itself
     [trouble] = [line for line in told if not line.endswith("[MAIN  ] text")]
-    assert trouble.endswith("Log target /dev/full loses lines: No space left on device")
+    assert trouble.endswith("Log target /dev/full is losing lines: No space left on device")
 
 
 @pytest.fixture
 def small_files() -> Iterator[None]:
-    """No file grows beyond 100 bytes."""
+    """Limit files to 100 bytes for the duration of the block."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     before = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, hard))
@@ -51,9 +51,7 @@ def small_files() -> Iterator[None]:
     signal.signal(signal.SIGXFSZ, before)
 
 
-def test_file_when_a_line_is_torn_then_the_next_one_begins_on_a_line_of_its_own(
-    tmp_path, small_files
-):
+def test_line_after_partial_write_starts_on_new_line(tmp_path, small_files):
     descriptor = os.open(tmp_path / "log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     stream = LineStream(descriptor)
     stream.write("a" * 59 + "\n")
@@ -69,15 +67,13 @@ def test_file_when_a_line_is_torn_then_the_next_one_begins_on_a_line_of_its_own(
 
 
 @pytest.mark.parametrize("path", ["/no/such/directory/log", "/tmp"])
-def test_file_when_it_cannot_be_opened_at_start_then_the_log_says_so(path):
+def test_unusable_log_file_raises_at_startup(path):
     with pytest.raises(OSError) as caught:
         DaemonLog(LoggingSettings(to_syslog=False, to_logfile=True, logfile=path))
     assert caught.value.filename == path
 
 
-def test_file_when_the_disk_is_full_at_start_then_the_daemon_starts_and_writes_once_it_can(
-    make, receiver, monkeypatch
-):
+def test_full_disk_does_not_prevent_startup(make, receiver, monkeypatch):
     real = os.open
 
     def refuse(path, *rest, **more):
@@ -98,13 +94,13 @@ def test_file_when_the_disk_is_full_at_start_then_the_daemon_starts_and_writes_o
     assert written.endswith("written")
 
 
-def test_file_when_a_pipe_without_reader_then_opening_it_does_not_wait(tmp_path):
+def test_opening_fifo_without_reader_does_not_block(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(OSError):
         DaemonLog(LoggingSettings(to_logfile=True, logfile=str(tmp_path / "pipe")))
 
 
-def test_file_when_made_then_others_cannot_read_it(make):
+def test_log_file_is_not_world_readable(make):
     log = make()
     before = os.umask(0)
     try:
@@ -122,9 +118,9 @@ def test_file_when_made_then_others_cannot_read_it(make):
 
 @contextmanager
 def full_pipe() -> Iterator[int]:
-    """Standard error is a pipe that nobody reads; the reading end, which the test may replace.
+    """Redirect standard error to a full pipe, and yield its read end.
 
-    No fixture: pytest puts its own descriptor back between setting up and the test.
+    This cannot be a fixture, because pytest restores its own descriptor between set-up and test.
     """
     saved = os.dup(2)
     read_end, write_end = os.pipe()
@@ -143,7 +139,7 @@ def full_pipe() -> Iterator[int]:
 
 
 @pytest.mark.long
-def test_standard_error_when_nobody_reads_it_then_neither_the_ring_nor_the_file_waits(
+def test_stalled_stderr_blocks_neither_caller_nor_file(
     make,
 ):
     log = make(to_stderr=True)
@@ -160,7 +156,7 @@ def test_standard_error_when_nobody_reads_it_then_neither_the_ring_nor_the_file_
     assert len(log.path.read_text().splitlines()) == LOG_QUEUE_LINES_MAX
 
 
-def test_standard_error_when_its_reader_is_gone_then_the_log_goes_on(make):
+def test_logging_continues_after_stderr_breaks(make):
     log = make(to_stderr=True)
     with full_pipe() as read_end, open(os.devnull) as null:
         os.dup2(null.fileno(), read_end)
@@ -168,10 +164,10 @@ def test_standard_error_when_its_reader_is_gone_then_the_log_goes_on(make):
         assert log.flush(SECONDS_MAX)
     trouble, text = sorted(log.lines(), key=lambda line: line.endswith("text"))
     assert text.endswith("text")
-    assert trouble.endswith("Log target standard error loses lines: Broken pipe")
+    assert trouble.endswith("Log target standard error is losing lines: Broken pipe")
 
 
-def test_standard_error_when_the_log_is_closed_then_it_is_still_open(make):
+def test_close_leaves_stderr_open(make):
     log = make(to_stderr=True)
     log.write(Level.NOTICE, "MAIN", "text")
     log.close()
@@ -181,14 +177,14 @@ def test_standard_error_when_the_log_is_closed_then_it_is_still_open(make):
 # -- syslog ----------------------------------------------------------------------------------------
 
 
-def test_syslog_when_absent_then_it_is_left_out_without_a_word(make):
+def test_absent_syslog_is_ignored_silently(make):
     log = make(to_syslog=True)
     log.write(Level.ERROR, "MAIN", "still here")
     assert [line.endswith("still here") for line in log.lines()] == [True]
     assert log.lost_lines()["syslog"] == 1
 
 
-def test_syslog_when_restarted_then_it_gets_lines_again_and_how_many_it_missed(make, receiver):
+def test_restarted_syslog_receives_lost_line_count(make, receiver):
     log = make(to_syslog=True)
     log.write(Level.NOTICE, "TOTEM", "first")
     assert receiver.read().endswith("first")
@@ -201,9 +197,7 @@ def test_syslog_when_restarted_then_it_gets_lines_again_and_how_many_it_missed(m
     assert receiver.read().endswith("again")
 
 
-def test_syslog_when_it_does_not_read_then_the_ring_does_not_wait_and_all_lines_are_accounted_for(
-    make, receiver
-):
+def test_stalled_syslog_does_not_block_and_losses_are_counted(make, receiver):
     total = 3 * LOG_QUEUE_LINES_MAX
     log = make(to_syslog=True, to_logfile=False)
     start = time.monotonic()
@@ -216,12 +210,12 @@ def test_syslog_when_it_does_not_read_then_the_ring_does_not_wait_and_all_lines_
         found = MISSING.search(line)
         missing += int(found[1]) if found else 0
         received += not found
-    assert missing >= total - LOG_QUEUE_LINES_MAX - 1000  # the receiver's own queue holds some
+    assert missing >= total - LOG_QUEUE_LINES_MAX - 1000  # the socket buffer holds some
     assert received + missing == total
 
 
 @pytest.mark.long
-def test_syslog_when_it_does_not_read_then_closing_does_not_wait_for_it(make, receiver):
+def test_close_does_not_wait_for_stalled_syslog(make, receiver):
     log = make(to_syslog=True, to_logfile=False)
     for number in range(LOG_QUEUE_LINES_MAX):
         log.write(Level.NOTICE, "TOTEM", f"line {number}")
@@ -233,7 +227,7 @@ def test_syslog_when_it_does_not_read_then_closing_does_not_wait_for_it(make, re
         assert time.monotonic() - start < SECONDS_MAX, "waits for each line that nobody reads"
 
 
-def test_syslog_when_told_then_priority_facility_and_ident_are_there(make, receiver):
+def test_syslog_line_has_priority_facility_and_ident(make, receiver):
     log = make(to_syslog=True, debug="on", syslog_facility="local1")
     log.write(Level.NOTICE, "TOTEM", "text")
     log.write(Level.DEBUG, "TOTEM", "text")
@@ -241,7 +235,7 @@ def test_syslog_when_told_then_priority_facility_and_ident_are_there(make, recei
     assert receiver.read().startswith("<142>")
 
 
-def test_path_of_syslog_when_not_given_then_it_is_the_hosts() -> None:
+def test_default_syslog_socket_is_dev_log() -> None:
     from unisono._runtime.logs.daemon_log import SYSLOG_SOCKET
 
     assert Path("/dev/log") == Path(SYSLOG_SOCKET)

@@ -153,7 +153,7 @@ def _end(pid: int) -> None:
 
 @pytest.mark.parametrize("allowed", [1, 2])
 def test_start_when_a_fork_is_refused_then_status_4_and_told(allowed: int) -> None:
-    line = "unisonod: cannot go into the background: Resource temporarily unavailable"
+    line = "unisonod: cannot fork into the background: Resource temporarily unavailable"
     assert inside(no_forks, allowed, pids=PIDS_MIN) == [4, [line], []]
 
 

@@ -69,7 +69,7 @@ def refused_as_instance(how: str) -> list[list[object]]:
     return refused(how, is_default=False)
 
 
-REMEDY_SPACE = "No space left on device; make space on its file system"
+REMEDY_SPACE = "No space left on device; free up space on its file system"
 REMEDY_WRITABLE = "Read-only file system; make its file system writable"
 
 
@@ -202,7 +202,7 @@ def full_store() -> list[object]:
 
 def test_ring_store_when_there_is_no_space_then_only_the_first_sequence_needs_some() -> None:
     text, kept, names, stored = inside(full_store)
-    assert "No space left on device; make space" in text
+    assert "No space left on device; free up space" in text
     assert (kept, names, stored) == (0, ["filler"], 44)
 
 

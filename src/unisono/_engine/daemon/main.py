@@ -124,7 +124,7 @@ def _report_test(loaded: Loaded, file: str, instance: Instance) -> int:
         print(f"{warning} (warning)", file=sys.stderr)
     if errors := find_startup_errors(loaded.settings, instance, Path(file)):
         raise Refused("\nunisonod: ".join(errors))
-    print(f"{file}: good\ntransport {_describe(loaded.settings.transport)}")
+    print(f"{file}: configuration is valid\ntransport {_describe(loaded.settings.transport)}")
     return 0
 
 

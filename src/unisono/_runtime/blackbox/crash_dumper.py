@@ -1,9 +1,10 @@
-"""The crash dumper as the daemon sees it: started early, asked for dumps, told when all ends well.
+"""The daemon's interface to its crash dumper process.
 
-Interface:   with crash_dumper_process.py over a socket that keeps messages apart.
-Corosync:    the crash handler and the dump request of corosync exec/main.c, exec/logsys.c.
-Invariants:  one crash dumper to a daemon; one that is gone is told once and leaves no zombie. No
-             call waits but `start` (for the process to exist) and `finish`.
+The daemon starts one dumper early on, requests dumps from it and notifies it of a clean shutdown,
+all over a SOCK_SEQPACKET socket (see crash_dumper_process.py). If the dumper dies, that is logged
+once and the process is reaped. Only `start` and `finish` wait for the process.
+
+This replaces the crash handler and dump request in Corosync's exec/main.c and exec/logsys.c.
 """
 
 import os
@@ -32,30 +33,30 @@ from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.limits import BLACKBOX_REQUEST_SECONDS_MIN
 
 PATIENCE_SECONDS: Final = 2.0
-"""How long `finish` waits: the crash dumper may be writing a dump that was asked for."""
+"""How long `finish` waits for the dumper, which may still be writing a requested dump."""
 
 
 @event
 class DumpMade:
-    """A dump that was asked for is there."""
+    """A requested dump has been written to `path`."""
 
     path: Path
 
 
 @event
 class DumpRendered:
-    """Beside the last dump is a file for libqb's tools now, unless it was too large for them."""
+    """The last dump has been converted to libqb's format, unless it was too large."""
 
 
 @event
 class DumpFailed:
-    """A dump that was asked for could not be written."""
+    """A requested dump could not be written."""
 
     reason: str
 
 
 class CrashDumper:
-    """The process that holds the recorder's memory and outlives this one by one dump."""
+    """A helper process that shares the blackbox memory and dumps it if the daemon dies."""
 
     __slots__ = (
         "__weakref__", "_announce", "_clock", "_directory", "_orders", "_pid", "_requested",
@@ -68,7 +69,7 @@ class CrashDumper:
         announce: Callable[[Log], None] = lambda _marked: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Dumps go into `directory`; `announce` hears of failures, and may log and count."""
+        """Prepare to write dumps to `directory`. Failures are reported to `report`."""
         self._directory = directory
         self._announce = announce
         self._clock = clock
@@ -77,11 +78,13 @@ class CrashDumper:
         self._requested = -float(BLACKBOX_REQUEST_SECONDS_MIN)
 
     def start(self, recorder: Blackbox) -> bool:
-        """Start the process for an open recorder; False, and announced, when that fails."""
+        """Start the dumper for an open recorder. On failure, report it and return False."""
         if self._orders is not None:
             return True
         if recorder.descriptor < 0:
-            self._announce(Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "there is no recorder to keep"))
+            self._announce(
+                Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the blackbox recorder is not open")
+            )
             return False
         try:
             self._spawn(recorder.descriptor)
@@ -117,28 +120,34 @@ class CrashDumper:
 
     @property
     def descriptor(self) -> int:
-        """Readable when `receive` has something to tell; -1 without a crash dumper."""
+        """A descriptor that is readable when `receive` has results, or -1 if not running."""
         return -1 if self._orders is None else self._orders.fileno()
 
     @property
     def pid(self) -> int:
-        """The crash dumper's process; 0 without one."""
+        """The dumper's process ID, or 0 if it is not running."""
         return self._pid if self._orders is not None else 0
 
     def request(self) -> bool:
-        """Ask for a dump; the answer comes through `receive`. False: too soon, or no dumper."""
+        """Request a dump, whose result arrives through `receive`.
+
+        Return False if the previous request was too recent or the dumper is unavailable.
+        """
         now = self._clock()
         if self._orders is None or now - self._requested < BLACKBOX_REQUEST_SECONDS_MIN:
             return False
         try:
             self._orders.send(ORDER_DUMP)
-        except OSError:  # gone, or so far behind that it has not read the requests before
+        except OSError:  # the dumper is dead, or its socket buffer is full
             return False
         self._requested = now
         return True
 
     def receive(self) -> list[DumpMade | DumpRendered | DumpFailed]:
-        """What the crash dumper has answered; its own end is announced, and `start` may follow."""
+        """Return the dumper's pending responses without blocking.
+
+        If the dumper has exited, that is reported, and `start` may be called again.
+        """
         answers: list[DumpMade | DumpRendered | DumpFailed] = []
         while self._orders is not None:
             try:
@@ -155,13 +164,15 @@ class CrashDumper:
                 answers.append(DumpFailed(message.removeprefix(ANSWER_FAILED)))
             else:
                 self._bury()
-                self._announce(Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has ended"))
+                self._announce(
+                    Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited")
+                )
         return answers
 
     def finish(self) -> None:
-        """All ends well: the crash dumper ends without a dump."""
+        """Tell the dumper to exit without writing a dump, and wait for it."""
         if self._orders is not None:
-            with suppress(OSError):  # it is gone already, or will be killed when patience ends
+            with suppress(OSError):  # it has exited already, or will be killed on timeout
                 self._orders.send(ORDER_END)
             self._bury()
 
@@ -170,7 +181,7 @@ class CrashDumper:
         self.close()
 
     def close(self) -> None:
-        """In a forked child: the crash dumper is the parent's."""
+        """Close the control socket without stopping the dumper."""
         orders, self._orders = self._orders, None
         if orders is not None:
             orders.close()

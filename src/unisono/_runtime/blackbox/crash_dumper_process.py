@@ -1,11 +1,12 @@
-"""The crash dumper's own process: waits for the daemon's end or word, and writes dumps.
+"""The crash dumper process, which writes a dump on request or when the daemon dies.
 
-Interface:   orders over a socket (`end`, `dump`), answers (`made NAME`, then `rendered NAME`, or
-             `failed REASON`); a pidfd.
-Corosync:    corosync exec/main.c, corosync_segv_handler, which writes from within the crash.
-Invariants:  the daemon's end without the order `end` leaves a dump; nothing else keeps it alive.
-             What libqb's tools read is written after the dump, and never in the place of it.
-Must not:    any descriptor but these: null device, the ring, the socket, the pidfd, the directory.
+It receives the commands `end` and `dump` over a socket. It responds to `dump` with `made NAME` and
+then `rendered NAME`, or with `failed REASON`. It watches the daemon through a pidfd, and writes a
+dump and exits if the daemon exits without sending `end`. Corosync instead writes its dump from
+inside the crashing process (corosync_segv_handler in exec/main.c).
+
+The libqb version of a dump is written after the native one and never replaces it. The process holds
+only the null device, the ring buffer, the socket, the pidfd and the dump directory open.
 """
 
 import os
@@ -35,7 +36,7 @@ ORDER_DUMP: Final = b"dump"
 ANSWER_MADE: Final = "made "
 ANSWER_FAILED: Final = "failed "
 ANSWER_RENDERED: Final = "rendered "
-"""The file for libqb's tools is there as well, if it can be."""
+"""Sent once the conversion to libqb's format has finished or was skipped."""
 MESSAGE_BYTES_MAX: Final = 512
 READINGS_MAX: Final = 5
 NICE: Final = 10
@@ -43,23 +44,23 @@ NAME: Final = b"unisono-dumper"
 
 
 def main() -> None:
-    """Serve until the daemon has ended; the descriptors are in their places already."""
+    """Serve requests until the daemon exits. The parent has already set up descriptors 3 to 6."""
     os.closerange(_FIRST_FOREIGN, os.sysconf("SC_OPEN_MAX"))
     _step_back()
     ring_bytes = os.fstat(RING).st_size
     os.set_blocking(SOCKET, False)
     renderer = Renderer()
     has_died = _serve(ring_bytes, renderer)
-    death = _clocks()  # first: this is as near to the moment as one can come from outside
+    death = _clocks()  # read first, to be as close as possible to the time of death
     renderer.stop()
     if has_died:
-        with suppress(OSError):  # nobody is left to be told
+        with suppress(OSError):  # the daemon is dead, so the error cannot be reported
             name, dump = _write(DIED, _read(ring_bytes), death)
             render(name, dump)
 
 
 def _step_back() -> None:
-    """The dump may take its time: the daemons of this host do not wait for it."""
+    """Leave the working directory, drop to a low priority and set the process name."""
     with suppress(OSError):
         os.chdir("/")
     with suppress(OSError):
@@ -73,13 +74,13 @@ def _step_back() -> None:
 
 
 class Renderer:
-    """Writes for libqb in a process of its own, one at a time: the dumper goes on listening."""
+    """A converter to libqb's format that forks, so that the dumper stays responsive."""
 
     def __init__(self) -> None:
         self._pid = 0
 
     def start(self, name: str, dump: bytes) -> None:
-        """Begin with this dump; what is under way is given up."""
+        """Start converting a dump, aborting any conversion in progress."""
         self.stop()
         with suppress(OSError):
             self._pid = os.fork()
@@ -91,15 +92,15 @@ class Renderer:
                 os._exit(0)
 
     def stop(self) -> None:
-        """No process is left when this returns."""
+        """Kill and reap the conversion process, if there is one."""
         if self._pid:
-            os.kill(self._pid, signal.SIGKILL)  # ours until it is waited for
+            os.kill(self._pid, signal.SIGKILL)  # the PID cannot be reused until it is reaped
             os.waitpid(self._pid, 0)
             self._pid = 0
 
 
 def render(name: str, dump: bytes) -> None:
-    """Write the entries of this dump beside it, as libqb's tools read them, if that can be done."""
+    """Write a libqb version next to the dump. Oversized dumps and errors are ignored."""
     if len(dump) > BLACKBOX_FOR_LIBQB_BYTES_MAX:
         return
     try:
@@ -108,18 +109,18 @@ def render(name: str, dump: bytes) -> None:
         from unisono._runtime.blackbox.wire.libqb import encode_libqb
 
         write_for_libqb(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
-    except Exception:  # noqa: BLE001  the dump is there, and nobody is there to be told
+    except Exception:  # noqa: BLE001  best effort; the native dump already exists
         return
 
 
 def _serve(ring_bytes: int, renderer: Renderer) -> bool:
-    """Carry out orders until the daemon is gone; whether it went without a word."""
+    """Execute commands until the daemon exits. Return True if it exited without sending `end`."""
     poll = select.poll()
     poll.register(DAEMON, select.POLLIN)
     poll.register(SOCKET, select.POLLIN)
     while True:
         ready = dict(poll.poll())
-        # Orders first: `end` may have been the last thing that the daemon did.
+        # Check for commands first, since the daemon may have sent `end` just before exiting.
         order = _order()
         if order == ORDER_END:
             return False
@@ -127,7 +128,7 @@ def _serve(ring_bytes: int, renderer: Renderer) -> bool:
             _answer(ring_bytes, renderer)
         elif DAEMON in ready:
             return True
-        elif order == b"":  # closed, but the daemon lives: only its end matters now
+        elif order == b"":  # the socket is closed but the daemon is alive: wait for its exit
             poll.unregister(SOCKET)
             poll.poll()
             return True
@@ -182,11 +183,11 @@ def _read(ring_bytes: int) -> bytes:
 
 
 def _read_steady(ring_bytes: int) -> bytes:
-    """Read twice while the daemon writes: a cell that changed may have been read half.
+    """Return a consistent snapshot of the ring buffer while the daemon is writing to it.
 
-    A cell is written once in a round, so what was half there at first is whole the second time,
-    and differs. When much has changed, we were kept waiting for long: the daemon may have gone
-    round while we read, and we begin again.
+    The buffer is read twice, and cells that differ are zeroed. A cell is written once per lap, so
+    one that was torn in the first read is complete in the second. If many cells differ, the daemon
+    may have lapped the reader, so the read is retried.
     """
     few = (ring_bytes - RING_HEADER_BYTES) // CELL_BYTES // 4
     steady = bytearray()
@@ -198,7 +199,7 @@ def _read_steady(ring_bytes: int) -> bytes:
 
 
 def _clear_changed(first: bytearray, second: bytes) -> int:
-    """Put zeros where a cell of `first` is another in `second`; how many these are."""
+    """Zero the cells of `first` that differ in `second`, and return their number."""
     if first == second:
         return 0
     changed = 0

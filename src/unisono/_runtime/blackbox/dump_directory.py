@@ -1,11 +1,9 @@
-"""The directory of dumps: each is written whole under a new name, and the oldest make space.
+"""Atomic creation and pruning of dump files.
 
-A dump has a second file beside it with the same entries for libqb's tools; both go together.
-
-Interface:   open(2) O_TMPFILE, link(2) through /proc/self/fd, fsync(2).
-Corosync:    libqb lib/log_blackbox.c; corosync's fdata files.
-Invariants:  nobody but the owner reads a dump; no name is ever opened for writing twice; a file
-             that is not ours is not touched.
+Each dump is written under a new name, using O_TMPFILE and link(2) where possible, and is readable
+only by its owner. It may have a companion file in libqb's format, which takes the place of
+Corosync's fdata files (libqb's lib/log_blackbox.c) and is removed together with the dump. Unrelated
+files in the directory are never touched.
 """
 
 import errno
@@ -29,9 +27,13 @@ _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 def write_dump(directory: int, data: bytes) -> str:
-    """Put `data` into the directory that is open as `directory`; the new file's name. OSError.
+    """Write a new dump into the open `directory` and return its file name.
 
-    On a full file system the oldest dumps go first, as many as are as large as the new one.
+    If the file system is full, the oldest dumps are removed until the write succeeds or `len(data)`
+    bytes have been freed.
+
+    Raises:
+        OSError: If the dump cannot be written.
     """
     seconds, nanos = divmod(time.time_ns(), _NANOS)
     stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(seconds))
@@ -51,9 +53,9 @@ def write_dump(directory: int, data: bytes) -> str:
 
 
 def write_for_libqb(directory: int, dump: str, data: bytes) -> str:
-    """Put what libqb's tools read beside the dump of that name; its own name. OSError.
+    """Write the libqb companion file of `dump` and return its name. Raises OSError on failure.
 
-    corosync-blackbox finds the newest one as `fdata`.
+    The `fdata` symlink, which corosync-blackbox reads, is pointed at the new file.
     """
     name = _beside(dump)
     _write(directory, name, data)
@@ -64,14 +66,14 @@ def write_for_libqb(directory: int, dump: str, data: bytes) -> str:
 def _link_newest(directory: int, name: str) -> None:
     with suppress(FileNotFoundError):
         if not stat.S_ISLNK(os.stat(_NEWEST, dir_fd=directory, follow_symlinks=False).st_mode):
-            return  # somebody's file
+            return  # not our symlink
     draft = _draft_name()
     os.symlink(name, draft, dir_fd=directory)
     os.rename(draft, _NEWEST, src_dir_fd=directory, dst_dir_fd=directory)
 
 
 def _draft_name() -> str:
-    """What `prune_dumps` removes if its writer was killed."""
+    """Return a temporary file name that `prune_dumps` cleans up if the writer is killed."""
     return f".blackbox-{os.urandom(16).hex()}.draft"
 
 
@@ -82,14 +84,14 @@ def _beside(dump: str) -> str:
 def _write(directory: int, name: str, data: bytes) -> None:
     try:
         draft = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
-    except OSError:  # not every file system has files without a name
+    except OSError:  # not every file system supports O_TMPFILE
         _write_named(directory, name, data)
     else:
         try:
             _fill(draft, data)
             source = f"/proc/self/fd/{draft}"
             os.link(source, name, dst_dir_fd=directory, follow_symlinks=True)
-        except OSError:  # no /proc here
+        except OSError:  # /proc is not mounted
             _write_named(directory, name, data)
         finally:
             os.close(draft)
@@ -117,9 +119,9 @@ def _fill(descriptor: int, data: bytes) -> None:
 
 
 def list_dumps(directory: int) -> list[tuple[str, int]]:
-    """Name and size of each dump, oldest first, by the times in their names.
+    """Return the name and size of each dump, oldest first by the timestamp in the name.
 
-    What stands beside it for libqb counts in the size.
+    The size includes the libqb companion file.
     """
     sizes = ((name, _size(directory, name)) for name in os.listdir(directory))
     return sorted(
@@ -130,7 +132,7 @@ def list_dumps(directory: int) -> list[tuple[str, int]]:
 
 
 def _size(directory: int, name: str) -> int | None:
-    """Of a regular file; None when there is none of that name."""
+    """Return the size of a regular file, or None if it is missing or not a regular file."""
     with suppress(FileNotFoundError):
         about = os.stat(name, dir_fd=directory, follow_symlinks=False)
         if stat.S_ISREG(about.st_mode):
@@ -151,9 +153,9 @@ def prune_dumps(
     count_max: int = BLACKBOX_DUMPS_MAX,
     bytes_max: int = BLACKBOX_DUMPS_BYTES_MAX,
 ) -> list[str]:
-    """Remove the oldest dumps above either bound, never `newest`; the names removed.
+    """Remove the oldest dumps that exceed either limit, and return their names.
 
-    A clock that was set back makes the newest look old: it is kept all the same.
+    `newest` is always kept, even if the clock was set back and its name looks old.
     """
     others = dict(list_dumps(directory))
     kept, total = 1, others.pop(newest)
@@ -165,7 +167,7 @@ def prune_dumps(
         _remove(directory, name)
         removed.append(name)
     for name in os.listdir(directory):
-        if _DRAFT.fullmatch(name):  # one crash dumper writes here at a time: its writer is dead
+        if _DRAFT.fullmatch(name):  # only one dumper writes here, so this file is orphaned
             with suppress(FileNotFoundError):
                 os.unlink(name, dir_fd=directory)
     return removed

@@ -1,7 +1,7 @@
-"""Blackbox format: records of the blackbox as entries that people read.
+"""Conversion of blackbox records to human-readable entries.
 
-Invariants:  an event says here what it says in the log; one without a line there shows numbers.
-             The dump of a dead process ends with its last words, or says that there were none.
+Events use the same text as in the log, or show their raw fields if they have no log message. A
+crash dump ends with the fault report, or with a note that there was none.
 """
 
 from typing import Final
@@ -31,13 +31,13 @@ _EVENTS: Final = {int(event): event for event in LogEvent}
 
 
 def format_records(dump: Dump) -> list[Entry]:
-    """Every record, oldest first, and the end of a process that died."""
+    """Return an entry for each record, oldest first, followed by the cause of any crash."""
     entries = [_entry(record, dump.when_ns(record)) for record in dump.records]
     return entries + _end(dump) if dump.why == DIED else entries
 
 
 def _end(dump: Dump) -> list[Entry]:
-    """How it died, at the time at which its crash dumper saw it dead."""
+    """Return entries describing the crash, timestamped when the dumper detected it."""
     if not dump.last_words:
         return [Entry(dump.realtime_ns, CRIT, ENDED, 0, 0, WITHOUT_A_WORD)]
     return [Entry(dump.realtime_ns, CRIT, FATAL_SIGNAL, 0, 0, words) for words in dump.last_words]
@@ -60,7 +60,7 @@ def _entry(record: BlackboxRecord, when_ns: int) -> Entry:
 
 
 def _unsaid(record: BlackboxRecord, template: str) -> str:
-    """What the log leaves out: here it may be what somebody looks for."""
+    """Format the non-empty fields that `template` omits, since they may help with debugging."""
     parts = (("a", record.a), ("b", record.b), ("text", record.text))
     words = [f"{name}={value}" for name, value in parts if value and f"{{{name}" not in template]
     return f" ({' '.join(words)})" if words else ""

@@ -1,10 +1,10 @@
-"""The blackbox: what this process did last, in memory that outlives it.
+"""The blackbox recorder: a ring buffer of recent events in memory that outlives the process.
 
-Corosync:    libqb lib/log_blackbox.c.
-Invariants:  the memory is written and never read; where the next cell goes is known to this
-             process alone. Recording never raises and never waits. Of a fatal signal Python's
-             fault handler says more, behind the cells: no code of ours could run then.
-Must not:    a payload or a key: only log events, their numbers, and texts that a log may show.
+The recorder never reads the shared memory and keeps the write position private. Recording never
+raises or blocks. On a fatal signal no Python code can run, so faulthandler writes its report into
+the space after the cells. See libqb's lib/log_blackbox.c for the original.
+
+Never record payloads or keys: only log events and text that may appear in the log.
 """
 
 import faulthandler
@@ -38,35 +38,35 @@ from unisono._runtime.limits import BLACKBOX_CELLS, BLACKBOX_LAST_WORDS_BYTES
 
 Listener: TypeAlias = Callable[[Log], None]
 _NOWHERE: Final = memoryview(bytearray())
-"""Where a closed recorder writes: every record fails there."""
+"""An empty buffer that makes every write fail while the recorder is closed."""
 
 
 class BlackboxWriter(Protocol):
-    """The fast way to record."""
+    """The fast path for recording an event."""
 
     def __call__(self, event: int, a: int = 0, b: int = 0, /) -> None:
-        """Record a log event without text."""
+        """Record a log event that has no text."""
         ...
 
 
 class _RingWriter(NamedTuple):
-    """Where the next cell goes, and what writes there."""
+    """Closures that share the ring buffer's write position."""
 
     on_log: BlackboxWriter
     shortcut: Callable[[dict[LogEvent, int], Container[LogEvent], Callable[[Log], None]], Listener]
     use: Callable[[memoryview], None]
-    """Begin anew in this memory."""
+    """Switches to a new buffer and restarts at its first cell."""
     where: Callable[[], tuple[int, int]]
-    """Place and number of the next cell."""
+    """Returns the offset and sequence number of the next cell."""
     move: Callable[[int, int], None]
-    """The next cell is here now; the ring's end is its start."""
+    """Sets the offset and sequence number of the next cell, wrapping at the end of the buffer."""
 
 
 def _make_pen(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
-    """A pen; `write` takes what it cannot.
+    """Create a ring writer that falls back to `write` for events that do not fit in one cell.
 
-    A closure, and the same lines twice in it: attributes and a call more would cost an event half
-    as much again, and the daemon makes one at each visit of the token.
+    The closures and the duplicated lines are deliberate. Attribute lookups and an extra call would
+    make each event 50% slower, and the daemon records one on every token visit.
     """
     pack, now, refused = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
     last = end - CELL_BYTES
@@ -76,7 +76,7 @@ def _make_pen(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
         nonlocal at, number
         try:
             pack(view, at, number, now(), b, a, event, EVENT_CELL, number)
-        except refused:  # a closed recorder, or numbers that need more space
+        except refused:  # the recorder is closed, or a value is out of range
             write(BlackboxRecord(0, 0, event, a, b))
             return
         number += 1
@@ -117,7 +117,7 @@ def _make_pen(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
 
 
 class Blackbox:
-    """A ring of cells in sealed memory; closed until `open`, and in every forked child."""
+    """A ring buffer in sealed memory. It is closed until `open`, and in forked children."""
 
     __slots__ = (
         "__weakref__", "_announce", "_catches", "_cells", "_end", "_memory", "_node_id", "_pen",
@@ -131,9 +131,12 @@ class Blackbox:
         cells: int = BLACKBOX_CELLS,
         announce: Callable[[Log], None] = lambda _marked: None,
     ) -> None:
-        """`announce` hears when recording fails and when it goes on; it may log and count."""
+        """Create a closed recorder. `report` is called when recording fails or resumes."""
         if not TEXT_CELLS_MAX <= cells <= BLACKBOX_CELLS_MAX:
-            raise UsageError(f"{cells} cells; use {TEXT_CELLS_MAX} to {BLACKBOX_CELLS_MAX}")
+            raise UsageError(
+                f"invalid blackbox size of {cells} cells: expected {TEXT_CELLS_MAX} to "
+                f"{BLACKBOX_CELLS_MAX}"
+            )
         self._node_id = node_id
         self._cells = cells
         self._end = HEADER_BYTES + cells * CELL_BYTES
@@ -141,13 +144,16 @@ class Blackbox:
         self._memory: SealedMemory | None = None
         self._pen = _make_pen(self._end, self._write)
         self.on_log = self._pen.on_log
-        """Record a log event without text, its number and two more: the fast way."""
+        """The fast path for recording an event that has two integer fields and no text."""
         self._catches = False
         self.missed = 0
-        """Records that found the recorder closed, or memory gone."""
+        """The number of records dropped because the recorder was closed."""
 
     def open(self) -> bool:
-        """Begin to record, in the process that will go on; False, and announced, when refused."""
+        """Allocate the memory and start recording. On failure, report it and return False.
+
+        Call this after daemonising, because forking closes the recorder in the child.
+        """
         if self._memory is not None:
             return True
         try:
@@ -158,19 +164,20 @@ class Blackbox:
         memory.view[:HEADER_BYTES] = encode_header(self._header())
         self._memory = memory
         self._pen.use(memory.view)
-        forks.watch(self)  # each would overwrite what the other says
+        forks.watch(self)  # parent and child would overwrite each other's records
         if self.missed:
             self._announce(Log(LogEvent.RECORDER_RESUMED, self.missed, 0, ""))
         return True
 
     def catch_fatal_signals(self) -> None:
-        """Let SIGSEGV and its like write their name and the traceback behind the cells.
+        """Make fatal signals such as SIGSEGV write their name and a traceback after the cells.
 
-        In the whole process, and nowhere else from now on; until `close`, and not in children.
+        This redirects the process-wide fault handler until `close`. Forked children are not
+        affected.
         """
         if self._memory is None:
             return
-        # The size is sealed: a text that is too long for the space is refused, never waited for.
+        # The size is sealed, so an oversized report fails to write instead of blocking.
         os.lseek(self._memory.descriptor, self._end, os.SEEK_SET)
         faulthandler.enable(self._memory.descriptor, all_threads=False)
         self._catches = True
@@ -180,8 +187,8 @@ class Blackbox:
         self.close()
 
     def close(self) -> None:
-        """Record no more; the crash dumper has its own hold on the memory."""
-        if self._catches:  # before its descriptor is another's
+        """Stop recording. The crash dumper keeps its own reference to the memory."""
+        if self._catches:  # before the descriptor number can be reused
             faulthandler.disable()
             self._catches = False
         self._pen.use(_NOWHERE)
@@ -191,29 +198,32 @@ class Blackbox:
 
     @property
     def descriptor(self) -> int:
-        """The memory, for the crash dumper; -1 when closed."""
+        """The descriptor of the shared memory, for the crash dumper, or -1 if closed."""
         return -1 if self._memory is None else self._memory.descriptor
 
     @property
     def ring_bytes(self) -> int:
-        """Header, cells, and space for last words."""
+        """The total size of the header, the cells and the fault report area."""
         return self._end + BLACKBOX_LAST_WORDS_BYTES
 
     def shortcut(
         self, counts: dict[LogEvent, int], told: Container[LogEvent], tell: Callable[[Log], None]
     ) -> Listener:
-        """Counts a log event and records it, in one call; those with text or in `told`: `tell`."""
+        """Return a listener that counts and records an event in a single call.
+
+        Events that have text or are in `logged` are counted and then passed to `slow_path`.
+        """
         return self._pen.shortcut(counts, told, tell)
 
     def record(self, event: int, a: int = 0, b: int = 0, text: str = "") -> None:
-        """Record a log event; with text it takes several cells and more time."""
+        """Record a log event. One with text takes several cells and is slower."""
         if text:
             self._write(BlackboxRecord(0, 0, event, a, b, text=text))
         else:
             self.on_log(event, a, b)
 
     def log(self, priority: int, function: str, text: str, *, line: int = 0, tag: int = 0) -> None:
-        """Record a log line; `priority` as in syslog(3), trace 8."""
+        """Record a log line. `priority` is as in syslog(3), with 8 for trace."""
         self._write(BlackboxRecord(0, 0, 0, 0, 0, priority, function, line, tag, text))
 
     def _write(self, record: BlackboxRecord) -> None:
@@ -227,14 +237,14 @@ class Blackbox:
             at, number = self._skip_to_start(at, number, now)
             data = encode_record(number, now, record)
         view = self._memory.view
-        # The text first: a head is only there when all that it speaks of is.
+        # Write the first cell last, so that it is only valid once the whole record is there.
         view[at : at + CELL_BYTES] = _EMPTY_CELL
         view[at + CELL_BYTES : at + len(data)] = data[CELL_BYTES:]
         view[at : at + CELL_BYTES] = data[:CELL_BYTES]
         self._pen.move(at + len(data), number + len(data) // CELL_BYTES)
 
     def _skip_to_start(self, at: int, number: int, now: int) -> tuple[int, int]:
-        """Leave the rest of the end free; where to write instead."""
+        """Mark the rest of the buffer as skipped, and return the next offset and number."""
         assert self._memory is not None
         left = (self._end - at) // CELL_BYTES
         fields = (number, now, 0, 0, 0, KIND_SKIP, left, number)

@@ -1,8 +1,8 @@
-"""Logs: what administrators see of a running daemon: log lines and counters.
+"""Daemon logging and event counters.
 
-Interface:   Corosync's log line formats, JSON lines; syslog.
-Corosync:    corosync exec/logsys.c.
-Invariants:  nothing that the network can trigger writes more lines than its bound; no target of
-             the log ever holds up the ring: each has a thread and a bounded queue.
-Must not:    is called by a machine: machines emit log events.
+Lines are written to standard error, files or syslog, in Corosync's format (exec/logsys.c) or as
+JSON. Everything that network traffic can trigger is rate-limited. Each target has its own thread
+and a bounded queue, so a slow target never delays the ring.
+
+State machines do not call this package; they emit log events instead.
 """

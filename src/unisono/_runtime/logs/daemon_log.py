@@ -1,9 +1,8 @@
-"""The log: log events and sentences as lines, to standard error, files and syslog.
+"""The daemon's log, which routes events and free-form messages to stderr, files and syslog.
 
-Interface:   `write`, `on_log`; `configure`, `reopen`, `flush`, `close`.
-Corosync:    corosync exec/logsys.c; corosync.conf(5), section logging.
-Invariants:  who logs never waits; a log event that comes too often is told a few times and then
-             counted, and one that nobody wants makes no record; a change of settings loses no line.
+Logging never blocks. Frequent events are rate-limited, events that no target accepts create no
+record, and reconfiguration loses no lines. See Corosync's exec/logsys.c and the logging section of
+corosync.conf(5).
 """
 
 import atexit
@@ -33,14 +32,14 @@ _DISK_TROUBLE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
 
 
 def failure_text(error: BaseException) -> str:
-    """What went wrong, never empty: some exceptions have no text of their own."""
+    """Return a non-empty description of `error`, even if it has no message."""
     if isinstance(error, MemoryError):
         return "out of memory"
     return str(error) or type(error).__name__
 
 
 class DaemonLog:
-    """The daemon's log."""
+    """A non-blocking log with per-subsystem routing and rate limiting."""
 
     def __init__(
         self,
@@ -51,23 +50,26 @@ class DaemonLog:
         clock: Callable[[], float] = time.monotonic,
         syslog_socket: str = SYSLOG_SOCKET,
     ) -> None:
-        """OSError when a log file cannot be opened; an absent syslog is no error."""
+        """Open the targets. Raises OSError for an unusable log file, but not for absent syslog."""
         self._name = name
         self._node_id = node_id
         self._syslog_socket = syslog_socket
         self._rate_limit = RateLimit(clock)
         self._targets: dict[str, Target] = {}
         self._unused: dict[str, Target] = {}
-        """No route leads to them at present. They are kept for the order of lines: a second thread
-        for the same file could be faster than the first."""
+        """Targets that are currently not routed to. They are kept to preserve the order of lines,
+        since a new thread for the same file could overtake the old one.
+        """
         self._loggers = {"": self._new_logger({})}
-        """By subsystem, and "" for all others."""
+        """The logger for each subsystem. The key "" holds the default."""
         self.told: dict[LogEvent, tuple[LogMessage, Logger]] = {}
-        """Log events that any target wants, always in this dict: others need not come here."""
+        """The events that at least one target accepts. The dict is updated in place, so callers can
+        keep a reference to it and skip `on_log` for other events.
+        """
         self.listener: Callable[[Level, str, str], None] = lambda _level, _subsystem, _text: None
-        """Hears every sentence that is written, of any level; log events it does not hear."""
+        """Called for every `write`, regardless of level. It is not called for log events."""
         self.later: Callable[[float, Callable[[], None]], object] = lambda _seconds, _what: None
-        """Calls something after so many seconds, in the thread that logs."""
+        """Schedules a callback in the logging thread after a delay in seconds."""
         try:
             self._configure(settings, is_start=True)
         except OSError:
@@ -75,7 +77,7 @@ class DaemonLog:
             raise
 
     def write(self, level: Level, subsystem: str, text: str, *, stacklevel: int = 1) -> None:
-        """One line, whatever came before; `stacklevel` 2 gives the caller's caller as its place."""
+        """Log a message without rate limiting. `stacklevel` works as in the `logging` module."""
         self.listener(level, subsystem, text)
         logger = self._logger(subsystem)
         if level >= logger.level:
@@ -84,7 +86,7 @@ class DaemonLog:
             logger.handle(LogRecord(subsystem, level, file, line, cut, (), None, function))
 
     def failure(self, subsystem: str, error: BaseException) -> None:
-        """An error nobody expected, with where it came from: one line a frame."""
+        """Log an unexpected exception and its traceback, one line per frame."""
         self.write(
             Level.CRIT, subsystem, f"{type(error).__name__}: {failure_text(error)}", stacklevel=2
         )
@@ -93,7 +95,7 @@ class DaemonLog:
             self.write(Level.CRIT, subsystem, text, stacklevel=2)
 
     def on_log(self, entry: Log) -> None:
-        """The line of a log event, if it has one and has not come too often lately."""
+        """Log an event, unless it is disabled or rate-limited."""
         found = self.told.get(entry.event)
         if found is None:
             return
@@ -104,18 +106,18 @@ class DaemonLog:
             self.later(seconds, self.settle)
 
     def settle(self, *, at_end: bool = False) -> None:
-        """Write the last lines of those that came too often, as soon as they may be written."""
+        """Log the last suppressed event of each expired window, or of all windows if `force`."""
         for entry, untold in self._rate_limit.overdue(at_end=at_end):
             if (found := self.told.get(entry.event)) is not None:
                 self._write_event(entry, untold, *found)
 
     def _write_event(self, entry: Log, untold: int, line: LogMessage, logger: Logger) -> None:
-        """The line as it always is, for who looks for it; before it the number of those untold."""
+        """Log an event. The suppressed count gets its own line to keep the event searchable."""
         if untold:
-            text = f"{untold} more lines like the next one were not logged"
+            text = f"Suppressed {untold} messages similar to the next one"
             self.write(line.level, line.subsystem, text)
         text = line.text.format(a=entry.a, b=entry.b, text=entry.text)[:LOG_TEXT_CHARACTERS_MAX]
-        # Numbers of log events never change: better to search for than lines of a version.
+        # Use the event number as the line number, because it is stable across versions.
         place = ("log_events.py", int(entry.event))
         name = entry.event.name.lower()
         logger.handle(
@@ -127,27 +129,27 @@ class DaemonLog:
     # -- targets -----------------------------------------------------------------------------------
 
     def configure(self, settings: LoggingSettings) -> None:
-        """Go on with other settings; a file that cannot be opened leaves the one before in use."""
+        """Apply new settings. If a new file cannot be opened, the previous one stays in use."""
         self._configure(settings, is_start=False)
         self.reopen()
 
     def reopen(self) -> None:
-        """Open files anew where their paths lead elsewhere now: they were rotated."""
+        """Reopen log files that have been rotated."""
         for target in self._targets.values():
             target.reopen()
 
     def flush(self, seconds: float = LOG_FLUSH_SECONDS_MAX) -> bool:
-        """Wait until everything is written; False when that takes longer."""
+        """Wait up to `seconds` for all queued lines to be written. Return False on timeout."""
         end = time.monotonic() + seconds
         targets = [*self._targets.values(), *self._unused.values()]
         return all(target.is_idle_within(end - time.monotonic()) for target in targets)
 
     def lost_lines(self) -> dict[str, int]:
-        """Lines that were not written, by target."""
+        """Return the number of dropped lines for each target."""
         return {name: target.lost_lines for name, target in self._targets.items()}
 
     def close(self) -> None:
-        """Write what waits, for LOG_FLUSH_SECONDS_MAX at most, and close all but standard error."""
+        """Flush for up to LOG_FLUSH_SECONDS_MAX, then close all targets except standard error."""
         self.settle(at_end=True)
         self._loggers = {"": self._new_logger({})}
         self.told.clear()
@@ -158,7 +160,7 @@ class DaemonLog:
             for target in targets:
                 target.stop()
         else:
-            atexit.unregister(logging.shutdown)  # it would close, and wait for, what hangs
+            atexit.unregister(logging.shutdown)  # it would block on the hung target
         self._targets, self._unused = {}, {}
 
     def _configure(self, settings: LoggingSettings, *, is_start: bool) -> None:
@@ -183,7 +185,11 @@ class DaemonLog:
                 self.told[event] = (line, logger)
 
     def _take_unused(self, name: str) -> Target | None:
-        """The same target, or that of another file, which goes on if this one cannot be opened."""
+        """Remove and return an unused target to reuse for `name`, or None.
+
+        A file may take over another file's target, which then serves as the fallback if the new
+        file cannot be opened.
+        """
         others = filter(is_file, self._unused) if is_file(name) else ()
         for before in (name, *others):
             if target := self._unused.pop(before, None):
@@ -192,9 +198,10 @@ class DaemonLog:
         return None
 
     def _handler(self, name: str, *, is_start: bool) -> logging.Handler:
-        """Files are opened at once only at the start: they may lie where that takes long.
+        """Create the handler for a target.
 
-        OSError when the path is wrong. A disk that is full or fails keeps no daemon from starting.
+        After start-up, files are opened lazily in the target's thread, because opening may be slow.
+        At start-up a bad path raises OSError, but a full or failing disk does not.
         """
         if name == STANDARD_ERROR:
             return StandardError()
@@ -208,7 +215,7 @@ class DaemonLog:
             return LogFile(name, delay=True)
 
     def _adapt(self, handler: logging.Handler, name: str, settings: LoggingSettings) -> None:
-        """Let a handler follow the settings; in its thread, after the lines of before."""
+        """Apply `settings` to a handler. This runs in the target's thread, after earlier lines."""
         if isinstance(handler, Syslog):
             handler.facility = Syslog.facility_names[settings.syslog_facility]
             handler.setFormatter(format_of_syslog(settings, self._name))
@@ -220,7 +227,7 @@ class DaemonLog:
 
     def _new_logger(self, route: dict[str, Level]) -> Logger:
         least = min(route.values(), default=_NEVER)
-        logger = Logger("", least)  # noqa: LOG001  one process may have several nodes, and logs
+        logger = Logger("", least)  # noqa: LOG001  one process may host several nodes
         for name, level in route.items():
             logger.addHandler(ToTarget(self._targets[name], level))
         return logger
@@ -229,7 +236,7 @@ class DaemonLog:
         return self._loggers.get(subsystem) or self._loggers[""]
 
     def _tell_trouble(self, text: str) -> None:
-        """One target's trouble, to all; called by that target's thread."""
+        """Log a target's error to all targets. This runs in the failing target's thread."""
         logger = self._logger("MAIN")
         if logger.level <= Level.WARNING:
             logger.handle(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None))

@@ -1,8 +1,7 @@
-"""Formats: a record as one line, for a person, for syslog or for a collector.
+"""Log formatters for standard error, files, syslog and JSON lines.
 
-Interface:   `logging` formatters for Corosync's lines, what syslog expects, one JSON object a line.
-Corosync:    corosync exec/logsys.c, libqb's format strings.
-Invariants:  one record is one line, whatever its text.
+The text formats match Corosync's (exec/logsys.c and libqb's format strings). A record always
+produces exactly one line, because control characters are replaced.
 """
 
 import json
@@ -17,8 +16,7 @@ from unisono._runtime.logs.log_messages import Level
 LEVEL_NAMES: Final[dict[int, str]] = {level: level.name.lower() for level in Level}
 _LINE_BREAKS: Final = (0x2028, 0x2029)
 _DIRECTIONS: Final = (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))
-"""Characters that change the writing direction: a line with them can show something else than it
-says."""
+"""Bidirectional control characters, which could make a line display misleading text."""
 _UNPRINTABLE: Final = dict.fromkeys(
     (*range(32), *range(127, 160), *_LINE_BREAKS, *_DIRECTIONS, *range(0xD800, 0xE000)), "?"
 )
@@ -26,14 +24,14 @@ _TIMES: Final = {"off": "", "on": "%(asctime)s ", "hires": "%(asctime)s.%(msecs)
 
 
 def format_of_stream(settings: LoggingSettings, node_id: int) -> Formatter:
-    """Lines of standard error."""
+    """Return the formatter for standard error."""
     if settings.format == "json":
         return _Json(settings, node_id)
     return _Text(f"{_TIMES[settings.timestamp]}%(levelname)-7s ", settings)
 
 
 def format_of_file(settings: LoggingSettings, node_id: int, daemon: str) -> Formatter:
-    """Lines of a file, which say whose they are."""
+    """Return the formatter for log files, whose lines include the PID, host and daemon name."""
     if settings.format == "json":
         return _Json(settings, node_id)
     origin = f"[%(process)d] {socket.gethostname().replace('%', '%%')} {daemon} "
@@ -41,12 +39,12 @@ def format_of_file(settings: LoggingSettings, node_id: int, daemon: str) -> Form
 
 
 def format_of_syslog(settings: LoggingSettings, daemon: str) -> Formatter:
-    """Lines for syslog, which adds time and host itself."""
+    """Return the formatter for syslog, which adds the time and host name itself."""
     return _Text(f"{daemon}[%(process)d]:   ", settings)
 
 
 class _Text(Formatter):
-    """`Nov 21 01:23:31.114 notice  [TOTEM ] text`, with another `head` where that is needed."""
+    """Formats lines like `Nov 21 01:23:31.114 notice  [TOTEM ] text`, with a custom prefix."""
 
     def __init__(self, head: str, settings: LoggingSettings) -> None:
         shown = {

@@ -1,7 +1,10 @@
-"""Rate limit: an event that comes too often is told a few times, then counted; the last is told.
+"""Rate limiting for log events.
 
-Invariants:  one window per log event, and LOG_SUBJECTS_MAX more for those that are about many links
-             or settings; what the log says last of anything is how it is.
+Each event is logged a few times per window and then only counted. The last suppressed occurrence is
+logged when the window ends, so the log always ends with the current state.
+
+There is one window per event, plus up to LOG_SUBJECTS_MAX windows for events that are limited per
+link, node or setting.
 """
 
 from collections.abc import Callable, Hashable, Iterator
@@ -17,7 +20,7 @@ _EACH: Final = frozenset(event for event, line in LOG_MESSAGES.items() if line.i
 
 
 class _Window:
-    """How often something was told lately."""
+    """The rate-limiting state of one event or subject."""
 
     __slots__ = ("last", "suppressed", "told", "until")
 
@@ -26,11 +29,11 @@ class _Window:
         self.told = 0
         self.suppressed = 0
         self.last: Log | None = None
-        """The newest of the suppressed."""
+        """The most recent suppressed event."""
 
 
 class RateLimit:
-    """Decides which log events become lines."""
+    """A fixed-window rate limiter for log events."""
 
     __slots__ = ("_clock", "_subjects", "_windows")
 
@@ -38,10 +41,10 @@ class RateLimit:
         self._clock = clock
         self._windows: dict[LogEvent, _Window] = {}
         self._subjects: dict[Hashable, _Window] = {}
-        """Of log events that are counted for each subject."""
+        """Windows for events that are limited per subject."""
 
     def admit(self, entry: Log) -> int | None:
-        """Lines suppressed since the last one told, or None when this one must not be told now."""
+        """Return None to suppress `entry`, or else the number suppressed since the last line."""
         now = self._clock()
         window = self._window(entry, now)
         if now >= window.until:
@@ -56,13 +59,16 @@ class RateLimit:
         return suppressed
 
     def wait_seconds(self, entry: Log) -> float | None:
-        """Until `overdue` must be asked, if this one has just begun to be suppressed."""
+        """Return the delay until `overdue` is due if `entry` was the first suppressed, else None."""
         now = self._clock()
         window = self._window(entry, now)
         return max(0.0, window.until - now) if window.suppressed == 1 else None
 
     def overdue(self, *, at_end: bool = False) -> Iterator[tuple[Log, int]]:
-        """The last event of each window that is over, or all `at_end`, and how many went before."""
+        """Yield each expired window's last suppressed event and the number suppressed before it.
+
+        With `force`, windows that have not expired are included.
+        """
         now = self._clock()
         for window in (*self._windows.values(), *self._subjects.values()):
             if window.last is not None and window.suppressed and (at_end or now >= window.until):
@@ -81,7 +87,7 @@ class RateLimit:
         return self._windows.setdefault(entry.event, _Window())
 
     def _forget(self, now: float) -> None:
-        """Windows that are over, and have told everything."""
+        """Discard expired per-subject windows that have no suppressed events."""
         self._subjects = {
             subject: window
             for subject, window in self._subjects.items()

@@ -1,7 +1,7 @@
-"""Routes: which targets a subsystem's lines go to, and from which level on.
+"""Mapping from subsystems to log targets and their minimum levels.
 
-Corosync:    corosync.conf(5), logging and logger_subsys.
-Invariants:  standard error follows logfile_priority, as in Corosync; debug goes before priorities.
+This implements the logging and logger_subsys sections of corosync.conf(5). As in Corosync, standard
+error follows logfile_priority, and debug overrides both priorities.
 """
 
 from pathlib import Path
@@ -12,24 +12,24 @@ from unisono._runtime.logs.log_messages import Level
 
 STANDARD_ERROR: Final = "standard error"
 SYSLOG: Final = "syslog"
-"""Names of the two targets that are not files; a file's name is its absolute path."""
+"""Names of the two non-file targets. A file target is named by its absolute path."""
 _DEBUG_LEVELS: Final = {"on": Level.DEBUG, "trace": Level.TRACE}
 
 
 def routes(settings: LoggingSettings) -> dict[str, dict[str, Level]]:
-    """By subsystem the names of its targets, each with its lowest level; "" is all others'."""
+    """Return each subsystem's targets and their minimum levels. The key "" is the default."""
     own = {one.subsystem: _route(one) for one in settings.subsystems}
     return {"": _route(settings), **own}
 
 
 def log_files(settings: LoggingSettings) -> list[str]:
-    """The paths of all files that are written to."""
+    """Return the paths of all configured log files."""
     names = {name: None for route in routes(settings).values() for name in route}
     return [name for name in names if is_file(name)]
 
 
 def is_file(name: str) -> bool:
-    """Whether the target of this name is a file."""
+    """Return True if the target `name` is a file."""
     return name not in (STANDARD_ERROR, SYSLOG)
 
 

@@ -1,8 +1,8 @@
-"""Targets: standard error, files and syslog, each with a bounded queue and a thread that writes.
+"""Log targets for standard error, files and syslog.
 
-Interface:   `Target` is a `QueueListener` for one handler; `QueueHandler`s fill its `lines`.
-Invariants:  whoever logs never waits; lines that are lost are counted, and the count is written
-             where they are missing; what hangs is left to its thread.
+Each `Target` has a bounded queue and a writer thread, so logging never blocks and a hung target
+affects only its own thread. Dropped lines are counted, and the count is written at the position of
+the gap.
 """
 
 import contextlib
@@ -27,14 +27,14 @@ from unisono._runtime.logs.log_messages import Level
 FILE_MODE: Final = 0o640
 DIRECTORY_MODE: Final = 0o755
 _FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_CLOEXEC | os.O_NONBLOCK
-"""Not blocking: a pipe without a reader cannot hold up the opening."""
+"""O_NONBLOCK keeps `open` from hanging on a FIFO that has no reader."""
 
 
 class LineStream:
-    """A descriptor as a stream without buffer: a line is written or lost when `write` returns.
+    """An unbuffered text stream over a file descriptor.
 
-    In a buffer, lines of a full disk would be counted as lost and written later, and a stuck write
-    would keep the buffer's lock, for which the interpreter waits at its end.
+    With a buffer, lines that failed on a full disk would be counted as lost and still be written
+    later. A stuck write would also hold the buffer's lock, which the interpreter waits for at exit.
     """
 
     __slots__ = ("_descriptor", "_is_torn")
@@ -44,7 +44,7 @@ class LineStream:
         self._is_torn = False
 
     def write(self, line: str) -> None:
-        """Write it whole, on a line of its own whatever became of the one before. OSError."""
+        """Write a complete line, first terminating any partial one. Raises OSError on failure."""
         data = memoryview(b"\n" * self._is_torn + line.encode())
         left = data
         try:
@@ -60,38 +60,37 @@ class LineStream:
                 self._is_torn = bool(left)
 
     def fileno(self) -> int:
-        """The descriptor."""
         return self._descriptor
 
     def flush(self) -> None:
-        """There is nothing to flush."""
+        """Do nothing, since the stream is unbuffered."""
 
     def close(self) -> None:
-        """Let go; what a full or lost file system says at the end changes nothing."""
+        """Close the descriptor, ignoring errors from a full or unavailable file system."""
         with contextlib.suppress(OSError):
             os.close(self._descriptor)
 
 
 class _Raising(logging.Handler):
-    """Lets `Target` hear of errors: the standard library's handlers print them."""
+    """A handler mixin that propagates errors to `Target` instead of printing them."""
 
-    def handleError(self, record: LogRecord) -> None:  # noqa: N802  logging's name
-        raise  # noqa: PLE0704  called while the error is handled
+    def handleError(self, record: LogRecord) -> None:  # noqa: N802  overrides logging.Handler
+        raise  # noqa: PLE0704  called from an except block
 
 
 class StandardError(_Raising, logging.StreamHandler[LineStream]):
-    """Descriptor 2, whatever it leads to at the moment."""
+    """A handler that writes to file descriptor 2, following any redirection."""
 
     def __init__(self) -> None:
-        # It was closed at start: whoever has the number now is not meant.
+        # If stderr was closed at start-up, descriptor 2 may now belong to an unrelated file.
         is_there = sys.__stderr__ is not None
         super().__init__(LineStream(2 if is_there else os.open(os.devnull, os.O_WRONLY)))
 
 
 class LogFile(_Raising, logging.FileHandler):
-    """A file that may be moved away at any time: the path is looked at before each line.
+    """A file handler that detects rotation by checking the path before each line.
 
-    As `WatchedFileHandler`, which however closes the old file before it can open the new one.
+    Unlike `WatchedFileHandler`, it keeps the old file open until the new one has been opened.
     """
 
     def _open(self) -> Any:
@@ -99,13 +98,13 @@ class LogFile(_Raising, logging.FileHandler):
         try:
             descriptor = os.open(path, _FLAGS, FILE_MODE)
         except FileNotFoundError:
-            with contextlib.suppress(OSError):  # the second try says what is wrong
+            with contextlib.suppress(OSError):  # the second open reports the error
                 Path(path).parent.mkdir(DIRECTORY_MODE)
             descriptor = os.open(path, _FLAGS, FILE_MODE)
         return LineStream(descriptor)
 
     def reopen(self) -> None:
-        """Change to the file that the path leads to now; OSError leaves the one before in use."""
+        """Reopen the file if it was rotated. On OSError the previous file stays in use."""
         before = self.stream
         if before is None or not is_at(before.fileno(), self.baseFilename):
             self.stream = self._open()
@@ -114,7 +113,7 @@ class LogFile(_Raising, logging.FileHandler):
 
 
 def is_at(descriptor: int, path: str) -> bool:
-    """Whether the open file is still the one that `path` leads to."""
+    """Return True if `descriptor` and `path` refer to the same file."""
     try:
         return os.path.samestat(os.fstat(descriptor), Path(path).stat())
     except OSError:
@@ -122,7 +121,7 @@ def is_at(descriptor: int, path: str) -> bool:
 
 
 class Syslog(_Raising, SysLogHandler):
-    """The local syslog; connected again when it was restarted."""
+    """A handler for the local syslog socket that reconnects after syslog restarts."""
 
     append_nul = False
     priority_map = {name: name for name in LEVEL_NAMES.values()} | {
@@ -135,13 +134,13 @@ class Syslog(_Raising, SysLogHandler):
 
 
 class _Lines(Queue[Any]):
-    """Counts the records for which it has no space, and knows how many went before each other."""
+    """A bounded queue that counts dropped records and remembers where they were dropped."""
 
     def __init__(self) -> None:
         super().__init__()
         self.refused = 0
         self.refused_before = 0
-        """As it was when the record was put that was taken last."""
+        """The value of `dropped` when the most recently dequeued item was enqueued."""
 
     def put_nowait(self, item: LogRecord | None) -> None:
         if item is None or self.qsize() < LOG_QUEUE_LINES_MAX:
@@ -159,10 +158,10 @@ class _Lines(Queue[Any]):
 
 
 class Target(QueueListener):
-    """One target: the queue of its lines, and the thread that writes them with its handler."""
+    """A log destination: a queue of records, and a thread that passes them to a handler."""
 
     def __init__(self, name: str, handler: logging.Handler, tell: Callable[[str], None]) -> None:
-        """`tell` hears of troubles, in the thread."""
+        """Create an idle target. `on_error` is called from its thread with error messages."""
         self.lines = _Lines()
         super().__init__(self.lines, handler)
         self.name = name
@@ -170,12 +169,12 @@ class Target(QueueListener):
         self._tell = tell
         self._failed = 0
         self._told = 0
-        """How many of the lost lines have been told of."""
+        """The number of lost lines that have already been reported."""
         self._trouble = ""
         self._quiet_until = 0.0
 
     def start(self) -> None:
-        """Start the thread if there is none; when that is refused, the next line tries again."""
+        """Start the thread unless it is running. After a failure, the next line retries."""
         if self._thread is None:
             try:
                 super().start()
@@ -184,42 +183,42 @@ class Target(QueueListener):
 
     @property
     def lost_lines(self) -> int:
-        """Lines that were not written, for whatever reason."""
+        """The number of lines lost to a full queue or a write error."""
         return self._failed + self.lines.refused
 
     def order(self, what: Callable[[], object]) -> None:
-        """Have something done between two lines, unless too much waits already."""
+        """Queue a command to run in the writer thread. It is dropped if the queue is full."""
         if self.lines.qsize() < LOG_QUEUE_LINES_MAX + LOG_ORDERS_MAX:
             self.lines.put(what)
             self.start()
 
     def reopen(self) -> None:
-        """Look whether another file is meant now, and tell when it cannot be opened."""
+        """Queue a check for rotation, which reports an error if the file cannot be opened."""
         self.order(self._look)
 
     def is_idle_within(self, seconds: float) -> bool:
-        """Wait until all is written; False when that takes longer."""
+        """Wait up to `seconds` for the queue to drain. Return False on timeout."""
         done = self.lines.all_tasks_done
         with done:
             return done.wait_for(lambda: not self.lines.unfinished_tasks, max(0.0, seconds))
 
     def end(self) -> None:
-        """Let the thread end when all is written; nobody waits for it."""
+        """Ask the thread to close the handler and exit after the queued lines, without waiting."""
         self.lines.put(self.handler.close)
         self.enqueue_sentinel()
         self.start()
 
-    # -- in the thread -----------------------------------------------------------------------------
+    # -- writer thread -----------------------------------------------------------------------------
 
     def handle(self, record: LogRecord | Callable[[], object]) -> None:
-        """Write one line, and before it how many are missing."""
+        """Report any lost lines, then write a record or run a command."""
         is_whole = self._fill_gap()
         if not isinstance(record, LogRecord):
             record()
         elif not (is_whole and self._write(record)):
             self._failed += 1
             return
-        if self.lines.empty():  # say what is missing also when nothing more comes
+        if self.lines.empty():  # report a trailing gap even if no further line arrives
             self.lines.refused_before = self.lines.refused
             self._fill_gap()
 
@@ -227,7 +226,7 @@ class Target(QueueListener):
         lost = self._failed + self.lines.refused_before
         missing = lost - self._told
         if missing:
-            text = f"Lines missing here: {missing} that came too fast or could not be written"
+            text = f"Lost {missing} log lines here: the queue was full or a write failed"
             if not self._write(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None)):
                 return False
             self._told = lost
@@ -237,33 +236,33 @@ class Target(QueueListener):
         trouble = self._reopened()
         try:
             self.handler.emit(record)
-        except Exception as error:  # noqa: BLE001  a thread that ended would write nothing more
+        except Exception as error:  # noqa: BLE001  the writer thread must survive
             if not (isinstance(self.handler, Syslog) and isinstance(error, FileNotFoundError)):
-                # A host without syslog is nothing to complain about: the other targets remain.
+                # A missing syslog socket is not an error, since the other targets still work.
                 reason = getattr(error, "strerror", None) or repr(error)
-                trouble = trouble or f"loses lines: {reason}"
+                trouble = trouble or f"is losing lines: {reason}"
             self._note(trouble)
             return False
         self._note(trouble)
         return True
 
     def _look(self) -> None:
-        if trouble := self._reopened():  # told each time: somebody has asked
+        if trouble := self._reopened():  # an explicit reopen always reports failure
             self._trouble = trouble
             self._tell(f"Log target {self.name} {trouble}")
 
     def _reopened(self) -> str:
-        """What is wrong, or nothing."""
+        """Reopen the file if it was rotated. Return an error message, or "" on success."""
         if isinstance(self.handler, LogFile):
             try:
                 self.handler.reopen()
             except OSError as error:
-                kept = "; the file before stays in use" if self.handler.stream else ""
+                kept = "; still writing to the previous file" if self.handler.stream else ""
                 return f"cannot be opened: {error.strerror}{kept}"
         return ""
 
     def _note(self, trouble: str) -> None:
-        """Tell of a trouble when it begins, and not all the time."""
+        """Report an error when it first occurs, at most once per LOG_WINDOW_SECONDS."""
         if trouble != self._trouble:
             self._trouble = trouble
             now = time.monotonic()
@@ -273,7 +272,7 @@ class Target(QueueListener):
 
 
 class ToTarget(QueueHandler):
-    """Hands records over as they are: the target's thread puts them into words."""
+    """A handler that queues unformatted records for a target's thread."""
 
     def __init__(self, target: Target, level: int) -> None:
         super().__init__(target.lines)
@@ -281,10 +280,10 @@ class ToTarget(QueueHandler):
         self._target = target
 
     def prepare(self, record: LogRecord) -> LogRecord:
-        """Nothing to prepare: records stay in this process, and nobody changes them."""
+        """Return the record unchanged, since it is never pickled or modified."""
         return record
 
     def enqueue(self, record: LogRecord) -> None:
-        """Never waits."""
+        """Queue the record without blocking, and make sure that the thread is running."""
         super().enqueue(record)
         self._target.start()

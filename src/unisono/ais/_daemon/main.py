@@ -86,7 +86,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.test:
         for warning in configuration.warnings:
             print(f"{warning} (warning)", file=sys.stderr)
-        print(f"{path}: good")
+        print(f"{path}: configuration is valid")
         return 0
     socket = ais_endpoint(daemon.instance.directory).path
     assert socket is not None

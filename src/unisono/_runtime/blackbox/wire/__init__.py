@@ -1,8 +1,8 @@
-"""Black boxes: what a blackbox leaves behind, as bytes and as entries that people read.
+"""Encoding and decoding of blackbox dumps.
 
-Interface:   our ring and dump formats, version 1; libqb's dumps, version 2 and the one before it.
-Corosync:    libqb lib/log_blackbox.c, lib/ringbuffer.c, lib/log_format.c.
-Invariants:  a reader answers with what is valid and says what is not; only what is no dump at all
-             raises WireError.
-Must not:    trusts an index or a length that it finds in a dump.
+This covers version 1 of Unisono's ring buffer and dump formats, and libqb's dump format in version
+2 and its predecessor (lib/log_blackbox.c, lib/ringbuffer.c and lib/log_format.c).
+
+Decoders never trust an index or length found in a dump. They return the valid parts along with a
+report of the damage, and raise WireError only if the dump is unreadable as a whole.
 """

@@ -1,7 +1,6 @@
-"""Reading a dump of our recorder: whose it is, why it was made, every record, the last words.
+"""Decoding of Unisono's dump files, whose layout is defined in dump_file.py.
 
-Interface:   our dump files, version 1 (dump_file.py says how they look).
-Invariants:  damage costs the block of cells that it hit; the others are read.
+Corruption loses only the affected block of cells; the other blocks are still decoded.
 """
 
 from zlib import crc32
@@ -33,7 +32,7 @@ from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
 
 @event
 class Dump:
-    """What a dump file says."""
+    """The decoded contents of a dump file."""
 
     header: RingHeader
     why: int
@@ -45,28 +44,31 @@ class Dump:
 
     @property
     def signal(self) -> str:
-        """The fatal signal that the process died of; empty when it could not say so."""
+        """The name of the signal that killed the process, or "" if none was recorded."""
         return fatal_signal(self.last_words)
 
     def when_ns(self, record: BlackboxRecord) -> int:
-        """The calendar's time of a record, by the clocks as they stood when the dump was made."""
+        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
         return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
 
 
 def is_dump(data: bytes) -> bool:
-    """Whether it begins like one of ours."""
+    """Return True if `data` starts with the magic bytes of a Unisono dump."""
     return data.startswith(MAGIC)
 
 
 def decode_dump(data: bytes) -> Dump:
-    """What is valid in a dump; WireError when its first 120 bytes are not."""
+    """Decode the valid parts of a dump. Raises WireError if its 120 header bytes are invalid."""
     if len(data) < ABOUT_BYTES or not is_dump(data):
-        raise WireError("this is no dump of the blackbox")
+        raise WireError("not a blackbox dump: the header is missing or has the wrong magic bytes")
     _, version, why, monotonic_ns, realtime_ns, crc = ABOUT_LAYOUT.unpack_from(data)
     if crc32(data[: ABOUT_LAYOUT.size - CRC_LAYOUT.size]) != crc:
-        raise WireError("the first page of the dump is damaged")
+        raise WireError("the dump header is damaged (checksum mismatch)")
     if version != VERSION or why not in {DIED, REQUESTED}:
-        raise WireError(f"dump of version {version}, reason {why}")
+        raise WireError(
+            f"unsupported dump version {version} or reason {why}: expected version {VERSION} "
+            f"and reason {DIED} or {REQUESTED}"
+        )
     header = decode_header(data[ABOUT_BYTES : ABOUT_BYTES + HEADER_BYTES])
     damage = Damage()
     start = ABOUT_BYTES + HEADER_BYTES
@@ -78,11 +80,11 @@ def decode_dump(data: bytes) -> Dump:
 
 
 def _checked(data: bytes, content_bytes: int, damage: Damage) -> bytes:
-    """Cells and last words, with zeros where their checksum is wrong or missing."""
+    """Return the cells and the fault report, with blocks that fail their checksum zeroed."""
     blocks = -(-content_bytes // BLOCK_BYTES)
     wanted = content_bytes + blocks * CRC_LAYOUT.size
     if len(data) != wanted:
-        damage.note(f"{len(data)} bytes of content and checksums where {wanted} belong")
+        damage.note(f"expected {wanted} bytes of content and checksums, got {len(data)}")
     content = bytearray(data[:content_bytes].ljust(content_bytes, b"\0"))
     for block in range(blocks):
         start = block * BLOCK_BYTES

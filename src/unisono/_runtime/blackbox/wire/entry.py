@@ -1,6 +1,6 @@
-"""Entries: what every black box holds in the end, whoever wrote it.
+"""The entry type and damage report shared by the Unisono and libqb dump formats.
 
-Corosync:    libqb include/qb/qblog.h, struct qb_log_callsite and the priorities of syslog(3).
+Entries mirror struct qb_log_callsite in libqb's include/qb/qblog.h.
 """
 
 from typing import Final
@@ -11,12 +11,12 @@ from unisono._runtime.limits import BLACKBOX_DAMAGES_MAX
 PRIORITIES: Final = (
     "emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace",
 )  # fmt: skip
-"""Names of libqb's priorities, by number."""
+"""libqb's priority names, indexed by priority."""
 
 
 @event
 class Entry:
-    """One line of a black box; `when_ns` counts from 1970, `priority` as in syslog(3), trace 8."""
+    """One line of a dump. `when_ns` is Unix time; `priority` is as in syslog(3), 8 for trace."""
 
     when_ns: int
     priority: int
@@ -27,7 +27,7 @@ class Entry:
 
 
 class Damage:
-    """What is wrong with a dump: the first faults in words, the rest counted."""
+    """The defects found in a dump. The first few are described and the rest only counted."""
 
     __slots__ = ("faults", "untold")
 
@@ -36,7 +36,7 @@ class Damage:
         self.untold = 0
 
     def note(self, fault: str) -> None:
-        """One more fault."""
+        """Record a defect."""
         if len(self.faults) < BLACKBOX_DAMAGES_MAX:
             self.faults.append(fault)
         else:
@@ -46,6 +46,6 @@ class Damage:
         return bool(self.faults)
 
     def words(self) -> list[str]:
-        """The faults, line by line."""
+        """Return one line per defect, followed by the number of omitted ones, if any."""
         more = [f"and {self.untold} more"] if self.untold else []
         return [*self.faults, *more]

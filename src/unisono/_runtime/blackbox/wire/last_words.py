@@ -1,8 +1,7 @@
-"""Last words: what Python's fault handler writes behind the cells when a fatal signal comes.
+"""Parsing of the report that faulthandler writes after the cells on a fatal signal.
 
-Interface:   the text of CPython's faulthandler: ASCII lines, zeros behind them.
-Corosync:    corosync exec/main.c, corosync_segv_handler, which logs the signal's number.
-Invariants:  a bounded number of lines; names of files and functions, never a value.
+The report is ASCII text padded with zeros. It contains file and function names but never values.
+Corosync only logs the signal number (corosync_segv_handler in exec/main.c).
 """
 
 from typing import Final
@@ -16,17 +15,17 @@ _SIGNALS: Final = {
     "Aborted": "SIGABRT",
     "Illegal instruction": "SIGILL",
     "Floating point exception": "SIGFPE",
-    "Floating-point exception": "SIGFPE",  # as newer Pythons spell it
+    "Floating-point exception": "SIGFPE",  # the spelling in newer Pythons
 }
 
 
 def decode_last_words(area: bytes) -> list[str]:
-    """The lines in it, without the empty ones; none when nobody spoke."""
+    """Return the non-blank lines of the fault report, up to a fixed maximum."""
     text = area.partition(b"\0")[0].decode("ascii", errors="replace")
     return [line for line in text.split("\n") if line.strip()][:BLACKBOX_LAST_LINES_MAX]
 
 
 def fatal_signal(lines: list[str]) -> str:
-    """The name of the signal that they speak of, or nothing."""
+    """Return the name of the signal in a fault report, or "" if it is not recognised."""
     first = lines[0] if lines else ""
     return _SIGNALS.get(first.removeprefix(_HEAD), "") if first.startswith(_HEAD) else ""

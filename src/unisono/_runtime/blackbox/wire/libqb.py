@@ -1,9 +1,10 @@
-"""libqb's dumps: read as qb-blackbox reads them, but right; written so that qb-blackbox reads them.
+"""Encoding and decoding of libqb's dump files, compatible with qb-blackbox.
 
-Interface:   the dump files of libqb, version 2 (with marker, nanoseconds) and the one before it
-             (without marker, seconds); little-endian, LP64.
-Corosync:    libqb lib/log_blackbox.c, lib/ringbuffer.c (qb_rb_create_from_file).
-Invariants:  a broken entry costs itself; a broken chunk costs what lies before the next whole one.
+The decoder accepts version 2 (with a marker and nanosecond timestamps) and its predecessor (no
+marker, whole seconds), both little-endian and LP64. A corrupt entry is skipped. After a corrupt
+chunk, decoding resumes at the next intact one.
+
+See libqb's lib/log_blackbox.c and qb_rb_create_from_file in lib/ringbuffer.c.
 """
 
 from collections.abc import Iterable, Iterator
@@ -31,14 +32,14 @@ assert CHUNK_LAYOUT.size == 8
 assert ENTRY_LAYOUT.size == 13
 
 MARKER: Final = MARKER_LAYOUT.pack(0, 0xCCBBCCBB, 0xBBCCBBCC, 2, 0)
-"""Where an old dump has its ring's size, which is never 0."""
+"""The prefix of a version 2 dump. Older dumps start with the ring size, which is never 0."""
 _RING_VERSION: Final = 1
 _MAGIC: Final = LENGTH_LAYOUT.pack(0xA1A1A1A1)
 _MASK: Final = 0xFFFFFFFF
 _WORD: Final = 4
 _PAGE: Final = 4096
 _RING_MARGIN_BYTES: Final = 13
-"""What libqb adds to a requested size before it rounds it up to pages."""
+"""The margin that libqb adds to a requested size before rounding it up to whole pages."""
 _NANOS: Final = 1_000_000_000
 _SECONDS_MAX: Final = 1 << 33
 _NAME_BYTES_MAX: Final = 128
@@ -46,7 +47,7 @@ _TEXT_FORMAT: Final = b"%s\0"
 
 
 def is_libqb(data: bytes) -> bool:
-    """Whether `data` looks like a dump of libqb: by its marker, or by the sum in an old header."""
+    """Return True if `data` starts with libqb's marker or with a valid old-style header."""
     if data.startswith(MARKER):
         return True
     if len(data) < HEADER_LAYOUT.size:
@@ -56,9 +57,9 @@ def is_libqb(data: bytes) -> bool:
 
 
 def decode_libqb(data: bytes) -> tuple[list[Entry], Damage]:
-    """The entries of a dump, oldest first, and what is wrong with it; WireError if all is."""
+    """Return a dump's entries, oldest first, and its defects. Raises WireError if unreadable."""
     if len(data) > LIBQB_DUMP_BYTES_MAX:
-        raise WireError(f"dump of {len(data)} bytes; the largest read has {LIBQB_DUMP_BYTES_MAX}")
+        raise WireError(f"dump is too large: {len(data)} bytes (maximum {LIBQB_DUMP_BYTES_MAX})")
     damage = Damage()
     entries = []
     has_marker = data.startswith(MARKER)
@@ -71,17 +72,21 @@ def decode_libqb(data: bytes) -> tuple[list[Entry], Damage]:
 
 
 def _unread(data: bytes, start: int) -> bytes:
-    """What lies between the read and the write index of the ring, in one piece."""
+    """Return the ring buffer's contents from the read index to the write index."""
     if len(data) < start + HEADER_LAYOUT.size:
-        raise WireError(f"dump of {len(data)} bytes has no header")
+        raise WireError(
+            f"truncated dump header: expected {start + HEADER_LAYOUT.size} bytes, got {len(data)}"
+        )
     words, write, read, version, total = HEADER_LAYOUT.unpack_from(data, start)
     if version != _RING_VERSION or (words + write + read + version) & _MASK != total:
-        raise WireError("the header of the dump is damaged")
+        raise WireError("the dump header is damaged (wrong version or checksum)")
     if not (write < words and read < words):
-        raise WireError(f"ring of {words} words has its indexes at {read} and {write}")
+        raise WireError(
+            f"read index {read} or write index {write} is outside the ring of {words} words"
+        )
     ring = data[start + HEADER_LAYOUT.size :]
     if len(ring) != words * _WORD:
-        raise WireError(f"ring of {words} words, but {len(ring)} bytes of it")
+        raise WireError(f"wrong ring size: expected {words * _WORD} bytes, got {len(ring)}")
     if read <= write:
         return ring[read * _WORD : write * _WORD]
     return ring[read * _WORD :] + ring[: write * _WORD]
@@ -99,7 +104,7 @@ def _chunks(unread: bytes, damage: Damage) -> Iterator[bytes]:
 
 
 def _chunk_bytes(unread: bytes, at: int) -> int:
-    """Length of the chunk that begins there; 0 when none does."""
+    """Return the length of the chunk at `offset`, or 0 if no valid chunk starts there."""
     if at + CHUNK_LAYOUT.size > len(unread) or unread[at + _WORD : at + 2 * _WORD] != _MAGIC:
         return 0
     length = int(LENGTH_LAYOUT.unpack_from(unread, at)[0])
@@ -108,7 +113,7 @@ def _chunk_bytes(unread: bytes, at: int) -> int:
 
 
 def _next_chunk(unread: bytes, at: int) -> int:
-    """Where the next chunk begins at `at` or behind it, or the end."""
+    """Return the offset of the first valid chunk at or after `offset`, or the data's length."""
     while (found := unread.find(_MAGIC, at + _WORD)) >= 0:
         start = found - _WORD
         if start % _WORD == 0 and _chunk_bytes(unread, start):
@@ -119,21 +124,23 @@ def _next_chunk(unread: bytes, at: int) -> int:
 
 def _decode_entry(chunk: bytes, when_layout: Struct) -> Entry:
     if len(chunk) < ENTRY_LAYOUT.size:
-        raise WireError(f"{len(chunk)} bytes")
+        raise WireError(
+            f"truncated entry: expected at least {ENTRY_LAYOUT.size} bytes, got {len(chunk)}"
+        )
     line, tag, priority, name_bytes = ENTRY_LAYOUT.unpack_from(chunk)
     when_at = ENTRY_LAYOUT.size + name_bytes
     text_at = when_at + when_layout.size + LENGTH_LAYOUT.size
     if text_at > len(chunk):
-        raise WireError(f"the name of its function has {name_bytes} bytes")
+        raise WireError(f"function name of {name_bytes} bytes overruns the {len(chunk)}-byte entry")
     seconds, *nanos = when_layout.unpack_from(chunk, when_at)
     if not (0 <= seconds < _SECONDS_MAX and all(0 <= part < _NANOS for part in nanos)):
-        raise WireError("its time is impossible")
+        raise WireError(f"timestamp is out of range: {seconds} s and {sum(nanos)} ns")
     (text_bytes,) = LENGTH_LAYOUT.unpack_from(chunk, text_at - LENGTH_LAYOUT.size)
     if text_at + text_bytes > len(chunk):
-        raise WireError(f"its message claims {text_bytes} bytes")
+        raise WireError(f"message of {text_bytes} bytes overruns the {len(chunk)}-byte entry")
     template, end, raw = chunk[text_at : text_at + text_bytes].partition(b"\0")
     if not end:
-        raise WireError("its message has no end")
+        raise WireError("format string is not NUL-terminated")
     return Entry(
         when_ns=seconds * _NANOS + sum(nanos),
         priority=min(priority, len(PRIORITIES) - 1),
@@ -149,12 +156,15 @@ def _text(raw: bytes) -> str:
 
 
 def encode_libqb(entries: Iterable[Entry]) -> bytes:
-    """A dump, version 2, that qb-blackbox prints; texts longer than it takes are cut."""
+    """Encode entries as a version 2 dump, truncating text that qb-blackbox would reject."""
     unread = b"".join(map(_encode_entry, entries))
-    # One word stays free: equal indexes would mean that the ring is empty.
+    # Leave one word free, because equal indexes denote an empty ring.
     ring_bytes = -(-(len(unread) + _RING_MARGIN_BYTES) // _PAGE) * _PAGE
     if ring_bytes > LIBQB_DUMP_BYTES_MAX:
-        raise WireError(f"{len(unread)} bytes of entries; a dump takes {LIBQB_DUMP_BYTES_MAX}")
+        raise WireError(
+            f"entries are too large for a dump: {len(unread)} bytes (maximum "
+            f"{LIBQB_DUMP_BYTES_MAX})"
+        )
     fields = (ring_bytes // _WORD, len(unread) // _WORD, 0, _RING_VERSION)
     header = HEADER_LAYOUT.pack(*fields, sum(fields) & _MASK)
     return MARKER + header + unread + bytes(ring_bytes - len(unread))
@@ -162,7 +172,7 @@ def encode_libqb(entries: Iterable[Entry]) -> bytes:
 
 def _encode_entry(entry: Entry) -> bytes:
     function = _cut(entry.function, _NAME_BYTES_MAX) + b"\0"
-    # The text is an argument, never the format: nothing in it is converted again.
+    # Pass the text as an argument to "%s", so that percent signs in it are not interpreted.
     space = LIBQB_MESSAGE_BYTES_MAX - len(_TEXT_FORMAT) - 1
     message = _TEXT_FORMAT + _cut(entry.text, space) + b"\0"
     body = b"".join(

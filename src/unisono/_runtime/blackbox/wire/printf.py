@@ -1,10 +1,11 @@
-"""printf without C: libqb stores a format and its raw arguments; here they become text.
+"""Rendering of the printf formats and raw arguments that libqb stores in its dumps.
 
-Interface:   conversions of printf(3) as libqb serialises them, little-endian, LP64.
-Corosync:    libqb lib/log_format.c, qb_vsnprintf_serialize and qb_vsnprintf_deserialize.
-Invariants:  libqb takes the second sign of `%%` for the start of one more conversion and stores
-             for it what comes next; so the arguments are first read as it wrote them, and then
-             given to the conversions that are really there.
+Arguments are little-endian and LP64; see qb_vsnprintf_serialize and qb_vsnprintf_deserialize in
+libqb's lib/log_format.c.
+
+libqb mistakes the second character of `%%` for the start of another conversion and stores an
+argument for it. The arguments are therefore first read the way libqb wrote them, and then matched
+to the actual conversions.
 """
 
 import re
@@ -21,7 +22,7 @@ _CONVERSION: Final = re.compile(
     r"(?P<size>hh|h|ll|l|z|t|j|L|q)?(?P<kind>[a-zA-Z%])"
 )
 _STORED: Final = re.compile(r"%(?P<shape>[-+ #'.*0-9lztj]*)(?P<kind>[diouxXeEfFgGaAcsp%])")
-"""A conversion as libqb looks for one when it stores the arguments."""
+"""A conversion specification as libqb parses it when storing arguments."""
 _INT: Final = Struct("<I")
 _LONG: Final = Struct("<Q")
 _DOUBLE: Final = Struct("<d")
@@ -31,15 +32,15 @@ _INT_BITS: Final = 32
 _LONG_BITS: Final = 64
 
 Value: TypeAlias = int | float | str | bytes
-"""Whole numbers as unsigned bits, doubles, strings; one character as bytes."""
+"""A stored argument. Integers are unsigned, and a single character is `bytes`."""
 
 
 class Unsaid(Exception):
-    """libqb has not stored what this conversion needs."""
+    """libqb stored no usable argument for a conversion."""
 
 
 def _stored(template: str, raw: bytes) -> Iterator[Value]:
-    """The arguments in their order, read as they were stored; WireError when some are missing."""
+    """Yield the arguments in the order that libqb stored them. Raises WireError if truncated."""
     at = place = 0
     while found := _STORED.search(template, place):
         shape, kind = found["shape"], found["kind"]
@@ -48,12 +49,12 @@ def _stored(template: str, raw: bytes) -> Iterator[Value]:
             yield _number(_INT, raw, at)
             at += _INT.size
         if kind == "%":
-            place -= 1  # libqb's slip: this sign is looked at once more
+            place -= 1  # libqb bug: the second percent sign is scanned again
             at += 1
         elif kind == "s":
             end = raw.find(b"\0", at)
             if end < 0:
-                raise WireError("a string argument has no end")
+                raise WireError("string argument is not NUL-terminated")
             yield raw[at:end].decode(errors="replace")
             at = end + 1
         elif kind == "c":
@@ -64,7 +65,7 @@ def _stored(template: str, raw: bytes) -> Iterator[Value]:
             yield _number(layout, raw, at)
             at += layout.size
     if at > len(raw):
-        raise WireError("a message has fewer arguments than its format says")
+        raise WireError(f"truncated arguments: the format needs {at} bytes, got {len(raw)}")
 
 
 def _layout(shape: str, kind: str) -> Struct:
@@ -77,14 +78,17 @@ def _number(layout: Struct, raw: bytes, at: int) -> Value:
     try:
         (value,) = layout.unpack_from(raw, at)
     except StructError:
-        raise WireError("a message has fewer arguments than its format says")
+        raise WireError(
+            f"truncated arguments: the format needs at least {at + layout.size} bytes, got "
+            f"{len(raw)}"
+        )
     return float(value) if layout is _DOUBLE else int(value)
 
 
 def render(template: str, raw: bytes) -> str:
-    """`template` with its arguments out of `raw`; WireError when these are not all there.
+    """Format `template` with the arguments in `raw`. Raises WireError if they are truncated.
 
-    A conversion that libqb stores nothing for, or the wrong thing, stays as it stands.
+    Conversions for which libqb stored no usable argument are left unchanged.
     """
     values = iter(list(_stored(template, raw)))
 
@@ -107,7 +111,7 @@ def _convert(found: re.Match[str], values: Iterator[Value]) -> str:
     width = _measure(found["width"], values)
     precision = _measure(found["precision"], values)
     flags = found["flags"].replace("'", "")
-    if width is not None and width < 0:  # printf(3): a negative width means the flag
+    if width is not None and width < 0:  # in printf(3), a negative width implies the - flag
         flags, width = flags + "-", -width
     if precision is not None and precision < 0:
         precision = None
@@ -119,7 +123,7 @@ def _convert(found: re.Match[str], values: Iterator[Value]) -> str:
 
 
 def _measure(text: str | None, values: Iterator[Value]) -> int | None:
-    """A width or precision: none, a number, or the next argument; bounded."""
+    """Parse a width or precision and clamp it. `*` consumes the next argument."""
     if text is None:
         return None
     if text == "*":
@@ -151,7 +155,7 @@ def _integer(given: Value, shape: str, precision: int | None, kind: str, bits: i
 
 
 def _alternate(shape: str, value: int, kind: str) -> str:
-    """C's `#` where Python's differs: an octal number begins with one 0, and 0 stays 0."""
+    """Apply C's `#` flag where Python differs: octal has the prefix 0, and zero has no prefix."""
     digits = "0" if value == 0 else "0" + format(value, kind)
     return ("%" + shape.replace("0", "", 1) + "s") % digits
 

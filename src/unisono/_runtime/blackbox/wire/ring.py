@@ -1,10 +1,8 @@
-"""The recorder's ring in memory: a header, cells of 40 bytes used round and round, last words.
+"""The layout of the recorder's ring buffer: a header, 40-byte cells and a fault report area.
 
-Interface:   our own ring, version 1; little-endian.
-Corosync:    libqb lib/ringbuffer.c, whose indexes stand in the shared memory; ours do not.
-Invariants:  a cell says its own number twice, first and last. Cell n lies at place n modulo the
-             ring's size, so a torn, stale or foreign cell contradicts itself or its place.
-             Behind the cells there is space for what is said when a signal ends the process.
+This is version 1, little-endian. Unlike in libqb's lib/ringbuffer.c, the shared memory holds no
+indexes. Each cell instead stores its sequence number in its first and last field, and cell n is at
+index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
 """
 
 from struct import Struct
@@ -25,31 +23,33 @@ from unisono._runtime.limits import (
 MAGIC: Final = b"UNIFLT\r\n"
 VERSION: Final = 1
 KIND_EVENT: Final = 1
-"""One cell: a log event and its two numbers."""
+"""A single cell that holds a log event and its two integer fields."""
 KIND_TEXT: Final = 2
-"""Several cells: the first has the checksum and length of what fills the others."""
+"""A multi-cell record. The first cell holds the checksum and length of the body."""
 KIND_SKIP: Final = 3
-"""The rest of the ring's end, where a record of several cells did not fit."""
+"""Padding to the end of the buffer, where a multi-cell record did not fit."""
 
-# The second number is written last, and all is zero until then: a process that dies within these
-# few stores leaves no valid cell. That costs nothing; a CRC over the cell costs half as much again.
+# The trailing number is written last and is zero until then, so a process that dies mid-write
+# leaves an invalid cell. This check is free, whereas a CRC would make recording 50% slower.
 CELL_LAYOUT: Final = Struct("<QQQIHBBQ")
-"""number, monotonic ns, b, a, log event, kind, cells, number."""
+"""Sequence number, monotonic time (ns), b, a, log event, kind, cell count, sequence number."""
 EVENT_LAYOUT: Final = Struct("<QQQIHHQ")
-"""The same with kind and cells in one field, EVENT_CELL: one argument less to pack."""
+"""CELL_LAYOUT with kind and cell count merged into EVENT_CELL, to pack one argument fewer."""
 EVENT_CELL: Final = KIND_EVENT | 1 << 8
 PIECE_LAYOUT: Final = Struct("<Q32s")
-"""A further cell of a record: its number with CONTINUED, and a piece of the content. No text can
-look like the first cell of a record, however it is chosen: it never lies where one begins."""
+"""A continuation cell: its sequence number with CONTINUED set, and a chunk of the body. Text never
+occupies the start of a cell, so it cannot be crafted to look like a record.
+"""
 PIECE_BYTES: Final = 32
 CONTINUED: Final = 1 << 63
 HEADER_LAYOUT: Final = Struct("<8sIIII16sIIQqqI")
-"""magic, version, cells, cell bytes, bytes of last words, boot id, pid, node id, start of the
-process (ticks since boot), anchors of the monotonic clock and of the real time (ns), CRC32 of all
-before it."""
+"""Magic, version, cell count, cell size, fault report size, boot ID, PID, node ID, process start
+time (ticks since boot), monotonic and real time (ns), and a CRC32 of the preceding fields.
+"""
 RECORD_LAYOUT: Final = Struct("<16s16sIIBB")
-"""a, b (signed, 128 bits), line, tag, priority, length of the function's name; name and text
-follow."""
+"""The fields a and b (signed, 128 bits), line, tag, priority and length of the function name. The
+name and the text follow.
+"""
 assert CELL_LAYOUT.size == EVENT_LAYOUT.size == PIECE_LAYOUT.size == CELL_BYTES
 assert HEADER_LAYOUT.size == 76
 assert RECORD_LAYOUT.size == 42
@@ -61,15 +61,15 @@ _WIDE_MAX: Final = (1 << 127) - 1
 TEXT_CELLS_MAX: Final = 1 + -(
     -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // PIECE_BYTES
 )
-"""Cells of the largest record."""
+"""The number of cells that the largest record occupies."""
 assert TEXT_CELLS_MAX < 256
 PRIORITY_OF_EVENT: Final = 255
-"""Stands where a record is a log event with text: its priority follows from the log event."""
+"""The priority value that marks a record as a log event, whose level comes from LOG_MESSAGES."""
 
 
 @event
 class RingHeader:
-    """Whose ring it is, and how its clock relates to the calendar."""
+    """The size of a ring buffer, the process that owns it, and reference times for its clock."""
 
     cells: int
     boot_id: bytes
@@ -82,7 +82,7 @@ class RingHeader:
 
 @event
 class BlackboxRecord:
-    """One record; a log event without text has neither priority nor function."""
+    """A log event or log line in the ring buffer. Only log lines have a priority and function."""
 
     number: int
     monotonic_ns: int
@@ -97,7 +97,7 @@ class BlackboxRecord:
 
 
 def encode_header(header: RingHeader) -> bytes:
-    """HEADER_BYTES at the ring's start."""
+    """Encode the ring buffer header, padded to HEADER_BYTES."""
     fields = (
         MAGIC, VERSION, header.cells, CELL_BYTES, BLACKBOX_LAST_WORDS_BYTES,
         header.boot_id, header.pid, header.node_id,
@@ -108,23 +108,31 @@ def encode_header(header: RingHeader) -> bytes:
 
 
 def decode_header(data: bytes) -> RingHeader:
-    """The header; WireError unless it is whole and of this version."""
+    """Decode the ring buffer header. Raises WireError if it is damaged or unsupported."""
     if len(data) < HEADER_BYTES or not data.startswith(MAGIC):
-        raise WireError("this is no ring of the blackbox")
+        raise WireError("not a blackbox ring: the header is missing or has the wrong magic bytes")
     _, version, cells, cell_bytes, words_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
     if crc32(data[: HEADER_LAYOUT.size - _CRC.size]) != crc:
-        raise WireError("the header of the ring is damaged")
+        raise WireError("the ring header is damaged (checksum mismatch)")
     if (version, cell_bytes) != (VERSION, CELL_BYTES):
-        raise WireError(f"ring of version {version} with cells of {cell_bytes} bytes")
+        raise WireError(
+            f"unsupported ring version {version} with {cell_bytes}-byte cells: expected "
+            f"version {VERSION} with {CELL_BYTES}-byte cells"
+        )
     if words_bytes != BLACKBOX_LAST_WORDS_BYTES:
-        raise WireError(f"ring with last words of {words_bytes} bytes")
+        raise WireError(
+            f"unsupported fault report size {words_bytes}: expected "
+            f"{BLACKBOX_LAST_WORDS_BYTES} bytes"
+        )
     if not TEXT_CELLS_MAX <= cells <= BLACKBOX_CELLS_MAX:
-        raise WireError(f"ring of {cells} cells")
+        raise WireError(
+            f"invalid ring size of {cells} cells: expected {TEXT_CELLS_MAX} to {BLACKBOX_CELLS_MAX}"
+        )
     return RingHeader(cells, *rest)
 
 
 def encode_record(number: int, monotonic_ns: int, record: BlackboxRecord) -> bytes:
-    """A record of several cells that begins with cell `number`; texts are cut to their bounds."""
+    """Encode a multi-cell record that starts at cell `number`, truncating oversized text."""
     function = _cut(record.function, BLACKBOX_NAME_BYTES_MAX)
     body = (
         RECORD_LAYOUT.pack(
@@ -168,7 +176,7 @@ _Cell = tuple[int, int, int, int, int, int, int, int]
 
 
 def decode_cells(cells: bytes, count: int, damage: Damage) -> list[BlackboxRecord]:
-    """Every valid record of a ring of `count` cells, oldest first; gaps are noted as damage."""
+    """Return the valid records in a ring of `count` cells, oldest first. Gaps go to `damage`."""
     valid: list[_Cell] = [
         cell
         for place, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
@@ -183,12 +191,12 @@ def decode_cells(cells: bytes, count: int, damage: Damage) -> list[BlackboxRecor
     for cell in valid:
         number, length = cell[0], cell[6]
         if number < oldest or (expected is not None and number < expected):
-            continue  # left over from the round before, or the content of a text
+            continue  # left over from the previous lap, or inside a multi-cell record
         record = _decode_record(cell, cells, count)
         if record is None and cell[5] != KIND_SKIP:
             continue
         if expected is not None and number > expected:
-            damage.note(f"{number - expected} cells are lost before record {number}")
+            damage.note(f"{number - expected} cells are missing before record {number}")
         expected = number + length
         if record is not None:
             records.append(record)
