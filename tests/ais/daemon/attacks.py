@@ -101,10 +101,13 @@ ATTACKS = {
         "hide an audit record in a flood",
         "ais/daemon: test_denial_hidden_in_flood_is_still_audited",
     ),
-    48: ("join a group as another process", "engine/services: test_join_when_pid_is_not..."),
+    48: (
+        "join a group as another process",
+        "engine/services: test_join_with_foreign_pid_is_rejected",
+    ),
     49: (
         "grant oneself access to the ring daemon",
-        "engine/services: test_key_when_it_has_power...",
+        "engine/services: test_privileged_key_requires_admin_role",
     ),
     50: ("send random requests", "ais/daemon: test_at_50_..."),
 }
