@@ -26,26 +26,26 @@ PARTITIONED = [*CONNECTED, Faulted(SECOND, "cut"), enters(2, 3), reports(2, True
 CUT = [(NodeId(1), NodeId(2))]
 
 VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("all on one ring", SingleQuorum(), CONNECTED),
+    ("all nodes on one ring", SingleQuorum(), CONNECTED),
     (
-        "one finds out in time",
+        "minority loses quorum in time",
         SingleQuorum(),
         [*PARTITIONED, reports(1, False, 5), reports(2, True, 9)],
     ),
-    ("one dies in time", SingleQuorum(), [*PARTITIONED, crash(1), reports(2, True, 9)]),
+    ("minority crashes in time", SingleQuorum(), [*PARTITIONED, crash(1), reports(2, True, 9)]),
     (
-        "two serve",
+        "majority is quorate",
         StableMajority(cut=CUT),
         [*PARTITIONED, reports(3, True, 3), reports(1, False, 5)],
     ),
 ]
 INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("one never finds out", SingleQuorum(), [*PARTITIONED, reports(2, True, 5.3)]),
-    ("one of two is not ready", StableMajority(cut=CUT), PARTITIONED),
-    ("too late", StableMajority(cut=CUT), [*PARTITIONED, reports(3, True, 8)]),
-    ("a pair on the ring is cut", StableMajority(cut=CUT), [*CONNECTED, Faulted(SECOND, "cut")]),
+    ("minority stays quorate", SingleQuorum(), [*PARTITIONED, reports(2, True, 5.3)]),
+    ("one member is not quorate", StableMajority(cut=CUT), PARTITIONED),
+    ("quorum comes too late", StableMajority(cut=CUT), [*PARTITIONED, reports(3, True, 8)]),
+    ("ring includes a cut pair", StableMajority(cut=CUT), [*CONNECTED, Faulted(SECOND, "cut")]),
     (
-        "it breaks again",
+        "ring breaks again",
         StableMajority(cut=CUT),
         [*PARTITIONED, reports(3, True, 3), enters(2, 9), enters(3, 9)],
     ),

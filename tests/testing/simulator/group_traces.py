@@ -98,7 +98,7 @@ def take(node: int, what: str) -> Reconfigured:
 
 VALID: list[tuple[str, Checker, list[Record]]] = [
     (
-        "together, and one alone after they part",
+        "settings diverge only after a partition",
         CommonSettings(),
         [
             *ring(1, 4, (1, 2)),
@@ -110,10 +110,10 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             *ring(2, 9, (2,)),
         ],
     ),
-    ("there and back", GroupIntegrity(), [send(A, 7), get(B, 7), get(A, 7)]),
-    ("dead with a message out", GroupIntegrity(), [send(A, 7), end(A, True)]),
+    ("delivered to all and to the sender", GroupIntegrity(), [send(A, 7), get(B, 7), get(A, 7)]),
+    ("sender crashes with a pending message", GroupIntegrity(), [send(A, 7), end(A, True)]),
     (
-        "all got it, the other is dead, nobody knows",
+        "delivered, exempt by crash, or unknown",
         Commits(),
         [
             *TOGETHER,
@@ -126,9 +126,9 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             commit(A, 9, "unknown"),
         ],
     ),
-    ("same for both", GroupAgreement(), [*TOGETHER, get(A, 7), get(B, 7)]),
+    ("same events", GroupAgreement(), [*TOGETHER, get(A, 7), get(B, 7)]),
     (
-        "before the other came",
+        "message before the other joined",
         GroupAgreement(),
         [
             *ring(1, 4, (1, 2)),
@@ -140,18 +140,18 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "after the other left",
+        "message after the other left",
         GroupAgreement(),
         [*TOGETHER, see(A, (A,), (), (B,)), see(B, (A,), (), (B,)), get(A, 7)],
     ),
-    ("the dead saw less", GroupAgreement(), [*TOGETHER, get(A, 7), end(B, True)]),
+    ("crashed client saw fewer events", GroupAgreement(), [*TOGETHER, get(A, 7), end(B, True)]),
     (
-        "on different rings",
+        "different rings",
         GroupAgreement(),
         [*TOGETHER, *ring(1, 8, (1,)), get(A, 7), *ring(2, 12, (2,))],
     ),
     (
-        "left while the services agreed",
+        "leave during sync",
         GroupAgreement(),
         [
             *TOGETHER,
@@ -167,9 +167,9 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             *ring(2, 12, (1, 2)),
         ],
     ),
-    ("all are real", NoStaleMembers(), TOGETHER),
+    ("all members are live", NoStaleMembers(), TOGETHER),
     (
-        "gone with its node",
+        "member leaves with its node",
         NoStaleMembers(),
         [*TOGETHER, end(B, True), see(A, (A,), (), (B,), NODEDOWN), *ring(1, 8, (1,))],
     ),
@@ -177,12 +177,12 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
 
 INVALID: list[tuple[str, Checker, list[Record]]] = [
     (
-        "one of two who stay together",
+        "only one member applies the change",
         CommonSettings(),
         [*ring(1, 4, (1, 2)), *ring(2, 4, (1, 2)), take(1, "a")],
     ),
     (
-        "in another order",
+        "changes in different orders",
         CommonSettings(),
         [
             *ring(1, 4, (1, 2)),
@@ -195,36 +195,40 @@ INVALID: list[tuple[str, Checker, list[Record]]] = [
             *ring(2, 8, (1, 2)),
         ],
     ),
-    ("one lives on without it", Commits(), [*TOGETHER, commit(A, 7), get(A, 7)]),
-    ("one left without it", Commits(), [*TOGETHER, commit(A, 7), get(A, 7), end(B, False)]),
-    ("invented", GroupIntegrity(), [get(A, 7)]),
-    ("of another sender", GroupIntegrity(), [send(A, 7), get(A, 7, B)]),
-    ("twice", GroupIntegrity(), [send(A, 7), get(A, 7), get(A, 7)]),
-    ("swapped", GroupIntegrity(), [send(A, 7), send(A, 8), get(B, 8), get(B, 7)]),
-    ("lost", GroupIntegrity(), [send(A, 7)]),
-    ("left without its own", GroupIntegrity(), [send(A, 7), end(A, False)]),
-    ("one missed it", GroupAgreement(), [*TOGETHER, get(A, 7)]),
+    ("surviving member misses a commit", Commits(), [*TOGETHER, commit(A, 7), get(A, 7)]),
     (
-        "one missed it, then moved",
+        "departed member misses a commit",
+        Commits(),
+        [*TOGETHER, commit(A, 7), get(A, 7), end(B, False)],
+    ),
+    ("never sent", GroupIntegrity(), [get(A, 7)]),
+    ("wrong sender", GroupIntegrity(), [send(A, 7), get(A, 7, B)]),
+    ("duplicate", GroupIntegrity(), [send(A, 7), get(A, 7), get(A, 7)]),
+    ("reordered", GroupIntegrity(), [send(A, 7), send(A, 8), get(B, 8), get(B, 7)]),
+    ("lost", GroupIntegrity(), [send(A, 7)]),
+    ("leave before self delivery", GroupIntegrity(), [send(A, 7), end(A, False)]),
+    ("one member misses a message", GroupAgreement(), [*TOGETHER, get(A, 7)]),
+    (
+        "missed message before a view change",
         GroupAgreement(),
         [*TOGETHER, get(A, 7), *ring(1, 8, (1, 2)), *ring(2, 8, (1, 2))],
     ),
     (
-        "order of join and message",
+        "join and message in different orders",
         GroupAgreement(),
         [*TOGETHER, see(A, (A, B, C), (C,)), get(A, 7), get(B, 7), see(B, (A, B, C), (C,))],
     ),
-    ("a member without a node", NoStaleMembers(), [*TOGETHER, see(A, (A, B, C), (C,))]),
+    ("member on a node outside the ring", NoStaleMembers(), [*TOGETHER, see(A, (A, B, C), (C,))]),
     (
-        "listed after its node has gone",
+        "listed after its node has left",
         NoStaleMembers(),
         [*TOGETHER, end(B, True), *ring(1, 8, (1,))],
     ),
     (
-        "gone with its node, but as if by itself",
+        "wrong leave reason",
         NoStaleMembers(),
         [*TOGETHER, end(B, True), *ring(1, 8, (1,))[:1], see(A, (A,), (), (B,))],
     ),
-    ("a change that does not fit", NoStaleMembers(), [*TOGETHER, see(A, (A, B), (B,))]),
-    ("a ghost at the end", NoStaleMembers(), [*TOGETHER, end(B, True)]),
+    ("inconsistent view change", NoStaleMembers(), [*TOGETHER, see(A, (A, B), (B,))]),
+    ("stale member at the end", NoStaleMembers(), [*TOGETHER, end(B, True)]),
 ]

@@ -38,9 +38,9 @@ from unisono.testing._simulator.trace import (
 )
 
 VALID: list[tuple[str, Checker, list[Record]]] = [
-    ("two agree", UniqueViews(), [boot(1), boot(2), *BOTH_IN_R1, *BOTH_TO_R2]),
+    ("matching views", UniqueViews(), [boot(1), boot(2), *BOTH_IN_R1, *BOTH_TO_R2]),
     (
-        "ids grow over a restart",
+        "IDs increase across a restart",
         UniqueViews(),
         [
             boot(1),
@@ -51,7 +51,7 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "a lost store may repeat an id",
+        "ID reused after storage loss",
         UniqueViews(),
         [
             boot(1),
@@ -61,9 +61,9 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             *view(1, Ring(NodeId(1), 4, 1), (1,), (), incarnation=2),
         ],
     ),
-    ("moving together", TransitionalViews(), [*BOTH_IN_R1, *BOTH_TO_R2]),
+    ("members move together", TransitionalViews(), [*BOTH_IN_R1, *BOTH_TO_R2]),
     (
-        "parting and joining",
+        "partition and merge",
         TransitionalViews(),
         [
             *BOTH_IN_R1,
@@ -89,17 +89,17 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         [sent(1, 7), sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 2)],
     ),
     (
-        "same place at two",
+        "same position at two processes",
         Integrity(),
         [sent(1, 7), delivered(1, 7, R1, 1), delivered(2, 7, R1, 1)],
     ),
     (
-        "two equal in one packet",
+        "identical messages in one packet",
         Integrity(),
         [sent(1, 7), sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 1)],
     ),
     (
-        "one misses a message",
+        "one process misses a message",
         AgreedOrder(),
         [
             *(sent(1, key) for key in (7, 8, 9)),
@@ -108,7 +108,7 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "a gap in the transitional view",
+        "gap in the transitional view",
         GapFreedom(),
         [
             *BOTH_IN_R1,
@@ -119,7 +119,7 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "a newcomer misses what began before it came",
+        "new member misses a partly sent message",
         GapFreedom(),
         [
             sent(1, 7),
@@ -132,12 +132,12 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "two queues",
+        "separate send queues",
         CausalOrder(),
         [sent(1, 7), sent(1, 8, sync=True), delivered(2, 8, R1, 1), delivered(2, 7, R1, 2)],
     ),
     (
-        "safe everywhere",
+        "delivered everywhere",
         SafeDelivery(),
         [
             *BOTH_IN_R1,
@@ -148,12 +148,12 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "safe, but the other crashed",
+        "other member crashed",
         SafeDelivery(),
         [*BOTH_IN_R1, sent(1, 7, safe=True), delivered(1, 7, R1, 1), crash(2)],
     ),
     (
-        "not known stable: in the transitional view",
+        "delivered only in the transitional view",
         SafeDelivery(),
         [
             *BOTH_IN_R1,
@@ -164,12 +164,12 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "a member that never installed the ring",
+        "member never installed the ring",
         SafeDelivery(),
         [*view(1, R1, (1, 2), ()), sent(1, 7, safe=True), delivered(1, 7, R1, 1)],
     ),
     (
-        "those who part may differ",
+        "partitioned processes may differ",
         VirtualSynchrony(),
         [
             *BOTH_IN_R1,
@@ -179,7 +179,7 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "one delivers later, in the transitional view",
+        "late delivery in the transitional view",
         VirtualSynchrony(),
         [
             *BOTH_IN_R1,
@@ -190,11 +190,11 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             entering(2, R2, (1, 2), (1, 2)),
         ],
     ),
-    ("crashed with a message out", SelfDelivery(), [sent(1, 7), crash(1)]),
-    ("a void exchange", SelfDelivery(), [sent(1, 7, sync=True), leaving(1, R2, (1,), (1,))]),
-    ("at the bound", BoundedQueues(), [Measured(0, p(1), "queue", 5, 5)]),
+    ("crash with a pending message", SelfDelivery(), [sent(1, 7), crash(1)]),
+    ("interrupted sync", SelfDelivery(), [sent(1, 7, sync=True), leaving(1, R2, (1,), (1,))]),
+    ("at the limit", BoundedQueues(), [Measured(0, p(1), "queue", 5, 5)]),
     (
-        "all together",
+        "converged",
         Liveness(),
         [
             boot(1),
@@ -205,30 +205,34 @@ VALID: list[tuple[str, Checker, list[Record]]] = [
             Synced(0, p(2), False),
         ],
     ),
-    ("no calm, nothing owed", Liveness(), [boot(1)]),
+    ("faults never cleared", Liveness(), [boot(1)]),
 ]
 
 INVALID: list[tuple[str, Checker, list[Record]]] = [
-    ("two member sets", UniqueViews(), [*view(1, R1, (1, 2), ()), *view(2, R1, (1, 2, 3), ())]),
-    ("an id twice", UniqueViews(), [*view(1, R1, (1,), ()), *view(1, R1, (1,), (1,), (1,))]),
     (
-        "an id that is not stored before use",
+        "two memberships for one ID",
+        UniqueViews(),
+        [*view(1, R1, (1, 2), ()), *view(2, R1, (1, 2, 3), ())],
+    ),
+    ("ID reused", UniqueViews(), [*view(1, R1, (1,), ()), *view(1, R1, (1,), (1,), (1,))]),
+    (
+        "ID not stored before use",
         UniqueViews(),
         [boot(1), *view(1, R2, (1,), ()), crash(1), boot(1, 2, 5)],
     ),
-    ("no transitional view", TransitionalViews(), [entering(1, R1, (1,), ())]),
+    ("missing transitional view", TransitionalViews(), [entering(1, R1, (1,), ())]),
     (
         "two transitional views",
         TransitionalViews(),
         [leaving(1, R1, (), ()), leaving(1, R1, (), ())],
     ),
     (
-        "a companion is forgotten",
+        "transitional member omitted",
         TransitionalViews(),
         [*BOTH_IN_R1, *view(1, R2, (1, 2), (1,), (1, 2)), *view(2, R2, (1, 2), (2,), (1, 2))],
     ),
     (
-        "company from another ring",
+        "transitional member from another ring",
         TransitionalViews(),
         [
             *BOTH_IN_R1,
@@ -238,30 +242,30 @@ INVALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "left says nothing",
+        "wrong left list",
         TransitionalViews(),
         [*BOTH_IN_R1, Installed(0, p(1), False, R2, (NodeId(1),), (), ())],
     ),
     (
-        "old ring after the regular view",
+        "old ring's message after the regular view",
         DeliveryView(),
         [*view(1, R1, (1,), ()), *view(1, R2, (1,), (1,), (1,)), delivered(1, 7, R1, 1)],
     ),
     (
-        "new ring in the transitional view",
+        "new ring's message in the transitional view",
         DeliveryView(),
         [*view(1, R1, (1,), ()), leaving(1, R2, (1,), (1,)), delivered(1, 7, R2, 1)],
     ),
     ("never sent", Integrity(), [delivered(1, 7, R1, 1)]),
-    ("twice", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 1)]),
-    ("at two places", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(2, 7, R1, 2)]),
+    ("duplicate", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 1)]),
+    ("two positions", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(2, 7, R1, 2)]),
     (
-        "one place, two origins",
+        "one position with two origins",
         Integrity(),
         [sent(1, 7), sent(2, 8), delivered(1, 7, R1, 1), delivered(2, 8, R1, 1, origin=2)],
     ),
     (
-        "two orders within a packet",
+        "different orders within a packet",
         AgreedOrder(),
         [
             sent(1, 7),
@@ -271,27 +275,27 @@ INVALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "back in the sequence",
+        "decreasing sequence",
         AgreedOrder(),
         [sent(1, 7), delivered(1, 7, R1, 2), sent(1, 8), delivered(1, 8, R1, 1)],
     ),
     (
-        "a gap in the regular view",
+        "gap in the regular view",
         GapFreedom(),
         [*BOTH_IN_R1, delivered(1, 7, R1, 1), delivered(1, 8, R1, 2), delivered(2, 8, R1, 2)],
     ),
     (
-        "a sender's order",
+        "FIFO violation",
         CausalOrder(),
         [sent(1, 7), sent(1, 8), delivered(2, 8, R1, 1), delivered(2, 7, R1, 2)],
     ),
     (
-        "before what its sender knew",
+        "ordered before its cause",
         CausalOrder(),
         [sent(2, 6), delivered(1, 6, R1, 5, origin=2), sent(1, 7), delivered(2, 7, R1, 4)],
     ),
     (
-        "stable, and one goes on without it",
+        "member misses a safe message",
         SafeDelivery(),
         [
             *BOTH_IN_R1,
@@ -301,16 +305,16 @@ INVALID: list[tuple[str, Checker, list[Record]]] = [
         ],
     ),
     (
-        "together, but not the same",
+        "different messages before a view change",
         VirtualSynchrony(),
         [*BOTH_IN_R1, delivered(1, 7, R1, 1), *BOTH_TO_R2],
     ),
-    ("not the same at the end", VirtualSynchrony(), [*BOTH_IN_R1, delivered(1, 7, R1, 1)]),
-    ("never back", SelfDelivery(), [sent(1, 7)]),
-    ("beyond the bound", BoundedQueues(), [Measured(0, p(1), "queue", 6, 5)]),
+    ("different messages at the end", VirtualSynchrony(), [*BOTH_IN_R1, delivered(1, 7, R1, 1)]),
+    ("never delivered", SelfDelivery(), [sent(1, 7)]),
+    ("above the limit", BoundedQueues(), [Measured(0, p(1), "queue", 6, 5)]),
     ("not synced", Liveness(), [boot(1), *view(1, R1, (1,), ()), FaultsCleared(0, 9)]),
     (
-        "apart for ever",
+        "never merged",
         Liveness(),
         [
             boot(1),

@@ -78,12 +78,12 @@ TOGETHER: list[Record] = [
 
 VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
-        "noise",
+        "random bytes",
         WireSecrecy(),
         [MessageSent(0, p(1), TEXT), Secret(p(1), "psk", KEY), packet(1, bytes(range(160, 240)))],
     ),
     (
-        "eight bytes by chance, and zeros in both",
+        "short match and all-zero probe",
         WireSecrecy(),
         [
             MessageSent(0, p(1), bytes(40)),
@@ -92,7 +92,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "two nonces, two keys",
+        "distinct nonces and keys",
         NonceUniqueness(),
         [
             Sealed(0, p(1), KEY, NONCE),
@@ -101,7 +101,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "one packet over two links, and the same place in another session",
+        "same packet on two links, same counter in another session",
         NonceUniqueness(),
         [
             packet(1, TEXT, PacketType.PAIR),
@@ -110,12 +110,12 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "a HELLO with another second MAC",
+        "HELLO with a different mac2",
         NonceUniqueness(),
         [hello(1, KEY), hello(1, KEY, bytes(56)), answer(2, OTHER)],
     ),
     (
-        "as often as it was sent",
+        "accepted as often as sent",
         SingleAcceptance(),
         [
             submitted(1, TEXT),
@@ -127,7 +127,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "again in another life, and after a roll-back",
+        "accepted again after restart or rollback",
         SingleAcceptance(),
         [
             submitted(1, TEXT),
@@ -138,12 +138,12 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "sealed when the receiver lived",
+        "encrypted after the receiver started",
         SingleAcceptance(),
         [boot(2), Sealed(5, p(1), KEY, NONCE), submitted(1, TEXT), accepted(2, TEXT, SEAL)],
     ),
     (
-        "to all, and to one",
+        "multicast and unicast",
         Authenticity(),
         [
             submitted(1, TEXT),
@@ -156,7 +156,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "half a rotation",
+        "partial key rotation",
         CommonKey(),
         [
             *(fact for node in (1, 2) for fact in (boot(node), held(node, b"old"))),
@@ -167,7 +167,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "the stranger is another life",
+        "member with the wrong key has crashed",
         CommonKey(),
         [
             boot(1),
@@ -178,9 +178,9 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
             *view(1, R1, (1, 2), ()),
         ],
     ),
-    ("formed once", ViewStability(), TOGETHER),
+    ("initial formation", ViewStability(), TOGETHER),
     (
-        "one starts, one ends",
+        "node starts and crashes",
         ViewStability(),
         [
             *TOGETHER,
@@ -201,49 +201,53 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
 ]
 
 INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("a message", WireSecrecy(), [MessageSent(0, p(1), TEXT), packet(1, b"xyz" + TEXT)]),
-    ("half a key", WireSecrecy(), [Secret(p(1), "psk", KEY), packet(1, b"1234567" + KEY[16:])]),
+    ("plaintext leak", WireSecrecy(), [MessageSent(0, p(1), TEXT), packet(1, b"xyz" + TEXT)]),
+    (
+        "partial key leak",
+        WireSecrecy(),
+        [Secret(p(1), "psk", KEY), packet(1, b"1234567" + KEY[16:])],
+    ),
     ("no header", WireSecrecy(), [PacketSent(0, p(1), NodeId(2), 0, TEXT)]),
     (
-        "one nonce twice",
+        "nonce reuse",
         NonceUniqueness(),
         [Sealed(0, p(1), KEY, NONCE), Sealed(0, p(1), KEY, NONCE)],
     ),
     (
-        "two writers of one key",
+        "key used by two nodes",
         NonceUniqueness(),
         [Sealed(0, p(1), KEY, NONCE), Sealed(0, p(2), KEY, NONCE + b"\1")],
     ),
     (
-        "two packets at one place of a session",
+        "session counter reuse",
         NonceUniqueness(),
         [packet(1, TEXT, PacketType.PAIR), packet(1, TEXT[1:], PacketType.PAIR)],
     ),
-    ("an ephemeral key in two handshakes", NonceUniqueness(), [hello(1, KEY), answer(1, KEY)]),
+    ("ephemeral key reuse", NonceUniqueness(), [hello(1, KEY), answer(1, KEY)]),
     (
-        "one seal twice",
+        "same ciphertext twice",
         SingleAcceptance(),
         [submitted(1, TEXT), submitted(1, TEXT), accepted(2, TEXT, SEAL), accepted(2, TEXT, SEAL)],
     ),
     (
-        "oftener than it was sent",
+        "accepted more often than sent",
         SingleAcceptance(),
         [submitted(1, TEXT), accepted(2, TEXT), accepted(2, TEXT)],
     ),
     (
-        "of a former life",
+        "encrypted before the receiver started",
         SingleAcceptance(),
         [Sealed(-1, p(1), KEY, NONCE), submitted(1, TEXT), boot(2), accepted(2, TEXT, SEAL)],
     ),
     ("never sent", Authenticity(), [submitted(2, TEXT), accepted(2, TEXT)]),
-    ("sent to another", Authenticity(), [submitted(1, TEXT, 3), accepted(2, TEXT)]),
+    ("sent to another node", Authenticity(), [submitted(1, TEXT, 3), accepted(2, TEXT)]),
     (
-        "no key in common",
+        "no common key",
         CommonKey(),
         [boot(1), held(1, b"old"), boot(2), held(2, b"other"), *view(1, R1, (1, 2), ())],
     ),
     (
-        "all are together and something happens",
+        "view change after convergence",
         ViewStability(),
         [*TOGETHER, *view(1, R2, (1,), (1,), (1, 2))],
     ),

@@ -111,10 +111,10 @@ SPLIT = [
 """A split after which node 1 is quorate on its own."""
 
 VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("alone before the first view", SelfInclusion(), [*view(1, R1, (1, 2), (1,))]),
-    ("nobody before the first view", SelfInclusion(), [*view(1, R1, (1, 2), ())]),
+    ("first transitional view is a singleton", SelfInclusion(), [*view(1, R1, (1, 2), (1,))]),
+    ("first transitional view is empty", SelfInclusion(), [*view(1, R1, (1, 2), ())]),
     (
-        "two from here, one from there",
+        "merge of two rings",
         TransitionalAgreement(),
         [
             *THREE_IN_R1,
@@ -124,7 +124,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "a companion that never gets there",
+        "member never installs the transitional view",
         TransitionalAgreement(),
         [
             *BOTH_IN_R1,
@@ -133,17 +133,17 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "agreed by all",
+        "installed by all members",
         ConfigurationConsistency(),
         [*BOTH_IN_R1, synced(1), *view(1, R2, (1, 2), (1, 2), (1, 2))],
     ),
     (
-        "a member that never installs the view",
+        "member never installs the view",
         ConfigurationConsistency(),
         [*view(1, R1, (1, 2), ()), crash(2), *view(1, R2, (1,), (1,), (1, 2))],
     ),
     (
-        "beyond a gap from one who comes along",
+        "gap before a transitional member's message",
         ObligationSet(),
         [
             *THREE_IN_R1,
@@ -153,7 +153,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "no gap, from one who stays behind",
+        "no gap before a departed member's message",
         ObligationSet(),
         [
             *THREE_IN_R1,
@@ -163,17 +163,21 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
             delivered(1, 8, R1, 2, origin=3),
         ],
     ),
-    ("round, and once more", TokenUniqueness(), [token(1, 0), token(2, 1), token(2, 1)]),
-    ("another ring", TokenUniqueness(), [token(1, 0), token(1, 0, seq=5, ring=R2)]),
-    ("from the last number to the first", TokenUniqueness(), [token(1, 0xFFFF_FFFF), token(1, 1)]),
+    ("retransmitted token", TokenUniqueness(), [token(1, 0), token(2, 1), token(2, 1)]),
+    ("different ring", TokenUniqueness(), [token(1, 0), token(1, 0, seq=5, ring=R2)]),
+    ("token_seq wraps around", TokenUniqueness(), [token(1, 0xFFFF_FFFF), token(1, 1)]),
     (
-        "asked for",
+        "retransmitted message",
         SequenceUniqueness(),
         [mcast_sent(1, 1), mcast_sent(2, 1), mcast_sent(1, 2, b"y")],
     ),
-    ("another ring's number", SequenceUniqueness(), [mcast_sent(1, 1), mcast_sent(1, 1, b"y", R2)]),
     (
-        "all have it",
+        "same sequence on another ring",
+        SequenceUniqueness(),
+        [mcast_sent(1, 1), mcast_sent(1, 1, b"y", R2)],
+    ),
+    (
+        "received by all",
         AruSafety(),
         [
             *(mcast_sent(1, 1), token(1, 0, seq=1), received(2, 1), token(2, 1, seq=1, aru=1)),
@@ -181,12 +185,12 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "a late one fills the gap",
+        "late message fills the gap",
         AruSafety(),
         [received(2, 2, 3), token(2, 1, seq=3), received(2, 1), token(2, 3, seq=3, aru=3)],
     ),
     (
-        "round by round",
+        "rounds in order",
         SyncBarrier(),
         [
             *BOTH_IN_R1,
@@ -201,16 +205,20 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
             *(synced(1), round_sent(2), round_delivered(2, 1), round_delivered(2, 2), synced(2)),
         ],
     ),
-    ("at the bound of requests", BoundedMemory(), [token(1, 0, seq=16_384, rtr=30)]),
-    ("the first token of a ring", BoundedMemory(), [token(1, 0, aru=0xFFFF_FFFF)]),
-    ("light", BoundedMemory(), [measured("ring", 120, 100), measured("services", 300, 2_000)]),
+    ("retransmit requests at the limit", BoundedMemory(), [token(1, 0, seq=16_384, rtr=30)]),
+    ("first token of a ring", BoundedMemory(), [token(1, 0, aru=0xFFFF_FFFF)]),
     (
-        "one turn per hold",
+        "within the memory budget",
+        BoundedMemory(),
+        [measured("ring", 120, 100), measured("services", 300, 2_000)],
+    ),
+    (
+        "one rotation per hold period",
         Quiescence(),
         [boot(1), synced(1, all_unisono=False), idled(2 * 10 + 5)],
     ),
     (
-        "one turn per rest",
+        "one rotation per all-Unisono hold period",
         Quiescence(),
         [boot(1), synced(1), idled(2 * 20 + 5)],
     ),
@@ -220,7 +228,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         [boot(1), synced(1), sent(1, 7, time=20 * MS), idled(5_000)],
     ),
     (
-        "a majority and a minority",
+        "majority and minority",
         Quorum(),
         [
             *(*view(1, R1, (1, 2), ()), *votes(1, 1, 2), verdict(1, True, 2)),
@@ -228,7 +236,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "one majority after the other",
+        "successive majorities",
         Quorum(),
         [
             *(*view(1, R1, (1, 2), ()), *votes(1, 1, 2), verdict(1, True, 2)),
@@ -236,7 +244,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "waits for all",
+        "wait_for_all",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits_for_all=True), verdict(1, False, 2)],
     ),
@@ -246,38 +254,38 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         [*view(1, R1, (1,), ()), *votes(1, 1, expected=2), verdict(1, True, 1, 2)],
     ),
     (
-        "one verdict on each ring",
+        "one decision per ring",
         QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2), *SPLIT],
     ),
-    ("a quorum that is handed on", QuorumOverlap(TIE), [*BOTH_IN_R1, verdict(1, True, 2), *SPLIT]),
+    ("overlapping quorums", QuorumOverlap(TIE), [*BOTH_IN_R1, verdict(1, True, 2), *SPLIT]),
     (
-        "two nodes that fencing has to part",
+        "two_node relies on fencing",
         QuorumOverlap(QuorumSettings(two_node=True)),
         [*SPLIT, verdict(2, True, 1)],
     ),
 ]
 
 INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("a view without oneself", SelfInclusion(), [*view(2, R1, (1,), ())]),
+    ("regular view without self", SelfInclusion(), [*view(2, R1, (1,), ())]),
     (
-        "a transitional view without oneself",
+        "transitional view without self",
         SelfInclusion(),
         [*BOTH_IN_R1, leaving(1, R2, (2,), (1, 2))],
     ),
-    ("company from before the first view", SelfInclusion(), [leaving(1, R1, (1, 2), ())]),
+    ("other nodes in the first transitional view", SelfInclusion(), [leaving(1, R1, (1, 2), ())]),
     (
-        "different company",
+        "different transitional members",
         TransitionalAgreement(),
         [*BOTH_IN_R1, leaving(1, R2, (1, 2), (1, 2)), leaving(2, R2, (2,), (1, 2))],
     ),
     (
-        "without one who makes the same way",
+        "member from the same ring omitted",
         TransitionalAgreement(),
         [*BOTH_IN_R1, leaving(1, R2, (2,), (1, 2)), leaving(2, R2, (2,), (1, 2))],
     ),
     (
-        "company from another view",
+        "member from another view",
         TransitionalAgreement(),
         [
             *BOTH_IN_R1,
@@ -287,17 +295,17 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "with one who never came",
+        "transitional member never installed the view",
         ConfigurationConsistency(),
         [*view(1, R1, (1, 2), ()), leaving(1, R2, (1, 2), (1, 2))],
     ),
     (
-        "agreed with one who never came",
+        "synced member never installed the view",
         ConfigurationConsistency(),
         [*view(1, R1, (1, 2), ()), synced(1)],
     ),
     (
-        "beyond a gap from one who stays behind",
+        "gap before a departed member's message",
         ObligationSet(),
         [
             *THREE_IN_R1,
@@ -307,14 +315,18 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
             delivered(3, 7, R1, 1, origin=3),
         ],
     ),
-    ("two act on one token", TokenUniqueness(), [token(1, 0), token(2, 1), token(3, 1)]),
-    ("two tokens of one number", TokenUniqueness(), [token(1, 1), token(2, 2), token(1, 2)]),
-    ("one token in two versions", TokenUniqueness(), [token(1, 1), token(1, 1, seq=5)]),
-    ("a token of the past", TokenUniqueness(), [token(1, 5), token(1, 3)]),
-    ("one number, two messages", SequenceUniqueness(), [mcast_sent(1, 1), mcast_sent(2, 1, b"y")]),
-    ("above what its sender has", AruSafety(), [received(2, 1, 3), token(2, 1, seq=3, aru=3)]),
+    ("token handled twice", TokenUniqueness(), [token(1, 0), token(2, 1), token(3, 1)]),
+    ("duplicate token_seq", TokenUniqueness(), [token(1, 1), token(2, 2), token(1, 2)]),
+    ("two versions of one token", TokenUniqueness(), [token(1, 1), token(1, 1, seq=5)]),
+    ("decreasing token_seq", TokenUniqueness(), [token(1, 5), token(1, 3)]),
     (
-        "above what a member has",
+        "two messages with one sequence",
+        SequenceUniqueness(),
+        [mcast_sent(1, 1), mcast_sent(2, 1, b"y")],
+    ),
+    ("aru above the sender's", AruSafety(), [received(2, 1, 3), token(2, 1, seq=3, aru=3)]),
+    (
+        "aru above a member's",
         AruSafety(),
         [
             *(mcast_sent(1, 1), token(1, 0, seq=1), token(2, 1, seq=1), received(3, 1)),
@@ -323,17 +335,17 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "the second round too early",
+        "second round starts early",
         SyncBarrier(),
         [*BOTH_IN_R1, round_sent(1), round_delivered(1, 1), round_sent(1)],
     ),
     (
-        "the end too early",
+        "sync ends early",
         SyncBarrier(),
         [*BOTH_IN_R1, round_sent(1), round_delivered(1, 1), round_delivered(1, 1), synced(1)],
     ),
     (
-        "the end at two places",
+        "sync ends at different positions",
         SyncBarrier(),
         [
             *(*BOTH_IN_R1, delivered(1, 7, R1, 1), delivered(2, 7, R1, 1), synced(1)),
@@ -341,22 +353,22 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "an end without a view",
+        "sync ends outside a view",
         SyncBarrier(),
         [*BOTH_IN_R1, leaving(1, R2, (1,), (1, 2)), synced(1)],
     ),
-    ("more requests than fit", BoundedMemory(), [token(1, 0, rtr=31)]),
-    ("more than anybody keeps", BoundedMemory(), [token(1, 0, seq=16_385)]),
-    ("objects that stay", BoundedMemory(), [measured("ring", 1_000)]),
-    ("bytes that stay", BoundedMemory(), [measured("services", 300, 100_000)]),
+    ("too many retransmit requests", BoundedMemory(), [token(1, 0, rtr=31)]),
+    ("too many stored messages", BoundedMemory(), [token(1, 0, seq=16_385)]),
+    ("leaked objects", BoundedMemory(), [measured("ring", 1_000)]),
+    ("leaked bytes", BoundedMemory(), [measured("services", 300, 100_000)]),
     (
-        "a hold that is none",
+        "token not held",
         Quiescence(),
         [boot(1), synced(1, all_unisono=False), idled(2 * 12 + 8)],
     ),
-    ("a log that never rests", Quiescence(), [boot(1), synced(1), idled(20, 5_000)]),
+    ("excessive logging", Quiescence(), [boot(1), synced(1), idled(20, 5_000)]),
     (
-        "two halves, both quorate",
+        "both halves quorate",
         Quorum(),
         [
             *(*view(1, R1, (1, 2), ()), *votes(1, 1, 2, expected=2), verdict(1, True, 2, 2)),
@@ -365,44 +377,44 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ],
     ),
     (
-        "a minority that is quorate",
+        "quorate minority",
         Quorum(),
         [*view(3, R1, (3,), ()), *votes(3, 3), verdict(3, True, 1)],
     ),
     (
-        "a majority that is not",
+        "inquorate majority",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1, 2), verdict(1, False, 2)],
     ),
     (
-        "votes that nobody told",
+        "missing votes",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1), verdict(1, True, 2)],
     ),
     (
-        "votes that were told otherwise",
+        "miscounted votes",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1, 2), verdict(1, True, 3)],
     ),
     (
-        "a quorum below the majority",
+        "quorum below a majority",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, expected=4), verdict(1, True, 2, 4)],
     ),
     (
-        "does not wait for all",
+        "wait_for_all ignored",
         Quorum(),
         [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits_for_all=True), verdict(1, True, 2)],
     ),
     (
-        "two verdicts on one ring",
+        "different decisions on one ring",
         QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, False, 2)],
     ),
     (
-        "other votes expected on one ring",
+        "different expected votes on one ring",
         QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2, expected=2)],
     ),
-    ("both halves with a tie breaker", QuorumOverlap(TIE), [*SPLIT, verdict(2, True, 1)]),
+    ("both halves quorate with a tie breaker", QuorumOverlap(TIE), [*SPLIT, verdict(2, True, 1)]),
 ]
