@@ -6,29 +6,29 @@ from tests.mutants.mutant import Mutant
 from unisono._engine.services.cfg.reload import Reload
 
 WINDOW: Final = "reloads"
-READ: Final = "proposed.changes = found.changes"
+READ: Final = "proposal.changes = found.changes"
 RELOAD: Final = (
     Mutant(
         "settings-hold-once-read",
-        "A node goes on with what its file says before the others have read theirs.",
+        "A node applies its file before the other nodes have read theirs.",
         Reload,
-        "read",
+        "on_configuration_read",
         READ,
         f"{READ}\n        if found.changes:\n            self._apply(found.changes)",
         profile=WINDOW,
     ),
     Mutant(
         "one-report-is-enough",
-        "Settings hold where the first report is delivered.",
+        "Settings are applied when the first report is delivered.",
         Reload,
         "on_extension",
-        "and proposed.is_complete",
-        "and proposed.reports",
+        "and proposal.is_complete",
+        "and proposal.reports",
         profile=WINDOW,
     ),
     Mutant(
         "broken-file-is-good",
-        "Settings hold whatever the reports say.",
+        "Settings are applied even if some nodes report an invalid file.",
         Reload,
         "_decide",
         "or not all(",
@@ -37,12 +37,12 @@ RELOAD: Final = (
     ),
     Mutant(
         "last-reporter-goes-ahead",
-        "The node that reports last goes on when it speaks, and not where it is heard.",
+        "The last node to report applies the settings on sending instead of on delivery.",
         Reload,
-        "read",
+        "on_configuration_read",
         READ,
         f"{READ}\n"
-        "        if found.changes and len(proposed.reports) + 1 == len(proposed.members):\n"
+        "        if found.changes and len(proposal.reports) + 1 == len(proposal.members):\n"
         "            self._apply(found.changes)",
         profile=WINDOW,
     ),

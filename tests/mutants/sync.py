@@ -9,31 +9,31 @@ from unisono._engine.services.sync import Sync
 SYNC: Final = (
     Mutant(
         "first-barrier-is-enough",
-        "A phase ends with the first member's barrier.",
+        "A phase ends at the first member's barrier.",
         Sync,
         "_is_complete",
-        "return len(self._heard) == len(self._context.members)",
-        "return bool(self._heard)",
+        "return len(self._arrived) == len(self._context.members)",
+        "return bool(self._arrived)",
     ),
     Mutant(
         "own-barrier-counts-twice",
-        "A phase ends when all members but one are heard.",
+        "A phase ends one barrier early.",
         Sync,
         "_is_complete",
-        "len(self._heard) ==",
-        "len(self._heard) + (self._context.node_id in self._heard) >=",
+        "len(self._arrived) ==",
+        "len(self._arrived) + (self._context.node_id in self._arrived) >=",
     ),
     Mutant(
         "barriers-of-last-phase",
-        "A phase begins with the barriers of the one before it.",
+        "Barriers from the previous phase count towards the next one.",
         Sync,
         "_next_phase",
-        "self._heard.clear()",
+        "self._arrived.clear()",
         "pass",
     ),
     Mutant(
         "barrier-of-other-ring",
-        "Barriers and service lists that were sent for an earlier ring count.",
+        "Barriers and service lists from an earlier ring are accepted.",
         Sync,
         "receive",
         "message.ring != self._context.ring or origin",
@@ -41,7 +41,7 @@ SYNC: Final = (
     ),
     Mutant(
         "abort-not-told",
-        "A configuration that comes in the middle does not abort what the services began.",
+        "A configuration change during synchronisation does not abort the services.",
         Sync,
         "_abort",
         "service.sync_abort()",
@@ -49,24 +49,24 @@ SYNC: Final = (
     ),
     Mutant(
         "barrier-before-its-messages",
-        "The barrier of a phase leaves before the messages that it closes.",
+        "A phase's barrier is sent before the phase's messages.",
         Sync,
         "_next_phase",
-        "    if part is not None:\n"
-        "        part.sync_process()\n"
-        "    if part is None or not part.holds_phase:\n"
+        "    if participant is not None:\n"
+        "        participant.sync_process()\n"
+        "    if participant is None or not participant.holds_phase:\n"
         "        self.end_phase()\n",
-        "    if part is None or not part.holds_phase:\n"
+        "    if participant is None or not participant.holds_phase:\n"
         "        self.end_phase()\n"
-        "    if part is not None:\n"
-        "        part.sync_process()\n",
+        "    if participant is not None:\n"
+        "        participant.sync_process()\n",
     ),
     Mutant(
         "joinlists-of-the-past",
-        "Joinlists of an aborted phase count in the next one.",
+        "Join lists from an aborted phase carry over into the next one.",
         Joinlists,
         "close",
-        "self._told = {}",
+        "self._lists = {}",
         "pass",
     ),
 )

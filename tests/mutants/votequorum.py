@@ -3,53 +3,53 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.services.votequorum.calculation import Count
+from unisono._engine.services.votequorum.calculation import Tally
 from unisono._engine.services.votequorum.state import QuorumState
 
 VOTEQUORUM: Final = (
     Mutant(
         "half-is-a-majority",
-        "Half of the votes makes a quorum.",
-        Count,
-        "judge",
+        "Exactly half of the votes is a quorum.",
+        Tally,
+        "evaluate",
         "majority(expected)",
         "max(expected // 2, 1)",
     ),
     Mutant(
         "does-not-wait",
-        "With wait_for_all, a majority is enough for the first quorum.",
+        "wait_for_all accepts a majority for the first quorum.",
         QuorumState,
-        "judge",
+        "evaluate",
         "self.options.wait_for_all and not quorate",
         "False",
     ),
     Mutant(
         "waits-for-those-who-are-there",
-        "With wait_for_all, nodes that were quorate before wait again at each change.",
+        "wait_for_all makes previously quorate nodes wait again after every change.",
         QuorumState,
-        "judge",
+        "evaluate",
         "self.options.wait_for_all and not quorate",
         "self.options.wait_for_all",
     ),
     Mutant(
         "quorate-as-before",
-        "A node that lost its companions tells others that it is quorate, as Corosync's does.",
+        "A node that has lost its majority still claims quorum, as in Corosync.",
         QuorumState,
         "own_info",
-        "is_quorate and (self._counts_all or self._could_go_on())",
+        "is_quorate and (self._needs_full_majority or self._survivors_are_quorate())",
         "is_quorate",
     ),
     Mutant(
         "all-are-companions",
-        "Nodes that come from elsewhere count as having been there all the time.",
+        "Nodes that arrive from another ring count as survivors.",
         QuorumState,
         "install",
-        "self._left &= survivors | {self.node_id}",
-        "self._left = frozenset(self._before)",
+        "self._survivors &= survivors | {self.node_id}",
+        "self._survivors = frozenset(self._last_quorate_votes)",
     ),
     Mutant(
         "tie-without-breaker",
-        "With auto_tie_breaker, either half goes on.",
+        "auto_tie_breaker makes both halves quorate.",
         QuorumState,
         "_wins_tie",
         "options.auto_tie_breaker and wins_tie(",
@@ -57,7 +57,7 @@ VOTEQUORUM: Final = (
     ),
     Mutant(
         "votes-of-the-dead",
-        "Votes of nodes that are gone count until they are told again.",
+        "Votes of departed nodes keep counting.",
         QuorumState,
         "install",
         "voter.state = NodeState.DEAD",
@@ -65,9 +65,9 @@ VOTEQUORUM: Final = (
     ),
     Mutant(
         "expects-what-it-knows",
-        "Each member expects the votes that it knows of, not those that others have told.",
+        "Each member keeps its own expected votes and ignores those that peers announce.",
         QuorumState,
-        "judge",
+        "evaluate",
         "max(expected, default=self.all_votes)",
         "self.expected_votes",
     ),

@@ -31,7 +31,9 @@ from unisono._engine.services.readers import Bounds
 
 CLIENT = ClientId(1)
 RING = RingId(NodeId(1), RingSeq(4))
-BOUNDS = Bounds(slow_bytes=100, far_bytes=200, client_bytes=1_000, all_bytes=4_000, awake_bytes=1)
+BOUNDS = Bounds(
+    slow_bytes=100, far_bytes=200, client_bytes=1_000, all_bytes=4_000, progress_bytes=1
+)
 
 
 class Unread(NamedTuple):

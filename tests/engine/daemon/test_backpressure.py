@@ -98,7 +98,7 @@ async def test_stalled_client_is_reported_and_stops_throttling_the_ring(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
-    node._core.readers = Readers(Bounds(asleep_ns=50 * MS))
+    node._core.readers = Readers(Bounds(stall_timeout_ns=50 * MS))
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.setblocking(False)

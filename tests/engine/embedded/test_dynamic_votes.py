@@ -22,17 +22,17 @@ def newcomers(size: int) -> World:
     world = World(common)
     nodes = [NodeId(100 + number) for number in range(size)]
     world.states = {node: QuorumState(node, common) for node in nodes}
-    return world.parted([frozenset((node,)) for node in nodes])
+    return world.with_rings([frozenset((node,)) for node in nodes])
 
 
 def replaced(world: World, gone: NodeId, new: NodeId) -> World:
     """Replace a member permanently with a new one that has a different ID."""
-    world = world.copied()
+    world = world.clone()
     del world.states[gone]
     world.states[new] = QuorumState(new, world.common)
     rings = [ring - {gone} for ring in world.rings if ring != {gone}]
     world.rings = tuple(ring for ring in world.rings if gone not in ring)
-    return world.parted([frozenset((new,)), *rings])
+    return world.with_rings([frozenset((new,)), *rings])
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
@@ -48,8 +48,8 @@ def test_at_most_one_partition_has_a_majority(size: int) -> None:
                 for node in nodes:
                     sides.setdefault(random.randrange(random.choice((1, 2, 3))), set()).add(node)
                 rings: list[Ring] = [frozenset(side) for side in sides.values()]
-                world = world.parted(rings, judged=random.random() < 0.8)
-            judged = [ring for ring in world.rings if not world.states[min(ring)].is_changing]
-            assert sum(world.says(min(ring)) for ring in judged) <= 1
-            for ring in judged:
-                assert world.says(min(ring)) == (2 * len(ring) > size)
+                world = world.with_rings(rings, evaluated=random.random() < 0.8)
+            evaluated = [ring for ring in world.rings if not world.states[min(ring)].is_collecting]
+            assert sum(world.is_quorate(min(ring)) for ring in evaluated) <= 1
+            for ring in evaluated:
+                assert world.is_quorate(min(ring)) == (2 * len(ring) > size)

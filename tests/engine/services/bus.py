@@ -114,7 +114,7 @@ def settings(
     )
 
 
-def stranger(node_id: int, services: Iterable[int]) -> ServiceManager:
+def stub_manager(node_id: int, services: Iterable[int]) -> ServiceManager:
     """Return a manager with stub services, which only takes part in the barriers."""
     kinds = [type("Quiet", (Service,), {"id": one, "has_phase": True}) for one in services]
     return ServiceManager(settings(node_id), services=kinds)
@@ -125,11 +125,11 @@ class Node:
 
     queue_level = 0.0
 
-    def __init__(self, node_id: int, engine: ServiceManager, *, is_stock: bool = False) -> None:
+    def __init__(self, node_id: int, engine: ServiceManager, *, is_corosync: bool = False) -> None:
         self.id = NodeId(node_id)
         self.engine = engine
         self.core = NodeCore(self, engine)
-        self.is_stock = is_stock
+        self.is_corosync = is_corosync
         """Whether the node acts as Corosync, which neither sends nor receives extension messages.
         """
         self.urgent: deque[Multicast] = deque()
@@ -139,7 +139,7 @@ class Node:
         self.old_members: tuple[NodeId, ...] = ()
         self.clients: dict[ClientId, Client] = {}
         self.finished: list[SyncFinished] = []
-        self.readings: list[int] = []
+        self.pending_reads: list[int] = []
         """The tickets of pending configuration reads."""
         self.written: list[Mapping[str, str | None]] = []
         self.texts: list[Texts | None] = []
@@ -159,16 +159,16 @@ class Node:
     def tell(self, request: Request) -> None:
         """Submit a client request or daemon report, and run its effects."""
         self.core.submit(request, self.now)
-        self.carry_out()
+        self.flush()
 
     def take(self, event: RingEvent) -> None:
         """Deliver a ring event, and run its effects."""
         if isinstance(event, ConfigurationChanged):
             self.is_syncing = True
         self.core.receive(event, None, self.now)  # type: ignore[arg-type]  # events stand in for datagrams
-        self.carry_out()
+        self.flush()
 
-    def carry_out(self) -> None:
+    def flush(self) -> None:
         run_effects(partial(self.core.drain, self.now), self._apply)
 
     def _apply(self, effect: Any) -> None:
@@ -186,7 +186,7 @@ class Node:
             case ShutDown():
                 self.shut_down = effect
             case ReadConfiguration():
-                self.readings.append(effect.ticket)
+                self.pending_reads.append(effect.ticket)
                 self.written.append(effect.written)
                 self.texts.append(effect.running and effect.running.texts)
             case SettingsChanged():
@@ -207,7 +207,7 @@ class Node:
     def call(self) -> None:
         """Run the timers that are due."""
         self.core.expire(self.now)
-        self.carry_out()
+        self.flush()
 
     def next(self) -> Multicast | None:
         """Pop the message that the node would send on its next token visit."""
@@ -226,7 +226,7 @@ class Node:
             self.has_left = True
         elif isinstance(request, FormAnew):
             self.is_forced_to_gather = True
-        elif not (self.is_stock and request.group == GROUP_EXTENSION):
+        elif not (self.is_corosync and request.group == GROUP_EXTENSION):
             kept = Multicast(request.group, bytes(request.payload), request.guarantee)
             (self.urgent if self.is_syncing else self.queue).append(kept)
         return Submitted.ACCEPTED
@@ -316,7 +316,7 @@ class Bus:
         seq = Seq(next(self._message))
         self.sent.append((ring, origin.id, message))
         for node in nodes:
-            if node.is_stock and message.group == GROUP_EXTENSION:
+            if node.is_corosync and message.group == GROUP_EXTENSION:
                 continue
             view = memoryview(bytes(message.payload))
             node.take(Delivered(origin.id, message.group, view, ring, seq))
@@ -370,7 +370,7 @@ class Bus:
         self.rings = {
             ring: tuple(one for one in ids if one != node_id) for ring, ids in self.rings.items()
         }
-        node = self.nodes[old.id] = Node(node_id, engine, is_stock=old.is_stock)
+        node = self.nodes[old.id] = Node(node_id, engine, is_corosync=old.is_corosync)
         node.now = old.now
 
     def libcpg(self, node_id: int, pid: int | None = None) -> "LibcpgClient":
@@ -383,17 +383,17 @@ class Bus:
 def cluster(
     nodes: int = 3,
     *,
-    stock: Iterable[int] = (),
+    corosync_ids: Iterable[int] = (),
     version: Callable[[int], int] = lambda _: 7,
     quorum: QuorumSettings | None = None,
 ) -> Bus:
     """Return a synchronised ring of nodes 1 to `nodes`."""
-    stock = set(stock)
+    corosync_ids = set(corosync_ids)
     bus = Bus(
         Node(
             one,
             ServiceManager(settings(one, nodes, version=version(one), quorum=quorum)),
-            is_stock=one in stock,
+            is_corosync=one in corosync_ids,
         )
         for one in range(1, nodes + 1)
     )
@@ -418,8 +418,8 @@ class Client:
         self.events: list[View | Message | Ring] = []
         self.is_dropped = False
         node.clients[self.id] = self
-        who = Credentials(self.pid, self.uid, 0)
-        node.tell(ClientConnected(self.id, self.service, who))
+        credentials = Credentials(self.pid, self.uid, 0)
+        node.tell(ClientConnected(self.id, self.service, credentials))
 
     def ask(self, request: bytes) -> bytes | None:
         """Submit a request and return the immediate reply, if any."""
@@ -529,19 +529,19 @@ class StreamClient(Client):
     def __init__(self, bus: Bus, node: Node, pid: int | None = None) -> None:
         super().__init__(bus, node, pid)
         self.batches: list[stream.Batch] = []
-        self.verdicts: list[bool] = []
+        self.quorum_states: list[bool] = []
         """The quorum state of each view received."""
         self.decodes_batches = True
         self.welcome: stream.ToClient | None = None
-        self.greet()
+        self.send_hello()
 
-    def greet(self) -> None:
+    def send_hello(self) -> None:
         self.welcome = self.answer(stream.encode_hello())
 
     def on_event(self, message: bytes) -> None:
         match stream.decode_to_client(memoryview(message)):
             case stream.View() as view:
-                self.verdicts.append(view.quorate)
+                self.quorum_states.append(view.quorate)
                 self.events.append(_view(view.members, view.left, view.joined))
             case stream.Ring() as ring:
                 self.events.append(Ring(ring.ring, tuple(ring.members)))

@@ -7,7 +7,7 @@ from unisono._base.ipc_interface import Service
 from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.ipc.qb import decode_status, message_id
 
-Told = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
+Notification = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
 
 
 class VotequorumClient(Client):
@@ -19,21 +19,21 @@ class VotequorumClient(Client):
         self.service = service
         super().__init__(bus, bus.nodes[NodeId(node_id)])
         self.bus = bus
-        self.told: list[Told] = []
+        self.notifications: list[Notification] = []
 
     def on_event(self, message: bytes) -> None:
         view = memoryview(message)
         match message_id(view):
             case ipc.Response.QUORUM:
-                self.told.append(ipc.decode_quorum(view))
+                self.notifications.append(ipc.decode_quorum(view))
             case ipc.Response.EXPECTEDVOTES:
-                self.told.append(ipc.decode_expectedvotes(view))
+                self.notifications.append(ipc.decode_expectedvotes(view))
             case ipc.Response.NODELIST:
-                self.told.append(ipc.decode_nodelist(view))
+                self.notifications.append(ipc.decode_nodelist(view))
             case unknown:
                 raise AssertionError(unknown)
 
-    def order(self, request: bytes) -> CsError:
+    def execute(self, request: bytes) -> CsError:
         """Send a command, deliver all ring messages and return the reply's status."""
         known = len(self.replies)
         self.ask(request)
@@ -58,7 +58,7 @@ class DeviceProgram(VotequorumClient):
     def __init__(self, bus: Bus, node_id: int, *, casts_vote: bool = True) -> None:
         super().__init__(bus, node_id)
         self.casts_vote = casts_vote
-        assert self.order(ipc.encode_device_name(ipc.Request.QDEVICE_REGISTER, self.name)) == 1
+        assert self.execute(ipc.encode_device_name(ipc.Request.QDEVICE_REGISTER, self.name)) == 1
         self.poll()
         bus.settle()
 

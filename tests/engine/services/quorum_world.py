@@ -5,7 +5,6 @@ are reachable through partitions, merges and restarts.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from copy import copy
 
 from unisono._base.config.settings import (
     UDPU,
@@ -15,7 +14,7 @@ from unisono._base.config.settings import (
     TransportSettings,
 )
 from unisono._base.ids import Nanos, NodeId
-from unisono._engine.services.votequorum.state import QuorumState
+from unisono._engine.services.votequorum.state import QuorumState, Voter
 
 Ring = frozenset[NodeId]
 Event = Callable[["World"], "World"]
@@ -30,7 +29,7 @@ def settings(votes: Collection[int], options: QuorumSettings) -> Settings:
 
 
 class World:
-    """The quorum state of all nodes. Each event returns a new world and leaves this one unchanged."""
+    """The quorum state of all nodes. Each event returns a new world."""
 
     def __init__(self, common: Settings) -> None:
         self.common = common
@@ -43,46 +42,53 @@ class World:
         world = cls(common)
         nodes = [node.node_id for node in common.nodes]
         world.states = {node: QuorumState(node, common) for node in nodes}
-        return world.parted([frozenset((node,)) for node in nodes])
+        return world.with_rings([frozenset((node,)) for node in nodes])
 
-    def copied(self) -> "World":
+    def clone(self) -> "World":
         world = World(self.common)
         world.rings = self.rings
         for node, state in self.states.items():
-            other = world.states[node] = copy(state)
-            other.voters = {one: copy(voter) for one, voter in state.voters.items()}
+            # Copied by hand, because `copy.copy` would dominate the running time.
+            other = world.states[node] = QuorumState.__new__(QuorumState)
+            vars(other).update(vars(state))
+            other.voters = {
+                node_id: Voter(
+                    voter.votes, voter.expected_votes, voter.flags, voter.state, voter.has_announced
+                )
+                for node_id, voter in state.voters.items()
+            }
         return world
 
     # -- events ------------------------------------------------------------------------------------
 
-    def parted(self, rings: Iterable[Ring], *, judged: bool = True) -> "World":
+    def with_rings(self, rings: Iterable[Ring], *, evaluated: bool = True) -> "World":
         """Form new rings. Unless `evaluated`, they break before all votes are collected."""
-        world = self.copied()
+        world = self.clone()
         rings = tuple(rings)
         for ring in rings:
             for node in ring:
                 survivors = next((old for old in self.rings if node in old), frozenset((node,)))
                 world.states[node].install(survivors & ring, ring)
-            told = {node: world.states[node].own_info() for node in sorted(ring)}
-            for node in ring if judged else ():
-                for origin, info in told.items():
-                    world.states[node].hear(origin, info)
-                world.states[node].judge(Nanos(0))
+            notifications = {node: world.states[node].own_info() for node in sorted(ring)}
+            for node in ring if evaluated else ():
+                for origin, info in notifications.items():
+                    world.states[node].record_votes(origin, info)
+                world.states[node].evaluate(Nanos(0))
         world.rings = rings
         return world
 
     def restarted(self, node: NodeId) -> "World":
         """Restart a node on its own ring."""
-        world = self.copied()
+        world = self.clone()
         world.states[node] = QuorumState(node, self.common)
         lone = frozenset((node,))
         others = [ring - lone for ring in self.rings if ring != lone]
         world.rings = tuple(ring for ring in self.rings if node not in ring)
-        return world.parted([lone, *others])
+        return world.with_rings([lone, *others])
 
     def expired(self, nodes: Collection[NodeId]) -> "World":
         """End the last_man_standing window on the given nodes."""
-        world = self.copied()
+        world = self.clone()
         for node in nodes:
             if world.states[node].deadline() is not None:
                 world.states[node].expire()
@@ -93,9 +99,9 @@ class World:
     @property
     def quorate(self) -> list[Ring]:
         """The rings that have at least one quorate member."""
-        return [ring for ring in self.rings if any(self.says(node) for node in ring)]
+        return [ring for ring in self.rings if any(self.is_quorate(node) for node in ring)]
 
-    def says(self, node: NodeId) -> bool:
+    def is_quorate(self, node: NodeId) -> bool:
         return self.states[node].verdict.quorate
 
     def key(self) -> object:
@@ -106,12 +112,12 @@ class World:
                 state.expected_votes,
                 state.all_votes,
                 state.highest_expected,
-                state.shrinks_at is None,
-                state.is_changing,
-                state.is_pair,
+                state.last_man_deadline is None,
+                state.is_collecting,
+                state.is_two_node,
                 state._has_tie_breaker,
-                state._left,
-                tuple(state._before),
+                state._survivors,
+                tuple(state._last_quorate_votes),
             )
             for state in self.states.values()
         )
@@ -125,17 +131,19 @@ def partitions(nodes: Collection[NodeId]) -> Iterator[tuple[Ring, ...]]:
         return
     for smaller in partitions(rest):
         yield (frozenset((first,)), *smaller)
-        for place, ring in enumerate(smaller):
-            yield (*smaller[:place], ring | {first}, *smaller[place + 1 :])
+        for index, ring in enumerate(smaller):
+            yield (*smaller[:index], ring | {first}, *smaller[index + 1 :])
 
 
-def explore(start: World, events: Callable[[World], Iterable[World]], most: int) -> Iterator[World]:
+def explore(
+    start: World, events: Callable[[World], Iterable[World]], limit: int
+) -> Iterator[World]:
     """Yield the reachable worlds breadth-first, stopping the search after `limit` states."""
     seen = {start.key()}
     waiting = [start]
     for world in waiting:
         yield world
-        if len(seen) >= most:
+        if len(seen) >= limit:
             continue
         for other in events(world):
             key = other.key()

@@ -13,7 +13,7 @@ VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 Record = dict[str, Any]
 
 
-class Said(NamedTuple):
+class RecordedMessage(NamedTuple):
     """A reassembled message from a recording."""
 
     ring: RingId
@@ -25,13 +25,13 @@ class Said(NamedTuple):
     phase: str
 
 
-class RingLife(NamedTuple):
+class RecordedRing(NamedTuple):
     """A recorded ring: its members, each member's previous ring, and its messages."""
 
     ring: RingId
     members: tuple[NodeId, ...]
     previous: dict[NodeId, RingId | None]
-    messages: list[Said]
+    messages: list[RecordedMessage]
 
 
 def _ring(record: Record) -> RingId:
@@ -54,11 +54,11 @@ def _payload(record: Record) -> bytes:
     return headers.header(decoded["msglen"]) + data.ljust(decoded["msglen"], b"\0")
 
 
-def load(name: str) -> list[Said]:
+def load(name: str) -> list[RecordedMessage]:
     """Return all messages of a recording, ordered by ring and then by sequence number."""
     lines = (VECTORS / f"{name}.app.jsonl").read_text().splitlines()
     return [
-        Said(
+        RecordedMessage(
             _ring(record["ring"]),
             record["last_seq"],
             NodeId(record["origin"]),
@@ -71,22 +71,22 @@ def load(name: str) -> list[Said]:
     ]
 
 
-def rings(name: str) -> Iterator[RingLife]:
+def rings(name: str) -> Iterator[RecordedRing]:
     """Yield the rings of a recording. The members are the nodes that sent a service list."""
-    by_ring: dict[RingId, list[Said]] = {}
-    for said in load(name):
-        by_ring.setdefault(said.ring, []).append(said)
+    by_ring: dict[RingId, list[RecordedMessage]] = {}
+    for message in load(name):
+        by_ring.setdefault(message.ring, []).append(message)
     last: dict[NodeId, RingId] = {}
     for ring, messages in by_ring.items():
-        ordered = sorted(messages, key=lambda said: said.seq)
+        ordered = sorted(messages, key=lambda message: message.seq)
         members = sorted(
             {
-                said.origin
-                for said in messages
-                if said.decoded.get("sync") == "service_build"
-                and _ring(said.decoded["ring_id"]) == ring
+                message.origin
+                for message in messages
+                if message.decoded.get("sync") == "service_build"
+                and _ring(message.decoded["ring_id"]) == ring
             }
         )
-        yield RingLife(ring, tuple(members), {one: last.get(one) for one in members}, ordered)
+        yield RecordedRing(ring, tuple(members), {one: last.get(one) for one in members}, ordered)
         for one in members:
             last[one] = ring

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster
+from tests.support.cases import examples
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.ipc_interface import Service
@@ -19,7 +20,7 @@ from unisono._base.wire.ipc.qb import encode_request
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.stream import Stream
 
-RUNS = 25
+RUNS = examples(25)
 STEPS = 250
 OPTIONS = (
     None,
@@ -36,7 +37,7 @@ KEYS = (
 RINGS = ([[1, 2, 3]], [[1], [2, 3]], [[1, 2], [3]], [[1], [2], [3]])
 
 
-class Anybody(Client):
+class SilentClient(Client):
     """A client of any service that discards its events."""
 
     def __init__(self, bus: Bus, node: Node, service: Service, random: Random) -> None:
@@ -48,7 +49,7 @@ class Anybody(Client):
         assert message
 
 
-def ask_cpg(random: Random, client: Anybody) -> list[bytes]:
+def ask_cpg(random: Random, client: SilentClient) -> list[bytes]:
     name, handle = random.choice(NAMES), random.randrange(3)
     part = cpg.PartialMcast(2, 10, random.randint(1, 3), memoryview(bytes(random.randrange(11))))
     return [
@@ -64,7 +65,7 @@ def ask_cpg(random: Random, client: Anybody) -> list[bytes]:
     ]
 
 
-def ask_stream(random: Random, _client: Anybody) -> list[bytes]:
+def ask_stream(random: Random, _client: SilentClient) -> list[bytes]:
     name, some = random.choice(NAMES), [b"x"] * random.randrange(4)
     return [
         *[stream.encode_hello()] * 2,
@@ -75,7 +76,7 @@ def ask_stream(random: Random, _client: Anybody) -> list[bytes]:
     ]
 
 
-def ask_cmap(random: Random, _client: Anybody) -> list[bytes]:
+def ask_cmap(random: Random, _client: SilentClient) -> list[bytes]:
     key, handle = random.choice(KEYS), random.randrange(3)
     value = random.randbytes(random.choice((0, 1, 2, 4, 8, 9)))
     return [
@@ -92,7 +93,7 @@ def ask_cmap(random: Random, _client: Anybody) -> list[bytes]:
     ]
 
 
-def ask_quorum(random: Random, _client: Anybody) -> list[bytes]:
+def ask_quorum(random: Random, _client: SilentClient) -> list[bytes]:
     return [
         quorum.encode_getquorate(),
         quorum.encode_trackstart(random.randrange(8)),
@@ -101,7 +102,7 @@ def ask_quorum(random: Random, _client: Anybody) -> list[bytes]:
     ]
 
 
-def ask_votequorum(random: Random, client: Anybody) -> list[bytes]:
+def ask_votequorum(random: Random, client: SilentClient) -> list[bytes]:
     name, other = random.choice((b"A", b"B")), random.choice((b"A", b"B"))
     votes, kinds = random.choice((0, 1, 3, 2**32 - 1)), votequorum.Request
     assert client.node.ring is not None
@@ -119,7 +120,7 @@ def ask_votequorum(random: Random, client: Anybody) -> list[bytes]:
     ]
 
 
-def ask_cfg(random: Random, _client: Anybody) -> list[bytes]:
+def ask_cfg(random: Random, _client: SilentClient) -> list[bytes]:
     return [
         *[encode_request(random.randrange(13), bytes(random.choice((0, 8, 272))))] * 3,
         cfg.encode_tryshutdown(random.randrange(3)),
@@ -128,7 +129,7 @@ def ask_cfg(random: Random, _client: Anybody) -> list[bytes]:
     ]
 
 
-ASK: dict[Service, Callable[[Random, Anybody], list[bytes]]] = {
+ASK: dict[Service, Callable[[Random, SilentClient], list[bytes]]] = {
     Service.CPG: ask_cpg,
     Service.STREAM: ask_stream,
     Service.CMAP: ask_cmap,
@@ -139,12 +140,12 @@ ASK: dict[Service, Callable[[Random, Anybody], list[bytes]]] = {
 SERVICES = [*ASK, *[Service.CPG, Service.STREAM] * 3]
 
 
-def step(random: Random, bus: Bus, clients: list[Anybody]) -> None:
+def step(random: Random, bus: Bus, clients: list[SilentClient]) -> None:
     """Perform one random action."""
     what = random.random()
     if what < 0.12 or not clients:
         node = bus.nodes[NodeId(random.randint(1, 3))]
-        clients.append(Anybody(bus, node, random.choice(SERVICES), random))
+        clients.append(SilentClient(bus, node, random.choice(SERVICES), random))
     elif what < 0.78:
         client = random.choice(clients)
         if client.is_dropped or what < 0.18:
@@ -158,23 +159,26 @@ def step(random: Random, bus: Bus, clients: list[Anybody]) -> None:
         bus.form(*random.choice(RINGS), tail=random.randrange(3))
 
 
-@pytest.mark.parametrize("stock", [(), (3,)])
+@pytest.mark.parametrize("corosync_ids", [(), (3,)])
 def test_random_requests_leave_nodes_consistent(
-    stock: tuple[int, ...],
+    corosync_ids: tuple[int, ...],
 ) -> None:
     for seed in range(RUNS):
         random = Random(seed)
-        bus, clients = cluster(3, stock=stock, quorum=random.choice(OPTIONS)), list[Anybody]()
+        bus, clients = (
+            cluster(3, corosync_ids=corosync_ids, quorum=random.choice(OPTIONS)),
+            list[SilentClient](),
+        )
         for _ in range(STEPS):
             step(random, bus, clients)
         bus.form([1, 2, 3])
         bus.settle()
         bus.wait(60 * SECOND)  # long enough for a quorum device to time out
         bus.settle()
-        here, told = set(), []
+        here, notifications = set(), []
         for number, node in bus.nodes.items():
             found = node.engine._context.find(Cpg)
-            here |= {(name, number, pid) for name, pid in found._keyed}
-            told.append({(name, *who[:2]) for name, who in found.groups.processes()})
+            here |= {(name, number, pid) for name, pid in found._local_members}
+            notifications.append({(name, *who[:2]) for name, who in found.groups.processes()})
             assert not node.engine._context.find(Stream).in_flight, seed
-        assert told == [here] * 3, seed
+        assert notifications == [here] * 3, seed

@@ -8,7 +8,7 @@ import pytest
 
 from tests.base.wire.test_ipc import load
 from tests.engine.services.bus import Bus, Node, cluster, settings
-from tests.engine.services.test_orders import Asking, value
+from tests.engine.services.test_orders import RequestClient, value
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
@@ -31,7 +31,7 @@ EVERYTHING = Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX
 GUEST = 4711
 
 
-class MapClient(Asking):
+class MapClient(RequestClient):
     """A libcmap client that records change notifications."""
 
     def __init__(self, bus: Bus, node_id: int = 1, uid: int = 0) -> None:
@@ -55,7 +55,7 @@ class MapClient(Asking):
         return cmap.decode_track_reply(self.get(cmap.encode_track_add(key, flags, token)))
 
 
-def told(client: MapClient) -> list[str]:
+def notifications(client: MapClient) -> list[str]:
     """Return and clear the client's notifications, formatted like `corosync-cmapctl -T`."""
     signs = {Track.ADD: "create", Track.MODIFY: "modify", Track.DELETE: "delete"}
     lines = []
@@ -118,10 +118,10 @@ def test_tracker_sees_member_leave_and_rejoin() -> None:
     client.track(b"runtime.members.")
     bus.form([1, 2], [3])
     bus.settle()
-    assert told(client) == ["modify> runtime.members.3.status = left"]
+    assert notifications(client) == ["modify> runtime.members.3.status = left"]
     bus.form([1, 2, 3])
     bus.settle()
-    assert told(client) == [
+    assert notifications(client) == [
         "modify> runtime.members.3.join_count = 2",
         "modify> runtime.members.3.status = joined",
     ]
@@ -152,7 +152,7 @@ def test_tracker_sees_change_of_provided_key() -> None:
     client.track(b"my.")
     values.append(6)
     node.tell(KeysChanged("my."))
-    assert told(client) == ["modify> my.value = 6"]
+    assert notifications(client) == ["modify> my.value = 6"]
 
 
 def test_trackers_are_removed_on_disconnect() -> None:
@@ -216,8 +216,8 @@ def guest_of(bus: Bus) -> MapClient:
 
 
 def admits(node: Node, uid: int, gid: int) -> bool:
-    who = Credentials(Pid(1), uid, gid)
-    return is_allowed(who, Service.CPG, Role.WRITE, node.engine.access, owner=0)
+    credentials = Credentials(Pid(1), uid, gid)
+    return is_allowed(credentials, Service.CPG, Role.WRITE, node.engine.access, owner=0)
 
 
 def test_uidgid_key_grants_access_until_deleted() -> None:
@@ -276,7 +276,7 @@ def test_write_quota_applies_per_user() -> None:
 
 
 def answer(node: Node, changes: Changes | None, *problems: str) -> None:
-    node.tell(ConfigurationRead(node.readings.pop(0), changes, problems))
+    node.tell(ConfigurationRead(node.pending_reads.pop(0), changes, problems))
 
 
 def test_setting_is_validated_before_reply() -> None:
@@ -308,7 +308,7 @@ def test_key_write_does_not_pick_up_file_edits() -> None:
     node.tell(ReloadAsked())
     bus.settle()
     assert node.texts == [before, None]  # None means a read from disk
-    written, late = node.readings.pop(0), replace(settings(1, 1, version=9), texts=before)
+    written, late = node.pending_reads.pop(0), replace(settings(1, 1, version=9), texts=before)
     answer(node, Changes(replace(settings(1, 1, version=8), texts=after)))
     bus.settle()
     node.tell(ConfigurationRead(written, Changes(late)))
@@ -324,7 +324,7 @@ def test_reload_reports_reverted_override_as_change() -> None:
     node.tell(ReloadAsked())
     bus.settle()
     assert root.ask(cmap.encode_set(b"totem.config_version", ValueType.UINT64, bytes(8))) is None
-    node.tell(ConfigurationRead(node.readings.pop(), Changes(settings(1, 1, version=9))))
+    node.tell(ConfigurationRead(node.pending_reads.pop(), Changes(settings(1, 1, version=9))))
     answer(node, Changes(settings(1, 1)))
     bus.settle()
     (change,) = node.changed[-1].applied
@@ -348,7 +348,7 @@ def test_dump_is_answered_after_it_is_written() -> None:
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     order = cmap.encode_set(b"runtime.blackbox.dump_flight_data", ValueType.STRING, b"1")
     assert root.ask(order) is None
-    (asked,) = [each for each in node.effects if isinstance(each, DumpAsked)]
+    (asked,) = [item for item in node.effects if isinstance(item, DumpAsked)]
     node.tell(DumpReport(asked.client, asked.request, CsError.OK, b"/state/fdata"))
     assert decode_status(memoryview(root.replies[-1])) == CsError.OK
     assert value(root, b"runtime.blackbox.dump_flight_data") == (11, "no")

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from tests.engine.services.bus import Bus, Client, LibcpgClient, Message, Node, StreamClient, View
 from tests.engine.services.bus import settings as node_settings
+from tests.support.cases import examples
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
 from unisono._engine.services import ServiceManager
@@ -35,13 +36,14 @@ STEP = st.one_of(
 )
 
 
-class Story:
+class Scenario:
     """A script runner that tracks the expected group membership."""
 
-    def __init__(self, stock: set[int]) -> None:
-        self.stock = stock
+    def __init__(self, corosync_ids: set[int]) -> None:
+        self.corosync_ids = corosync_ids
         self.bus = Bus(
-            Node(one, self.engine(one), is_stock=one in stock) for one in range(1, NODES + 1)
+            Node(one, self.engine(one), is_corosync=one in corosync_ids)
+            for one in range(1, NODES + 1)
         )
         self.clients: list[Member] = []
         self.alive: list[Member] = []
@@ -159,29 +161,29 @@ class Story:
         assert [m for m in one.messages if m in common] == [m for m in two.messages if m in common]
 
 
-def tell(script: list[tuple[object, ...]], stock: set[int]) -> Story:
-    story = Story(stock)
+def run_script(script: list[tuple[object, ...]], corosync_ids: set[int]) -> Scenario:
+    scenario = Scenario(corosync_ids)
     for verb, *arguments in script:
-        getattr(story, str(verb))(*arguments)
-    story.end()
-    return story
+        getattr(scenario, str(verb))(*arguments)
+    scenario.end()
+    return scenario
 
 
-@settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=examples(100), suppress_health_check=[HealthCheck.too_slow])
 @given(
     script=st.lists(STEP, max_size=25),
-    stock=st.sets(st.integers(1, NODES), max_size=2),
+    corosync_ids=st.sets(st.integers(1, NODES), max_size=2),
 )
 def test_groups_converge_after_random_script(
-    script: list[tuple[object, ...]], stock: set[int]
+    script: list[tuple[object, ...]], corosync_ids: set[int]
 ) -> None:
-    tell(script, stock).check()
+    run_script(script, corosync_ids).check()
 
 
-@settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=examples(100), suppress_health_check=[HealthCheck.too_slow])
 @given(
     script=st.lists(STEP, max_size=15),
-    stock=st.sets(st.integers(1, NODES), max_size=1),
+    corosync_ids=st.sets(st.integers(1, NODES), max_size=1),
     cuts=st.lists(
         st.tuples(st.integers(0, 70), st.lists(st.integers(0, 1), min_size=NODES, max_size=NODES)),
         min_size=1,
@@ -191,36 +193,36 @@ def test_groups_converge_after_random_script(
 @pytest.mark.long
 def test_groups_converge_after_repeatedly_aborted_syncs(
     script: list[tuple[object, ...]],
-    stock: set[int],
+    corosync_ids: set[int],
     cuts: list[tuple[int, list[int]]],
 ) -> None:
-    story = Story(stock)
-    story.bus.settle()
+    scenario = Scenario(corosync_ids)
+    scenario.bus.settle()
     for one in range(1, NODES + 1):
-        story.come(one, one % 2 == 0, b"g")
-    story.bus.settle()
+        scenario.come(one, one % 2 == 0, b"g")
+    scenario.bus.settle()
     for verb, *arguments in script:
-        getattr(story, str(verb))(*arguments)
+        getattr(scenario, str(verb))(*arguments)
     for position, parts in cuts:
-        story.form(parts, position % 3)
-        story.run(position)
-    story.end()
-    story.check()
+        scenario.form(parts, position % 3)
+        scenario.run(position)
+    scenario.end()
+    scenario.check()
 
 
-@pytest.mark.parametrize("stock", [set(), {2}])
+@pytest.mark.parametrize("corosync_ids", [set(), {2}])
 def test_every_member_gets_every_message_without_faults(
-    stock: set[int],
+    corosync_ids: set[int],
 ) -> None:
-    story = Story(stock)
-    story.bus.settle()
+    scenario = Scenario(corosync_ids)
+    scenario.bus.settle()
     for one in range(1, NODES + 1):
-        story.come(one, one % 2 == 0, b"g")
-    story.bus.settle()
+        scenario.come(one, one % 2 == 0, b"g")
+    scenario.bus.settle()
     for number in range(30):
-        story.send(number, 2)
-        story.run(number % 4)
-    story.end()
-    story.check()
-    for client in story.clients:
+        scenario.send(number, 2)
+        scenario.run(number % 4)
+    scenario.end()
+    scenario.check()
+    for client in scenario.clients:
         assert len(client.messages) == 60

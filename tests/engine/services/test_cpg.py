@@ -528,11 +528,11 @@ def test_iteration_entries_are_limited_per_user(
     assert begin(two) == CsError.OK
 
 
-@pytest.mark.parametrize("ident", [9, 10, 13, 99])
-def test_unknown_request_is_invalid_param(ident: int) -> None:
+@pytest.mark.parametrize("handler_id", [9, 10, 13, 99])
+def test_unknown_request_is_invalid_param(handler_id: int) -> None:
     """Requests 9 and 10 manage buffers and are normally handled by the IPC server."""
     client = cluster(1).libcpg(1)
-    reply = client.ask(encode_request(ident, bytes(136)))
+    reply = client.ask(encode_request(handler_id, bytes(136)))
     assert reply is not None
     assert decode_status(memoryview(reply)) == CsError.INVALID_PARAM
 
@@ -546,7 +546,7 @@ def test_zero_copy_send_is_delivered_and_answered() -> None:
     bus.settle()
     assert decode_status(memoryview(client.ask(message) or b"")) == CsError.OK
     bus.settle()
-    assert [each.data for each in client.messages] == [b"from a buffer"]
+    assert [item.data for item in client.messages] == [b"from a buffer"]
 
 
 # -- limits ------------------------------------------------------------------------------------

@@ -9,16 +9,16 @@ from unisono._base.limits import HELD_GROUPS_MAX
 from unisono._base.wire.service import extension
 
 
-def behind(bus: Bus, *clients: StreamClient) -> None:
+def report_lagging(bus: Bus, *clients: StreamClient) -> None:
     """Report these clients as the only lagging ones on the highest-numbered node."""
-    bus.nodes[max(bus.nodes)].tell(ReadersBehind(frozenset(each.id for each in clients)))
+    bus.nodes[max(bus.nodes)].tell(ReadersBehind(frozenset(item.id for item in clients)))
     bus.settle()
 
 
-def members(bus: Bus, *places: tuple[int, bytes]) -> list[StreamClient]:
+def members(bus: Bus, *placements: tuple[int, bytes]) -> list[StreamClient]:
     """Join one stream client for each (node, group) pair."""
     clients: list[StreamClient] = []
-    for node, group in places:
+    for node, group in placements:
         client = bus.stream_client(node)
         client.join(group)
         clients.append(client)
@@ -29,40 +29,40 @@ def members(bus: Bus, *places: tuple[int, bytes]) -> list[StreamClient]:
 def test_lagging_member_pauses_only_its_groups_senders() -> None:
     bus = cluster(3)
     sender, other, reader = members(bus, (1, b"a"), (1, b"b"), (3, b"a"))
-    behind(bus, reader)
+    report_lagging(bus, reader)
     assert not sender.node.held  # it has not sent anything yet
-    for each in (sender, other):
-        each.send(b"text")
+    for item in (sender, other):
+        item.send(b"text")
     bus.settle()
     assert sender.node.held == {sender.id}
     assert [message.data for message in reader.messages] == [b"text"]
     assert sender.node.engine.status()["groups_held"] == ["a"]
-    behind(bus)
+    report_lagging(bus)
     assert not sender.node.held
 
 
 def test_lagging_sender_is_not_paused() -> None:
     bus = cluster(1)
-    (lazy,) = members(bus, (1, b"a"))
-    behind(bus, lazy)
-    lazy.send(b"text")
-    assert not lazy.node.held
+    (slow,) = members(bus, (1, b"a"))
+    report_lagging(bus, slow)
+    slow.send(b"text")
+    assert not slow.node.held
 
 
 def test_paused_sender_is_released_when_it_lags() -> None:
     bus = cluster(1)
     one, two = members(bus, (1, b"a"), (1, b"a"))
-    behind(bus, two)
+    report_lagging(bus, two)
     one.send(b"text")
     assert one.node.held == {one.id}
-    behind(bus, one, two)
+    report_lagging(bus, one, two)
     assert not one.node.held
 
 
 def test_sender_is_released_when_lagging_node_leaves() -> None:
     bus = cluster(3)
     sender, reader = members(bus, (1, b"a"), (3, b"a"))
-    behind(bus, reader)
+    report_lagging(bus, reader)
     sender.send(b"text")
     bus.form([1, 2], [3])
     bus.settle()

@@ -81,7 +81,7 @@ def test_node_absent_from_any_configuration_is_down() -> None:
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_leave_during_phase_leaves_no_ghost(when: str) -> None:
     """Corosync sends a dead client's leave immediately, even during synchronisation."""
-    bus = cluster(2, stock=[2])
+    bus = cluster(2, corosync_ids=[2])
     peer = bus.nodes[NodeId(2)]
     peer.queue.append(Multicast(GROUP_SERVICES, wire.encode_procjoin(b"g", 666, 1)))
     bus.settle()

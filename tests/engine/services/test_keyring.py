@@ -17,7 +17,7 @@ from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._engine.services import ServiceManager
 
 RING = RingId(NodeId(1), RingSeq(4))
-QUESTION = stream.encode_keyring(7, stream.Verb.INSTALL, b"k" * 200, force=True, timeout_ms=9)
+REQUEST = stream.encode_keyring(7, stream.Verb.INSTALL, b"k" * 200, force=True, timeout_ms=9)
 
 
 def secure_node() -> Node:
@@ -27,7 +27,7 @@ def secure_node() -> Node:
     return Node(1, ServiceManager(replace(plain, transport=transport), owner=1000))
 
 
-def about_keys(node: Node) -> list[object]:
+def keyring_effects(node: Node) -> list[object]:
     kinds = KeyringAsked | KeyringDelivered | KeyringView
     return [effect for effect in node.effects if isinstance(effect, kinds)]
 
@@ -53,7 +53,7 @@ def test_keyring_messages_and_views_stay_in_order() -> None:
     for kind in ConfigurationKind:
         node.take(ConfigurationChanged(kind, RING, members, (), ()))
     node.take(message(b"after"))
-    assert about_keys(node) == [
+    assert keyring_effects(node) == [
         KeyringDelivered(NodeId(2), b"before"),
         KeyringView(members),
         KeyringDelivered(NodeId(2), b"after"),
@@ -63,8 +63,8 @@ def test_keyring_messages_and_views_stay_in_order() -> None:
 def test_request_is_forwarded_and_repr_hides_key() -> None:
     node = secure_node()
     client = user(node, 1000)
-    assert client.ask(QUESTION) is None
-    (asked,) = about_keys(node)
+    assert client.ask(REQUEST) is None
+    (asked,) = keyring_effects(node)
     verb = stream.Verb.INSTALL
     assert asked == KeyringAsked(client.id, 7, verb, True, 9, b"k" * 200)
     assert "kkkk" not in repr(asked)
@@ -73,7 +73,7 @@ def test_request_is_forwarded_and_repr_hides_key() -> None:
 def test_request_without_keyring_is_not_supported() -> None:
     bus = cluster(1)
     client = bus.stream_client(1)
-    reply = client.ask(QUESTION)
+    reply = client.ask(REQUEST)
     assert reply is not None
     answer = stream.decode_to_client(memoryview(reply))
     assert isinstance(answer, stream.Answer)
@@ -81,14 +81,14 @@ def test_request_without_keyring_is_not_supported() -> None:
 
 
 def test_request_before_hello_disconnects_client() -> None:
-    class Rude(StreamClient):
-        def greet(self) -> None: ...
+    class NoHelloClient(StreamClient):
+        def send_hello(self) -> None: ...
 
     node = secure_node()
-    client = Rude(Bus([node]), node)
-    assert client.ask(QUESTION) is None
+    client = NoHelloClient(Bus([node]), node)
+    assert client.ask(REQUEST) is None
     assert client.is_dropped
-    assert about_keys(node) == []
+    assert keyring_effects(node) == []
 
 
 @pytest.mark.parametrize("verb", [*stream.Verb, 99])
@@ -98,9 +98,9 @@ def test_only_root_and_owner_may_change_keys(uid: int, verb: int) -> None:
     reply = user(node, uid).ask(stream.encode_keyring(7, verb, b""))
     if uid != 1001 or verb == stream.Verb.SHOW:
         assert reply is None
-        assert len(about_keys(node)) == 1
+        assert len(keyring_effects(node)) == 1
     else:
-        assert about_keys(node) == []
+        assert keyring_effects(node) == []
         assert reply is not None
         answer = stream.decode_to_client(memoryview(reply))
         assert isinstance(answer, stream.Answer)

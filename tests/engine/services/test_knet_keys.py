@@ -33,8 +33,8 @@ def over_knet(settings: Settings, secret: bytes = b"former") -> Settings:
     return replace(settings, transport=TransportSettings(KNET, "10.77.0.1", knet=knet))
 
 
-def knet_cluster(size: int = 2, stock: tuple[int, ...] = ()) -> Bus:
-    bus = cluster(size, stock=stock)
+def knet_cluster(size: int = 2, corosync_ids: tuple[int, ...] = ()) -> Bus:
+    bus = cluster(size, corosync_ids=corosync_ids)
     for node in bus.nodes.values():
         node.engine._context.settings = over_knet(node.engine.settings)
     return bus
@@ -42,7 +42,7 @@ def knet_cluster(size: int = 2, stock: tuple[int, ...] = ()) -> Bus:
 
 def read(node: Node, after: Settings) -> None:
     changes = compare(node.engine.settings, after)
-    node.tell(ConfigurationRead(node.readings.pop(0), changes))
+    node.tell(ConfigurationRead(node.pending_reads.pop(0), changes))
 
 
 def steps(node: Node) -> list[CryptoStep]:
@@ -81,7 +81,7 @@ def test_key_mismatch_aborts_reload_and_names_node() -> None:
 
 
 def test_nodes_switch_independently_in_mixed_ring() -> None:
-    bus = knet_cluster(stock=(1,))
+    bus = knet_cluster(corosync_ids=(1,))
     first, second = bus.nodes.values()
     second.tell(ReloadAsked())
     bus.settle()

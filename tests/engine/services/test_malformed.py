@@ -105,14 +105,14 @@ def test_corrupted_message_does_not_raise(
 ) -> None:
     bus = ready()
     group, payload = messages(bus)[name]
-    spoiled = bytearray(payload)
+    corrupted = bytearray(payload)
     for at, byte in changes:
-        spoiled[at % len(spoiled)] = byte
+        corrupted[at % len(corrupted)] = byte
     if cut:
         bus.form([1, 2])
         bus.steps(6)
-    feed(bus, group, bytes(spoiled), origin)
-    feed(bus, group, bytes(spoiled), origin)
+    feed(bus, group, bytes(corrupted), origin)
+    feed(bus, group, bytes(corrupted), origin)
 
 
 @given(
@@ -123,13 +123,13 @@ def test_random_message_does_not_raise(payload: bytes, group: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "ident",
+    "handler_id",
     [make_id(2, 7), make_id(2, 4), make_id(4, 0), make_id(6, 1), make_id(40, 0)],
 )
-def test_unknown_message_id_is_counted(ident: int) -> None:
+def test_unknown_message_id_is_counted(handler_id: int) -> None:
     bus = ready()
     counters = bus.nodes[NodeId(1)].engine._context.counters
-    feed(bus, GROUP_SERVICES, HEADER.pack(ident, 16))
+    feed(bus, GROUP_SERVICES, HEADER.pack(handler_id, 16))
     assert counters[LogEvent.SERVICE_MESSAGE_UNKNOWN] == 1
 
 
@@ -171,11 +171,11 @@ REQUESTS: dict[Service, list[bytes]] = {
 @pytest.mark.parametrize("service", REQUESTS)
 @given(data=st.data())
 def test_corrupted_request_does_not_raise(service: Service, data: st.DataObject) -> None:
-    class Anybody(Client):
+    class SilentClient(Client):
         def on_event(self, message: bytes) -> None: ...
 
-    Anybody.service = service
-    client = Anybody(BUS, BUS.nodes[NodeId(1)])
+    SilentClient.service = service
+    client = SilentClient(BUS, BUS.nodes[NodeId(1)])
     for _ in range(data.draw(st.integers(1, 4))):
         request = bytearray(data.draw(st.sampled_from(REQUESTS[service])))
         for at, byte in data.draw(

@@ -29,12 +29,12 @@ from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.service import ServiceContext
 
 
-def say(bus: Bus, origin: int, payload: bytes) -> None:
+def multicast_from(bus: Bus, origin: int, payload: bytes) -> None:
     bus.nodes[NodeId(origin)].queue.append(Multicast(GROUP_SERVICES, payload))
     bus.settle()
 
 
-class Asking(Client):
+class RequestClient(Client):
     """A client that sends requests and expects no events."""
 
     def __init__(self, bus: Bus, node_id: int, service: Service) -> None:
@@ -97,16 +97,16 @@ def test_running_nodes_tolerate_newer_peer() -> None:
     bus.settle()
     for node in bus.nodes.values():
         changes = Changes(settings(node.id, 3, version=8))
-        node.tell(ConfigurationRead(node.readings.pop(0), changes))
+        node.tell(ConfigurationRead(node.pending_reads.pop(0), changes))
     bus.settle()
     assert not any(node.engine.status()["config_versions_differ"] for node in bus.nodes.values())
 
 
 def test_runtime_version_change_is_recorded_without_shutdown() -> None:
     bus = cluster(2)
-    say(bus, 2, cmap_wire.encode_config_version(8, cmap_wire.REASON_NEW_CONFIG_VERSION))
+    multicast_from(bus, 2, cmap_wire.encode_config_version(8, cmap_wire.REASON_NEW_CONFIG_VERSION))
     assert bus.nodes[NodeId(1)].shut_down is None
-    entries = bus.nodes[NodeId(1)].engine._context.find(Cmap).seen
+    entries = bus.nodes[NodeId(1)].engine._context.find(Cmap).records
     assert entries[NodeId(2)].config_version == 8
 
 
@@ -115,7 +115,7 @@ def test_runtime_version_change_is_recorded_without_shutdown() -> None:
 
 def test_killnode_stops_only_target() -> None:
     bus = cluster(3)
-    client = Asking(bus, 1, Service.CFG)
+    client = RequestClient(bus, 1, Service.CFG)
     assert decode_status(client.get(cfg_ipc.encode_killnode(9, b"why"))) == CsError.NOT_EXIST
     assert decode_status(client.get(cfg_ipc.encode_killnode(3, b"why"))) == CsError.OK
     assert [one.guarantee for one in client.node.queue] == [Guarantee.SAFE]
@@ -127,7 +127,7 @@ def test_killnode_stops_only_target() -> None:
 
 def test_shutdown_message_stops_only_sender() -> None:
     bus = cluster(2)
-    say(bus, 2, wire.encode_shutdown())
+    multicast_from(bus, 2, wire.encode_shutdown())
     assert bus.nodes[NodeId(1)].shut_down is None
     shut_down = bus.nodes[NodeId(2)].shut_down
     assert shut_down is not None
@@ -143,7 +143,7 @@ def test_shutdown_message_stops_only_sender() -> None:
 )
 def test_inapplicable_command_is_logged_and_ignored(payload: bytes) -> None:
     bus = cluster(2)
-    say(bus, 2, payload)
+    multicast_from(bus, 2, payload)
     assert bus.nodes[NodeId(1)].logged(LogEvent.SERVICE_ORDER_IGNORED)
 
 
@@ -151,7 +151,7 @@ def test_inapplicable_command_is_logged_and_ignored(payload: bytes) -> None:
 
 
 def test_local_get_returns_node_id() -> None:
-    client = Asking(cluster(2), 2, Service.CFG)
+    client = RequestClient(cluster(2), 2, Service.CFG)
     assert cfg_ipc.decode_local_get_reply(client.get(cfg_ipc.encode_local_get())) == (1, 2)
 
 
@@ -162,7 +162,7 @@ def test_local_get_returns_node_id() -> None:
 def test_get_node_addrs_returns_configured_addresses(
     node_id: int, error: CsError, addresses: list[str]
 ) -> None:
-    client = Asking(cluster(2), 1, Service.CFG)
+    client = RequestClient(cluster(2), 1, Service.CFG)
     reply = cfg_ipc.decode_get_node_addrs_reply(client.get(cfg_ipc.encode_get_node_addrs(node_id)))
     assert reply.error == error
     assert reply.addresses == [ip_address(one).packed for one in addresses]
@@ -170,7 +170,7 @@ def test_get_node_addrs_returns_configured_addresses(
 
 def test_ring_and_node_status_match_corosync_layout() -> None:
     bus = cluster(2)
-    client = Asking(bus, 1, Service.CFG)
+    client = RequestClient(bus, 1, Service.CFG)
     rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
     assert len(rings) == 10_272
     assert bytes(rings[32:44]) == b"0 10.77.0.1\0"
@@ -183,11 +183,11 @@ def test_ring_and_node_status_match_corosync_layout() -> None:
     bus.settle()
     assert client.get(cfg_status.encode_node_status_get(2))[32] == 0
     bus.nodes[NodeId(1)].engine.cfg.link_states = lambda: {(NodeId(2), 0): LinkState(True, 1397)}
-    error, told = cfg_status.decode_node_status_reply(
+    error, notifications = cfg_status.decode_node_status_reply(
         memoryview(client.get(cfg_status.encode_node_status_get(2)))
     )
-    assert error == CsError.OK and told is not None
-    assert (told.links[0].connected, told.links[0].mtu) == (True, 1397)
+    assert error == CsError.OK and notifications is not None
+    assert (notifications.links[0].connected, notifications.links[0].mtu) == (True, 1397)
     rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
     assert bytes(rings[2080:2083]) == b"n3\0"
     unknown = client.get(cfg_status.encode_node_status_get(99))
@@ -201,9 +201,9 @@ def test_link_keeps_number_after_earlier_link_is_removed() -> None:
     engine = bus.nodes[NodeId(1)].engine
     nodes = tuple(replace(one, addresses=("", *one.addresses)) for one in engine.settings.nodes)
     engine._context.settings = replace(engine.settings, nodes=nodes)
-    reply = Asking(bus, 1, Service.CFG).get(cfg_status.encode_node_status_get(2))
-    _, told = cfg_status.decode_node_status_reply(memoryview(reply))
-    assert told is not None and list(told.links) == [1]
+    reply = RequestClient(bus, 1, Service.CFG).get(cfg_status.encode_node_status_get(2))
+    _, notifications = cfg_status.decode_node_status_reply(memoryview(reply))
+    assert notifications is not None and list(notifications.links) == [1]
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ def test_link_keeps_number_after_earlier_link_is_removed() -> None:
     ],
 )
 def test_remaining_cfg_requests_get_expected_status(request_id: int, error: CsError) -> None:
-    client = Asking(cluster(1), 1, Service.CFG)
+    client = RequestClient(cluster(1), 1, Service.CFG)
     assert decode_status(client.get(encode_request(request_id, bytes(8)))) == error
     client.die()
 
@@ -225,7 +225,7 @@ def test_remaining_cfg_requests_get_expected_status(request_id: int, error: CsEr
 # -- CMAP --------------------------------------------------------------------------------------
 
 
-def value(client: Asking, key: bytes) -> object:
+def value(client: RequestClient, key: bytes) -> object:
     reply = cmap.decode_get_reply(client.get(cmap.encode_get(key, 256)))
     assert reply.error == CsError.OK
     return reply.type, cmap.decode_value(reply.type, reply.value)
@@ -256,12 +256,12 @@ def value(client: Asking, key: bytes) -> object:
     ],
 )
 def test_key_types_and_values_match_corosync(key: bytes, kind: int, expected: object) -> None:
-    assert value(Asking(cluster(2), 1, Service.CMAP), key) == (kind, expected)
+    assert value(RequestClient(cluster(2), 1, Service.CMAP), key) == (kind, expected)
 
 
 def test_member_keys_follow_leave_and_rejoin() -> None:
     bus = cluster(2)
-    client = Asking(bus, 1, Service.CMAP)
+    client = RequestClient(bus, 1, Service.CMAP)
     bus.form([1], [2])
     bus.settle()
     assert value(client, b"runtime.members.2.status") == (11, "left")
@@ -273,7 +273,7 @@ def test_member_keys_follow_leave_and_rejoin() -> None:
 
 def test_restart_within_one_change_counts_as_join() -> None:
     bus = cluster(2)
-    client = Asking(bus, 1, Service.CMAP)
+    client = RequestClient(bus, 1, Service.CMAP)
     bus.crash(2, ServiceManager(settings(2, 2)))
     bus.form([1, 2])
     bus.settle()
@@ -281,7 +281,7 @@ def test_restart_within_one_change_counts_as_join() -> None:
 
 
 def test_get_handles_buffer_sizes_like_corosync() -> None:
-    client = Asking(cluster(1), 1, Service.CMAP)
+    client = RequestClient(cluster(1), 1, Service.CMAP)
     probe = client.get(cmap.encode_get(b"totem.cluster_name", 0))
     assert (len(probe), cmap.decode_get_reply(probe).value_bytes) == (40, 7)
     exact = client.get(cmap.encode_get(b"totem.cluster_name", 64))
@@ -292,7 +292,7 @@ def test_get_handles_buffer_sizes_like_corosync() -> None:
     assert (len(missing), decode_status(missing)) == (40, CsError.NOT_EXIST)
 
 
-def iterate(client: Asking, prefix: bytes) -> list[bytes]:
+def iterate(client: RequestClient, prefix: bytes) -> list[bytes]:
     _, handle = cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(prefix)))
     keys = []
     for _ in range(1_000):
@@ -309,7 +309,7 @@ def iterate(client: Asking, prefix: bytes) -> list[bytes]:
 
 
 def test_iteration_returns_prefix_in_ascending_order() -> None:
-    client = Asking(cluster(2), 1, Service.CMAP)
+    client = RequestClient(cluster(2), 1, Service.CMAP)
     keys = iterate(client, b"nodelist.node.")
     assert len(keys) == 6
     assert keys == sorted(keys)
@@ -318,7 +318,7 @@ def test_iteration_returns_prefix_in_ascending_order() -> None:
 
 
 def test_set_current_map_switches_or_fails() -> None:
-    client = Asking(cluster(1), 1, Service.CMAP)
+    client = RequestClient(cluster(1), 1, Service.CMAP)
     switch: Callable[[int], int] = lambda which: decode_status(
         client.get(cmap.encode_set_current_map(which))
     )
@@ -339,7 +339,7 @@ def test_uidgid_rules_appear_in_cmap() -> None:
 
 
 def test_iterations_are_limited_per_client() -> None:
-    client = Asking(cluster(1), 1, Service.CMAP)
+    client = RequestClient(cluster(1), 1, Service.CMAP)
     errors = [
         cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(b"")))[0]
         for _ in range(ITERATIONS_PER_CLIENT_MAX + 1)
@@ -348,7 +348,7 @@ def test_iterations_are_limited_per_client() -> None:
 
 
 def test_overlong_key_is_name_too_long() -> None:
-    client = Asking(cluster(1), 1, Service.CMAP)
+    client = RequestClient(cluster(1), 1, Service.CMAP)
     too_long = (300).to_bytes(2, "little") + bytes(262)
     reply = client.get(encode_request(cmap.Request.GET, too_long + bytes(8)))
     assert decode_status(reply) == CsError.NAME_TOO_LONG
@@ -359,7 +359,7 @@ def test_overlong_key_is_name_too_long() -> None:
 @pytest.mark.parametrize("key", [b"", b"a", b"ab"])
 def test_short_key_is_rejected_as_name_too_long(key: bytes) -> None:
     """Applications depend on Corosync's error codes."""
-    client = Asking(cluster(1), 1, Service.CMAP)
+    client = RequestClient(cluster(1), 1, Service.CMAP)
     setting = cmap.encode_set(key, cmap.ValueType.UINT8, b"1")
     assert decode_status(client.get(setting)) == CsError.NAME_TOO_LONG
     assert decode_status(client.get(cmap.encode_get(key, 64))) == CsError.NOT_EXIST
@@ -383,8 +383,10 @@ def test_short_key_is_rejected_as_name_too_long(key: bytes) -> None:
 )
 def test_roles_follow_root_owner_and_uidgid_rules(uid: int, gid: int, roles: str) -> None:
     access = AccessSettings(uids=frozenset([500]), gids=frozenset([600]))
-    who = Credentials(Pid(1), uid, gid)
-    allowed = [role for role in Role if is_allowed(who, Service.CPG, role, access, owner=700)]
+    credentials = Credentials(Pid(1), uid, gid)
+    allowed = [
+        role for role in Role if is_allowed(credentials, Service.CPG, role, access, owner=700)
+    ]
     assert "".join(role.name[0] for role in allowed) == roles
 
 

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from tests.engine.services.quorum_world import Ring, World, explore, partitions, settings
-from tests.support.cases import one_in
+from tests.support.cases import examples, one_in
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId
 
@@ -22,7 +22,7 @@ BREAKERS: tuple[str | tuple[NodeId, ...], ...] = ("", "lowest", "highest", LIST)
 SHORT_NODES = range(1, 5)
 FIVE, SIX, SEVEN = (pytest.param(nodes, marks=pytest.mark.slow) for nodes in (5, 6, 7))
 STATES_MAX = 10_000
-WALKS = 30
+WALKS = examples(30)
 WALK_STEPS = 60
 
 
@@ -47,25 +47,25 @@ def options(nodes: int) -> Iterator[QuorumSettings]:
 # -- model of votequorum(5) --------------------------------------------------------------------
 
 
-def decides(chosen: QuorumSettings, before: Ring) -> NodeId:
+def tie_breaker(config: QuorumSettings, before: Ring) -> NodeId:
     """Return the tie-breaker node among the previously quorate members."""
-    if isinstance(chosen.auto_tie_breaker_node, tuple):
-        listed = [node for node in chosen.auto_tie_breaker_node if node in before]
+    if isinstance(config.auto_tie_breaker_node, tuple):
+        listed = [node for node in config.auto_tie_breaker_node if node in before]
         return listed[0] if listed else NodeId(0)
-    return min(before) if chosen.auto_tie_breaker_node == "lowest" else max(before)
+    return min(before) if config.auto_tie_breaker_node == "lowest" else max(before)
 
 
-def keeps_quorum(chosen: QuorumSettings, before: Ring, part: Ring, expected: int) -> bool:
+def keeps_quorum(config: QuorumSettings, before: Ring, part: Ring, expected: int) -> bool:
     """Return True if votequorum(5) lets `part` stay quorate when it splits from `before`.
 
     With an odd number of votes, "half" is rounded down and suffices only if the rest cannot have a
     majority.
     """
-    if chosen.two_node or 2 * len(part) > expected:
+    if config.two_node or 2 * len(part) > expected:
         return True
     rest = len(before) - len(part)
     is_half = len(part) == expected // 2 and 2 * rest <= expected
-    return chosen.auto_tie_breaker and is_half and decides(chosen, before) in part
+    return config.auto_tie_breaker and is_half and tie_breaker(config, before) in part
 
 
 def subsets(nodes: Iterable[NodeId]) -> Iterator[Ring]:
@@ -74,84 +74,84 @@ def subsets(nodes: Iterable[NodeId]) -> Iterator[Ring]:
         yield from map(frozenset, combinations(everyone, size))
 
 
-def check_cuts(nodes: int, chosen: QuorumSettings) -> None:
+def check_cuts(nodes: int, config: QuorumSettings) -> None:
     """Partition the cluster, let timers expire, then partition the quorate side again."""
-    world = World.started(settings([1] * nodes, chosen))
+    world = World.started(settings([1] * nodes, config))
     everyone = frozenset(world.states)
-    whole = world.parted([everyone])
+    whole = world.with_rings([everyone])
     assert whole.quorate == [everyone]
     for part in subsets(everyone):
         rest = everyone - part
-        alone = world.parted([part, *(frozenset((node,)) for node in rest)])
-        is_first = part == everyone or not chosen.wait_for_all
-        is_enough = 2 * len(part) > nodes or chosen.two_node
-        assert alone.says(min(part)) == (is_first and is_enough), (chosen, part)
-        cut = whole.parted([part, rest] if rest else [part])
-        stays = keeps_quorum(chosen, everyone, part, nodes)
-        assert [cut.says(node) for node in part] == [stays] * len(part), (chosen, part)
+        alone = world.with_rings([part, *(frozenset((node,)) for node in rest)])
+        is_first = part == everyone or not config.wait_for_all
+        is_enough = 2 * len(part) > nodes or config.two_node
+        assert alone.is_quorate(min(part)) == (is_first and is_enough), (config, part)
+        cut = whole.with_rings([part, rest] if rest else [part])
+        stays = keeps_quorum(config, everyone, part, nodes)
+        assert [cut.is_quorate(node) for node in part] == [stays] * len(part), (config, part)
         if stays:
-            shrinks = chosen.last_man_standing and not chosen.allow_downscale
-            check_second_cut(cut.expired(part), chosen, part, len(part) if shrinks else nodes)
+            shrinks = config.last_man_standing and not config.allow_downscale
+            check_second_cut(cut.expired(part), config, part, len(part) if shrinks else nodes)
 
 
-def check_second_cut(world: World, chosen: QuorumSettings, part: Ring, expected: int) -> None:
+def check_second_cut(world: World, config: QuorumSettings, part: Ring, expected: int) -> None:
     for smaller in subsets(part):
         rest = part - smaller
-        cut = world.parted([smaller, rest] if rest else [smaller])
-        stays = keeps_quorum(chosen, part, smaller, expected)
-        assert cut.says(min(smaller)) == stays, (chosen, part, smaller)
+        cut = world.with_rings([smaller, rest] if rest else [smaller])
+        stays = keeps_quorum(config, part, smaller, expected)
+        assert cut.is_quorate(min(smaller)) == stays, (config, part, smaller)
 
 
 @pytest.mark.parametrize("nodes", SHORT_NODES)
 def test_two_partitions_in_a_row_match_manual(nodes: int) -> None:
-    for chosen in options(nodes):
-        check_cuts(nodes, chosen)
+    for config in options(nodes):
+        check_cuts(nodes, config)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [5, 6, SEVEN])
 def test_two_partitions_in_a_row_match_manual_in_large_cluster(nodes: int) -> None:
-    for chosen in options(nodes):
-        check_cuts(nodes, chosen)
+    for config in options(nodes):
+        check_cuts(nodes, config)
 
 
 # -- state space exploration -------------------------------------------------------------------
 
 
-def is_exclusive(chosen: QuorumSettings) -> bool:
+def is_exclusive(config: QuorumSettings) -> bool:
     """Return True if the options guarantee at most one quorate partition without fencing.
 
     two_node does not, by design. Options that can lower the quorum need wait_for_all to stop the
     other nodes from forming their own majority.
     """
-    can_shrink = chosen.last_man_standing or chosen.allow_downscale
-    return not chosen.two_node and (chosen.wait_for_all or not can_shrink)
+    can_shrink = config.last_man_standing or config.allow_downscale
+    return not config.two_node and (config.wait_for_all or not can_shrink)
 
 
 def events(world: World) -> Iterator[World]:
     """Yield all successor worlds: new or aborted rings, restarts and timer expiries."""
     for rings in partitions(world.states):
-        yield world.parted(rings)
-        yield world.parted(rings, judged=False)
+        yield world.with_rings(rings)
+        yield world.with_rings(rings, evaluated=False)
     for node in world.states:
         yield world.restarted(node)
         yield world.expired([node])
 
 
-def check_world(world: World, chosen: QuorumSettings) -> None:
-    judged = [ring for ring in world.rings if not world.states[min(ring)].is_changing]
-    for ring in judged:
-        found = {(world.says(node), world.states[node].expected_votes) for node in ring}
-        assert len({quorate for quorate, _ in found}) == 1, (chosen, world.key())
-    if is_exclusive(chosen):
-        assert sum(world.says(min(ring)) for ring in judged) <= 1, (chosen, world.key())
+def check_world(world: World, config: QuorumSettings) -> None:
+    evaluated = [ring for ring in world.rings if not world.states[min(ring)].is_collecting]
+    for ring in evaluated:
+        found = {(world.is_quorate(node), world.states[node].expected_votes) for node in ring}
+        assert len({quorate for quorate, _ in found}) == 1, (config, world.key())
+    if is_exclusive(config):
+        assert sum(world.is_quorate(min(ring)) for ring in evaluated) <= 1, (config, world.key())
 
 
-def check_every_state(nodes: int, chosen: QuorumSettings) -> int:
+def check_every_state(nodes: int, config: QuorumSettings) -> int:
     """Check every reachable state and return the number of states."""
-    start, seen = World.started(settings([1] * nodes, chosen)), 0
+    start, seen = World.started(settings([1] * nodes, config)), 0
     for world in explore(start, events, STATES_MAX):
-        check_world(world, chosen)
+        check_world(world, config)
         seen += 1
     assert seen < STATES_MAX, "there are more states than this test looks at"
     return seen
@@ -161,35 +161,35 @@ def check_every_state(nodes: int, chosen: QuorumSettings) -> int:
 def test_no_split_brain_in_any_state_of_small_cluster(
     nodes: int,
 ) -> None:
-    for chosen in options(nodes):
-        check_every_state(nodes, chosen)
+    for config in options(nodes):
+        check_every_state(nodes, config)
 
 
 @pytest.mark.parametrize("waits", [False, True])
 def test_no_split_brain_in_any_state_of_three_nodes(
     waits: bool,
 ) -> None:
-    chosen = QuorumSettings(votequorum=True, wait_for_all=waits, last_man_standing=waits)
-    assert check_every_state(3, chosen) > 50
+    config = QuorumSettings(votequorum=True, wait_for_all=waits, last_man_standing=waits)
+    assert check_every_state(3, config) > 50
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     "breaker",
-    [*BREAKERS[:2], *(pytest.param(each, marks=pytest.mark.slow) for each in BREAKERS[2:])],
+    [*BREAKERS[:2], *(pytest.param(item, marks=pytest.mark.slow) for item in BREAKERS[2:])],
     ids=["none", "lowest", "highest", "list"],
 )
 def test_no_split_brain_with_any_options_on_three_nodes(
     breaker: str | tuple[NodeId, ...],
 ) -> None:
-    for chosen in options(3):
-        if chosen.auto_tie_breaker == bool(breaker):
-            check_every_state(3, replace(chosen, auto_tie_breaker_node=breaker or "lowest"))
+    for config in options(3):
+        if config.auto_tie_breaker == bool(breaker):
+            check_every_state(3, replace(config, auto_tie_breaker_node=breaker or "lowest"))
 
 
-def walk(seed: int, chosen: QuorumSettings, votes: list[int]) -> None:
+def walk(seed: int, config: QuorumSettings, votes: list[int]) -> None:
     random = Random(seed)
-    world = World.started(settings(votes, chosen))
+    world = World.started(settings(votes, config))
     nodes = sorted(world.states)
     for _ in range(WALK_STEPS):
         match random.randrange(6):
@@ -199,12 +199,12 @@ def walk(seed: int, chosen: QuorumSettings, votes: list[int]) -> None:
                 world = world.expired([node for node in nodes if random.random() < 0.8])
             case kind:
                 sides = random.choice((1, 2, 2, 3, 4))
-                place = {node: random.randrange(sides) for node in nodes}
-                rings = [frozenset(n for n in nodes if place[n] == side) for side in range(sides)]
-                world = world.parted([ring for ring in rings if ring], judged=kind > 2)
-        check_world(world, chosen)
-    together = world.parted([frozenset(nodes)])
-    assert all(map(together.says, nodes)), (seed, chosen)
+                side_of = {node: random.randrange(sides) for node in nodes}
+                rings = [frozenset(n for n in nodes if side_of[n] == side) for side in range(sides)]
+                world = world.with_rings([ring for ring in rings if ring], evaluated=kind > 2)
+        check_world(world, config)
+    together = world.with_rings([frozenset(nodes)])
+    assert all(map(together.is_quorate, nodes)), (seed, config)
 
 
 @pytest.mark.parametrize("nodes", one_in(4, [4, 5, 6, 7]))
@@ -217,9 +217,9 @@ def test_no_split_brain_in_random_walks(nodes: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [4, FIVE, SIX, SEVEN])
 def test_no_split_brain_in_random_walks_with_all_options(nodes: int) -> None:
-    for number, chosen in enumerate(options(nodes)):
+    for number, config in enumerate(options(nodes)):
         for seed in range(WALKS):
-            walk(WALKS * number + seed, chosen, [1] * nodes)
+            walk(WALKS * number + seed, config, [1] * nodes)
 
 
 def test_no_split_brain_with_uneven_votes() -> None:
@@ -227,5 +227,5 @@ def test_no_split_brain_with_uneven_votes() -> None:
         random = Random(seed)
         votes = [random.choice((0, 1, 1, 2, 3, 200, 300)) for _ in range(random.randint(2, 5))]
         votes[0] = votes[0] or 1
-        even = [each for each in options(4 + sum(votes) % 2) if not each.two_node]
+        even = [item for item in options(4 + sum(votes) % 2) if not item.two_node]
         walk(seed, random.choice(even), votes)

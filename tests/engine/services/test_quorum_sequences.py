@@ -112,11 +112,13 @@ class Replay:
             device.casts_vote = casts_vote
         self.poll()
 
-    def verdicts(self, quorate: list[int], others: list[int]) -> tuple[list[int], list[int]]:
+    def quorum_states(self, quorate: list[int], others: list[int]) -> tuple[list[int], list[int]]:
         """Split the given nodes into those that are actually quorate and those that are not."""
         asked = sorted([*quorate, *others])
-        says = {one: self.bus.nodes[NodeId(one)].engine.quorate for one in asked}
-        return [one for one in asked if says[one]], [one for one in asked if not says[one]]
+        is_quorate = {one: self.bus.nodes[NodeId(one)].engine.quorate for one in asked}
+        return [one for one in asked if is_quorate[one]], [
+            one for one in asked if not is_quorate[one]
+        ]
 
 
 @pytest.mark.parametrize("name", one_in(3, sorted(SEQUENCES.keys() - {REFUSED, KEPT_PROMISE})))
@@ -125,7 +127,7 @@ def test_quorum_matches_recorded_sequence(name: str) -> None:
     replay = Replay(sequence)
     for number, (step, quorate, others) in enumerate(sequence["steps"]):
         replay.do(step)
-        assert replay.verdicts(quorate, others) == (quorate, others), f"step {number}: {step}"
+        assert replay.quorum_states(quorate, others) == (quorate, others), f"step {number}: {step}"
         if others and sequence.get("is_late"):
             break
 
@@ -142,7 +144,7 @@ def test_two_node_stays_disabled_after_third_node_leaves() -> None:
     *steps, (last, quorate, _) = sequence["steps"]
     for step, expected, others in steps:
         replay.do(step)
-        assert replay.verdicts(expected, others) == (expected, others)
+        assert replay.quorum_states(expected, others) == (expected, others)
     assert quorate == [1]
     replay.do(last)
-    assert replay.verdicts([1], []) == ([], [1])
+    assert replay.quorum_states([1], []) == ([], [1])

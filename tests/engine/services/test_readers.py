@@ -13,8 +13,8 @@ BOUNDS = Bounds(
     far_bytes=2_000,
     client_bytes=16_000,
     all_bytes=30_000,
-    awake_bytes=10,
-    asleep_ns=100,
+    progress_bytes=10,
+    stall_timeout_ns=100,
 )
 
 
@@ -35,7 +35,7 @@ def levels(*sizes: int) -> list[int]:
     found = []
     for now, size in enumerate(sizes):
         queue.output_bytes = size
-        readers.look([queue], now)
+        readers.update([queue], now)
         found.append(readers.level)
     return found
 
@@ -53,50 +53,50 @@ def test_client_lags_until_queue_is_half_drained() -> None:
     found = []
     for now, size in enumerate((900, 1_200, 900, 500, 900)):
         queue.output_bytes = size
-        readers.look([queue], now)
-        found.append(readers.awake == {1})
+        readers.update([queue], now)
+        found.append(readers.lagging == {1})
         assert not readers.level, "its group waits, the ring does not"
     assert found == [False, True, True, False, False]
 
 
 def test_stalled_client_stops_throttling_ring() -> None:
     readers, (sleeper, reader) = Readers(BOUNDS), queues(9_000, 3_000)
-    readers.look([sleeper, reader], 0)
-    assert (readers.level, readers.asleep) == (PACE_LEVELS, {})
+    readers.update([sleeper, reader], 0)
+    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
     reader.taken_bytes += 10
-    readers.look([sleeper, reader], 99)
-    assert (readers.level, readers.asleep) == (PACE_LEVELS, {})
-    readers.look([sleeper, reader], 100)
-    assert readers.asleep == {1: 9_000}
-    assert readers.awake == {2}
+    readers.update([sleeper, reader], 99)
+    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
+    readers.update([sleeper, reader], 100)
+    assert readers.stalled == {1: 9_000}
+    assert readers.lagging == {2}
     assert 0 < readers.level < PACE_LEVELS  # because of the other client
     sleeper.taken_bytes += 10
-    readers.look([sleeper, reader], 101)
-    assert (readers.level, readers.asleep) == (PACE_LEVELS, {})
+    readers.update([sleeper, reader], 101)
+    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
 
 
 def test_client_with_negligible_progress_is_stalled() -> None:
     readers, (queue,) = Readers(BOUNDS), queues(9_000)
     for now in range(101):
         queue.taken_bytes += now % 20 == 0
-        readers.look([queue], now)
-    assert readers.asleep == {1: 9_000}
+        readers.update([queue], now)
+    assert readers.stalled == {1: 9_000}
 
 
 def test_largest_stalled_client_is_evicted_at_total_limit() -> None:
     readers, all_queues = Readers(BOUNDS), queues(15_000, 900, 15_500)
-    readers.look(all_queues, 0)
-    assert (readers.level, readers.surplus) == (PACE_LEVELS, None)
-    readers.look(all_queues, 100)
-    assert readers.surplus == 3
+    readers.update(all_queues, 0)
+    assert (readers.level, readers.to_evict) == (PACE_LEVELS, None)
+    readers.update(all_queues, 100)
+    assert readers.to_evict == 3
     all_queues.pop()
-    readers.look(all_queues, 101)
-    assert readers.surplus is None
+    readers.update(all_queues, 101)
+    assert readers.to_evict is None
 
 
 @pytest.mark.parametrize("count", [20, 31])
 def test_many_small_queues_throttle_ring(count: int) -> None:
     readers = Readers(BOUNDS)
-    readers.look(queues(*[999] * count), 0)
+    readers.update(queues(*[999] * count), 0)
     assert 0 < readers.level <= PACE_LEVELS
     assert (readers.level == PACE_LEVELS) == (count == 31)

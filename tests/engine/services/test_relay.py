@@ -32,7 +32,7 @@ def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
 def relay(node: Node, client: StreamClient, *data: bytes, safe: bool = False) -> bool:
     frame = stream.encode_send(encode_batch(data), safe=safe)
     is_taken = node.core.relay(client.id, memoryview(frame), NOW)
-    node.carry_out()
+    node.flush()
     return is_taken
 
 
@@ -46,7 +46,7 @@ def test_fast_path_delivers_same_as_normal_path() -> None:
     one.send(b"text")
     bus.settle()
     assert short == (one.messages, other.messages)
-    relayed, sent = [each for each in node.effects if isinstance(each, SendAll)]
+    relayed, sent = [item for item in node.effects if isinstance(item, SendAll)]
     assert relayed == sent
 
 

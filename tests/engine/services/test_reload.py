@@ -36,26 +36,26 @@ from unisono._base.wire.service.reload import (
 from unisono._engine.limits import RELOAD_TRIES_MAX
 from unisono._engine.services.votequorum import Votequorum
 
-QUESTION = stream.encode_query(5, stream.What.RELOAD)
+REQUEST = stream.encode_query(5, stream.What.RELOAD)
 
 
-def of(bus: Bus, number: int) -> Node:
+def node_of(bus: Bus, number: int) -> Node:
     return bus.nodes[NodeId(number)]
 
 
-def voted(running: Settings, votes: int) -> Settings:
+def with_expected_votes(running: Settings, votes: int) -> Settings:
     return replace(running, quorum=replace(running.quorum, expected_votes=votes))
 
 
-def good(node: Node, votes: int = 9) -> None:
+def read_valid(node: Node, votes: int = 9) -> None:
     """Complete the node's pending read with a valid file that has `votes` expected votes."""
     running = node.engine.settings
-    changes = compare(running, voted(running, votes))
-    node.tell(ConfigurationRead(node.readings.pop(0), changes))
+    changes = compare(running, with_expected_votes(running, votes))
+    node.tell(ConfigurationRead(node.pending_reads.pop(0), changes))
 
 
-def bad(node: Node) -> None:
-    node.tell(ConfigurationRead(node.readings.pop(0), None, ("line 3: no",)))
+def read_invalid(node: Node) -> None:
+    node.tell(ConfigurationRead(node.pending_reads.pop(0), None, ("line 3: no",)))
 
 
 def votes_of(bus: Bus) -> list[int]:
@@ -75,12 +75,12 @@ def answer_to(client: Any) -> tuple[int, dict[str, Any]]:
 def test_valid_files_are_applied_and_reported_for_all_nodes() -> None:
     bus = cluster(3)
     client = bus.stream_client(2)
-    assert client.ask(QUESTION) is None
+    assert client.ask(REQUEST) is None
     bus.settle()
     for node in bus.nodes.values():
-        assert len(node.readings) == 1
+        assert len(node.pending_reads) == 1
         assert node.changed == []
-        good(node)
+        read_valid(node)
     bus.settle()
     assert votes_of(bus) == [9, 9, 9]
     order = [message for _, _, message in bus.sent if message.group == GROUP_EXTENSION][-1]
@@ -95,10 +95,10 @@ def test_valid_files_are_applied_and_reported_for_all_nodes() -> None:
 
 def test_settings_change_at_same_point_on_all_nodes() -> None:
     bus = cluster(3)
-    bus.stream_client(1).ask(QUESTION)
+    bus.stream_client(1).ask(REQUEST)
     bus.settle()
     for node in bus.nodes.values():
-        good(node)
+        read_valid(node)
     quorums: dict[int, list[int]] = {node.id: [] for node in bus.nodes.values()}
     while bus.step():
         for node in bus.nodes.values():
@@ -111,11 +111,11 @@ def test_settings_change_at_same_point_on_all_nodes() -> None:
 def test_one_invalid_file_aborts_reload_everywhere() -> None:
     bus = cluster(3)
     client = bus.stream_client(1)
-    client.ask(QUESTION)
+    client.ask(REQUEST)
     bus.settle()
-    good(of(bus, 1))
-    bad(of(bus, 2))
-    good(of(bus, 3))
+    read_valid(node_of(bus, 1))
+    read_invalid(node_of(bus, 2))
+    read_valid(node_of(bus, 3))
     bus.settle()
     assert votes_of(bus) == [0, 0, 0]
     assert all(node.changed == [] for node in bus.nodes.values())
@@ -124,24 +124,26 @@ def test_one_invalid_file_aborts_reload_everywhere() -> None:
     assert not outcome["is_applied"]
     assert outcome["nodes"]["2"]["problems"] == ["line 3: no"]
     assert [len(node.logged(LogEvent.RELOAD_DROPPED)) for node in bus.nodes.values()] == [1, 1, 1]
-    assert of(bus, 2).logged(LogEvent.CONFIGURATION_REFUSED)[0].text == "line 3: no"
+    assert node_of(bus, 2).logged(LogEvent.CONFIGURATION_REFUSED)[0].text == "line 3: no"
 
 
 def test_membership_change_restarts_reload() -> None:
     bus = cluster(3)
     client = bus.stream_client(1)
-    client.ask(QUESTION)
+    client.ask(REQUEST)
     bus.settle()
-    good(of(bus, 1))
-    late = of(bus, 2).readings[0]
+    read_valid(node_of(bus, 1))
+    late = node_of(bus, 2).pending_reads[0]
     bus.form((1, 2), (3,))
     bus.settle()
-    of(bus, 2).tell(ConfigurationRead(late, Changes(voted(of(bus, 2).engine.settings, 3))))
-    of(bus, 2).readings.remove(late)
+    node_of(bus, 2).tell(
+        ConfigurationRead(late, Changes(with_expected_votes(node_of(bus, 2).engine.settings, 3)))
+    )
+    node_of(bus, 2).pending_reads.remove(late)
     bus.settle()
     assert votes_of(bus) == [0, 0, 0]
-    good(of(bus, 1))
-    good(of(bus, 2))
+    read_valid(node_of(bus, 1))
+    read_valid(node_of(bus, 2))
     bus.settle()
     assert votes_of(bus) == [9, 9, 0]
     error, outcome = answer_to(client)
@@ -154,17 +156,17 @@ def test_membership_change_restarts_reload() -> None:
 def test_settings_converge_after_partition_during_reports(steps: int, tail: int) -> None:
     """The last report may arrive before the partition, or after it on only some nodes."""
     bus = cluster(3)
-    bus.stream_client(3).ask(QUESTION)
+    bus.stream_client(3).ask(REQUEST)
     bus.settle()
     for node in bus.nodes.values():
-        good(node)
+        read_valid(node)
     bus.steps(steps)
     bus.form((1, 2), (3,), tail=tail)
     bus.settle()
     votes = votes_of(bus)
     assert votes[0] == votes[1]
-    if of(bus, 3).readings:  # the requester retries alone
-        good(of(bus, 3))
+    if node_of(bus, 3).pending_reads:  # the requester retries alone
+        read_valid(node_of(bus, 3))
     bus.settle()
     assert votes_of(bus)[2] == 9
     bus.form((1, 2, 3))
@@ -178,9 +180,9 @@ def differing_ring() -> Bus:
     bus = cluster(3)
     bus.form((1, 2), (3,))
     bus.settle()
-    bus.stream_client(3).ask(QUESTION)
+    bus.stream_client(3).ask(REQUEST)
     bus.settle()
-    good(of(bus, 3))
+    read_valid(node_of(bus, 3))
     bus.settle()
     bus.form((1, 2, 3))
     bus.settle()
@@ -200,10 +202,10 @@ def test_status_lists_nodes_that_differ_after_reload(
     votes: tuple[int, ...], differing: list[int]
 ) -> None:
     bus = differing_ring()
-    bus.stream_client(1).ask(QUESTION)
+    bus.stream_client(1).ask(REQUEST)
     bus.settle()
     for node, expected in zip(bus.nodes.values(), votes, strict=True):
-        good(node, expected)
+        read_valid(node, expected)
     bus.settle()
     for node in bus.nodes.values():
         assert node.engine.status()["settings_differ"] == differing
@@ -212,7 +214,7 @@ def test_status_lists_nodes_that_differ_after_reload(
 def test_reload_gives_up_after_repeated_membership_changes() -> None:
     bus = cluster(2)
     client = bus.stream_client(1)
-    client.ask(QUESTION)
+    client.ask(REQUEST)
     for _ in range(RELOAD_TRIES_MAX):
         bus.settle()
         bus.form((1, 2))
@@ -225,16 +227,16 @@ def test_reload_gives_up_after_repeated_membership_changes() -> None:
 def test_request_during_reload_reads_files_again() -> None:
     bus = cluster(2)
     first, second = bus.stream_client(1), bus.stream_client(1)
-    first.ask(QUESTION)
+    first.ask(REQUEST)
     bus.settle()
-    second.ask(QUESTION)
+    second.ask(REQUEST)
     for node in bus.nodes.values():
-        good(node, 5)
+        read_valid(node, 5)
     bus.settle()
     assert answer_to(first)[0] == CsError.OK
     assert len(second.replies) == 1  # only the reply to HELLO
     for node in bus.nodes.values():
-        good(node, 7)
+        read_valid(node, 7)
     bus.settle()
     assert answer_to(second)[0] == CsError.OK
     assert votes_of(bus) == [7, 7]
@@ -243,16 +245,16 @@ def test_request_during_reload_reads_files_again() -> None:
 def test_concurrent_reloads_end_with_newer_files() -> None:
     bus = cluster(2)
     first, second = bus.stream_client(1), bus.stream_client(2)
-    first.ask(QUESTION)
-    second.ask(QUESTION)
+    first.ask(REQUEST)
+    second.ask(REQUEST)
     bus.settle()
     for node in bus.nodes.values():
-        good(node, 5)  # for the first reload; the files change before the second reads them
-        good(node, 7)
+        read_valid(node, 5)  # for the first reload; the files change before the second reads them
+        read_valid(node, 7)
     bus.settle()
-    while any(node.readings for node in bus.nodes.values()):  # the losing proposal is retried
+    while any(node.pending_reads for node in bus.nodes.values()):  # the losing proposal is retried
         for node in bus.nodes.values():
-            good(node, 7)
+            read_valid(node, 7)
         bus.settle()
     assert votes_of(bus) == [7, 7]
     assert answer_to(first)[0] == answer_to(second)[0] == CsError.OK
@@ -260,20 +262,20 @@ def test_concurrent_reloads_end_with_newer_files() -> None:
 
 def test_slow_read_for_concurrent_reload_keeps_nodes_equal() -> None:
     bus = cluster(2)
-    bus.stream_client(1).ask(QUESTION)
-    bus.stream_client(2).ask(QUESTION)
+    bus.stream_client(1).ask(REQUEST)
+    bus.stream_client(2).ask(REQUEST)
     bus.settle()
-    one, two = of(bus, 1), of(bus, 2)
-    good(one, 5)
-    good(one, 7)
-    good(two, 5)
+    one, two = node_of(bus, 1), node_of(bus, 2)
+    read_valid(one, 5)
+    read_valid(one, 7)
+    read_valid(two, 5)
     bus.settle()  # the first is applied; node 2 has not read for the second yet
     assert votes_of(bus) == [5, 5]
-    good(two, 6)
+    read_valid(two, 6)
     bus.settle()
     assert votes_of(bus) == [5, 5]
-    good(one, 8)
-    good(two, 8)
+    read_valid(one, 8)
+    read_valid(two, 8)
     bus.settle()
     assert votes_of(bus) == [8, 8]
 
@@ -281,71 +283,71 @@ def test_slow_read_for_concurrent_reload_keeps_nodes_equal() -> None:
 def test_signal_during_sync_reloads_afterwards() -> None:
     bus = cluster(2)
     bus.form((1, 2))
-    of(bus, 1).tell(ReloadAsked())
-    assert of(bus, 1).readings == []
+    node_of(bus, 1).tell(ReloadAsked())
+    assert node_of(bus, 1).pending_reads == []
     bus.settle()
     for node in bus.nodes.values():
-        good(node)
+        read_valid(node)
     bus.settle()
     assert votes_of(bus) == [9, 9]
-    (ended,) = of(bus, 1).logged(LogEvent.RELOAD_ENDED)
+    (ended,) = node_of(bus, 1).logged(LogEvent.RELOAD_ENDED)
     assert ended.text == "done"
 
 
 def test_forged_reports_apply_nothing() -> None:
     bus = cluster(2)
 
-    def say(origin: int, body: bytes) -> None:
-        of(bus, origin).queue.append(Multicast(GROUP_EXTENSION, encode_reload(body)))
+    def multicast_from(origin: int, body: bytes) -> None:
+        node_of(bus, origin).queue.append(Multicast(GROUP_EXTENSION, encode_reload(body)))
         bus.settle()
 
-    say(2, encode_report(Report(NodeId(1), 1, True, {})))
-    say(2, encode_proposal(4))
-    good(of(bus, 1))
+    multicast_from(2, encode_report(Report(NodeId(1), 1, True, {})))
+    multicast_from(2, encode_proposal(4))
+    read_valid(node_of(bus, 1))
     bus.settle()
-    say(2, encode_report(Report(NodeId(2), 5, True, {})))
+    multicast_from(2, encode_report(Report(NodeId(2), 5, True, {})))
     assert votes_of(bus) == [0, 0]
-    say(2, b"\x09" + bytes(7))
-    assert of(bus, 1).logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
+    multicast_from(2, b"\x09" + bytes(7))
+    assert node_of(bus, 1).logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
 
 
 # -- mixed ring --------------------------------------------------------------------------------
 
 
 def test_corosync_reload_is_applied_per_node() -> None:
-    bus = cluster(3, stock=[3])
+    bus = cluster(3, corosync_ids=[3])
     message = Multicast(GROUP_SERVICES, encode_reload_config(3))
-    of(bus, 3).queue.append(message)
+    node_of(bus, 3).queue.append(message)
     bus.settle()
-    good(of(bus, 1))
-    bad(of(bus, 2))
+    read_valid(node_of(bus, 1))
+    read_invalid(node_of(bus, 2))
     bus.settle()
     assert votes_of(bus)[:2] == [9, 0]
 
 
 def test_flood_of_corosync_reloads_causes_at_most_two_reads() -> None:
-    bus = cluster(3, stock=[3])
+    bus = cluster(3, corosync_ids=[3])
     for _ in range(1000):
-        of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
+        node_of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
     bus.settle()
-    assert len(of(bus, 1).readings) == 2
-    good(of(bus, 1), 5)
-    good(of(bus, 1), 7)
+    assert len(node_of(bus, 1).pending_reads) == 2
+    read_valid(node_of(bus, 1), 5)
+    read_valid(node_of(bus, 1), 7)
     assert votes_of(bus)[0] == 7
-    of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
+    node_of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
     bus.settle()
-    assert len(of(bus, 1).readings) == 1
+    assert len(node_of(bus, 1).pending_reads) == 1
 
 
 def test_reload_in_mixed_ring_uses_corosync_message() -> None:
-    bus = cluster(2, stock=[2])
+    bus = cluster(2, corosync_ids=[2])
     client = bus.stream_client(1)
-    client.ask(QUESTION)
+    client.ask(REQUEST)
     bus.settle()
     assert (GROUP_SERVICES, encode_reload_config(1)) in [
         (one.group, one.payload) for _, _, one in bus.sent
     ]
-    good(of(bus, 1))
+    read_valid(node_of(bus, 1))
     error, outcome = answer_to(client)
     assert error == CsError.OK
     assert set(outcome["nodes"]) == {"1"}
@@ -366,18 +368,20 @@ def ask_cfg(bus: Bus, uid: int, request: cfg_ipc.Request) -> list[int]:
             statuses.append(decode_status(memoryview(message)))
 
     Tool.uid = uid
-    Tool(bus, of(bus, 1)).ask(encode_request(request))
+    Tool(bus, node_of(bus, 1)).ask(encode_request(request))
     return statuses
 
 
-@pytest.mark.parametrize(("second", "expected"), [(good, CsError.OK), (bad, CsError.INVALID_PARAM)])
+@pytest.mark.parametrize(
+    ("second", "expected"), [(read_valid, CsError.OK), (read_invalid, CsError.INVALID_PARAM)]
+)
 def test_cfg_reload_waits_for_all_nodes(second: Any, expected: CsError) -> None:
     bus = cluster(2)
     statuses = ask_cfg(bus, 0, cfg_ipc.Request.RELOAD_CONFIG)
     bus.settle()
     assert statuses == []
-    good(of(bus, 1))
-    second(of(bus, 2))
+    read_valid(node_of(bus, 1))
+    second(node_of(bus, 2))
     bus.settle()
     assert statuses == [expected]
 
@@ -389,14 +393,14 @@ def test_cfg_command_requires_admin_role(request_: cfg_ipc.Request) -> None:
     bus = cluster(1)
     assert ask_cfg(bus, 1000, request_) == [CsError.ACCESS]
     bus.settle()
-    assert of(bus, 1).readings == []
-    assert ReopenLogs() not in of(bus, 1).effects
+    assert node_of(bus, 1).pending_reads == []
+    assert ReopenLogs() not in node_of(bus, 1).effects
 
 
 def test_admin_can_reopen_log_files() -> None:
     bus = cluster(1)
     assert ask_cfg(bus, 0, cfg_ipc.Request.REOPEN_LOG_FILES) == [CsError.OK]
-    assert ReopenLogs() in of(bus, 1).effects
+    assert ReopenLogs() in node_of(bus, 1).effects
 
 
 def test_stream_reload_requires_admin_role() -> None:
@@ -404,7 +408,7 @@ def test_stream_reload_requires_admin_role() -> None:
         uid = 9
 
     bus = cluster(1)
-    answer = User(bus, of(bus, 1)).answer(QUESTION)
+    answer = User(bus, node_of(bus, 1)).answer(REQUEST)
     assert isinstance(answer, stream.Answer)
     assert answer.error == CsError.ACCESS
 
@@ -416,16 +420,16 @@ def test_removing_node_lowers_expected_votes() -> None:
     bus = cluster(3, quorum=QuorumSettings(votequorum=True))
     bus.form((1, 2))
     bus.settle()
-    bus.stream_client(1).ask(QUESTION)
+    bus.stream_client(1).ask(REQUEST)
     bus.settle()
     for number in (1, 2):
-        node = of(bus, number)
+        node = node_of(bus, number)
         running = node.engine.settings
         changes = compare(running, replace(running, nodes=running.nodes[:2]))
-        node.tell(ConfigurationRead(node.readings.pop(0), changes))
+        node.tell(ConfigurationRead(node.pending_reads.pop(0), changes))
     bus.settle()
     for number in (1, 2):
-        votes: Any = of(bus, number).engine.status()["votes"]
+        votes: Any = node_of(bus, number).engine.status()["votes"]
         assert votes == {"expected": 2, "total": 2, "quorum": 2}
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.engine.services.bus import Node, RingEvent, settings
-from tests.engine.services.recorded import RingLife, Said, rings
+from tests.engine.services.recorded import RecordedMessage, RecordedRing, rings
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId, Seq
 from unisono._base.ipc_interface import ShutDown
@@ -28,56 +28,60 @@ RUNS = ["udpu3", "udp3", "services_cfg"]
 Groups = dict[str, set[tuple[int, int]]]
 
 
-def own_words(life: RingLife, node_id: int) -> list[Said]:
+def sync_messages_of(recording: RecordedRing, node_id: int) -> list[RecordedMessage]:
     """Return the messages that the daemon sent to synchronise this ring."""
-    words = [said for said in life.messages if said.origin == node_id]
+    own_messages = [record for record in recording.messages if record.origin == node_id]
     first = next(
         number
-        for number, said in enumerate(words)
-        if said.decoded.get("sync") == "service_build"
-        and said.decoded["ring_id"] == {"rep": life.ring.rep, "seq": life.ring.seq}
+        for number, record in enumerate(own_messages)
+        if record.decoded.get("sync") == "service_build"
+        and record.decoded["ring_id"] == {"rep": recording.ring.rep, "seq": recording.ring.seq}
     )
-    last = max(number for number, said in enumerate(words) if said.decoded.get("sync") == "barrier")
-    return words[first : last + 1]
+    last = max(
+        number
+        for number, record in enumerate(own_messages)
+        if record.decoded.get("sync") == "barrier"
+    )
+    return own_messages[first : last + 1]
 
 
-def has_started(life: RingLife, node_id: int) -> bool:
+def has_started(recording: RecordedRing, node_id: int) -> bool:
     """Return True if this is the daemon's first ring, where it sends its votes first."""
-    words = [said for said in life.messages if said.origin == node_id]
-    start = words.index(own_words(life, node_id)[0])
+    own_messages = [record for record in recording.messages if record.origin == node_id]
+    start = own_messages.index(sync_messages_of(recording, node_id)[0])
     return any(
-        said.decoded.get("name") == "nodeinfo" and said.decoded["flags"] & NodeFlag.FIRST
-        for said in words[:start]
+        record.decoded.get("name") == "nodeinfo" and record.decoded["flags"] & NodeFlag.FIRST
+        for record in own_messages[:start]
     )
 
 
-def daemon(life: RingLife, node_id: int) -> Node:
+def daemon(recording: RecordedRing, node_id: int) -> Node:
     """Return a node with the settings that the daemon had in this ring."""
-    words = own_words(life, node_id)
+    own_messages = sync_messages_of(recording, node_id)
     versions = [
-        said.decoded["items"][0].get("value", 0)
-        for said in words
-        if said.decoded.get("service") == "CMAP"
+        record.decoded["items"][0].get("value", 0)
+        for record in own_messages
+        if record.decoded.get("service") == "CMAP"
     ]
     quorum = QuorumSettings(
-        votequorum=5 in words[0].decoded["service_list"],
+        votequorum=5 in own_messages[0].decoded["service_list"],
         expected_votes=EXPECTED_VOTES,
     )
     manager = ServiceManager(settings(node_id, 3, version=versions[0], quorum=quorum))
-    node = Node(node_id, manager, is_stock=True)
-    node.ring = life.ring
+    node = Node(node_id, manager, is_corosync=True)
+    node.ring = recording.ring
     return node
 
 
-def configurations(life: RingLife, node_id: NodeId) -> Iterator[ConfigurationChanged]:
-    previous = life.previous[node_id]
+def configurations(recording: RecordedRing, node_id: NodeId) -> Iterator[ConfigurationChanged]:
+    previous = recording.previous[node_id]
     stayed = tuple(
         one
-        for one in life.members
-        if one == node_id or (previous is not None and life.previous[one] == previous)
+        for one in recording.members
+        if one == node_id or (previous is not None and recording.previous[one] == previous)
     )
-    yield ConfigurationChanged(ConfigurationKind.TRANSITIONAL, life.ring, stayed, (), ())
-    yield ConfigurationChanged(ConfigurationKind.REGULAR, life.ring, life.members, (), ())
+    yield ConfigurationChanged(ConfigurationKind.TRANSITIONAL, recording.ring, stayed, (), ())
+    yield ConfigurationChanged(ConfigurationKind.REGULAR, recording.ring, recording.members, (), ())
 
 
 def masked(message: bytes) -> bytes:
@@ -88,13 +92,13 @@ def masked(message: bytes) -> bytes:
     phase ends. Unisono does too, except after such a change, because others might be quorate by
     then.
     """
-    spoken = bytearray(message)
-    spoken[4:8] = spoken[12:16] = bytes(4)
-    if spoken[:4] == NODEINFO.to_bytes(4, "little") and spoken[24] < EXPECTED_VOTES:
-        spoken[28] &= ~NodeFlag.QUORATE
-    if len(spoken) == 1568:
-        spoken[32 + 4 * spoken[24] :] = b""
-    return bytes(spoken)
+    emitted = bytearray(message)
+    emitted[4:8] = emitted[12:16] = bytes(4)
+    if emitted[:4] == NODEINFO.to_bytes(4, "little") and emitted[24] < EXPECTED_VOTES:
+        emitted[28] &= ~NodeFlag.QUORATE
+    if len(emitted) == 1568:
+        emitted[32 + 4 * emitted[24] :] = b""
+    return bytes(emitted)
 
 
 def groups_of(engine: ServiceManager) -> Groups:
@@ -110,69 +114,75 @@ class Replay:
         self.run = run
         self.node_id = NodeId(node_id)
         self.node: Node | None = None
-        self.lives = 0
+        self.incarnations = 0
         self.rings = 0
         self.compared = 0
         self.stopped: list[ShutDown] = []
 
     def play(self) -> None:
-        for life in rings(self.run):
-            if self.node_id in life.members:
-                self.ring(life)
+        for recording in rings(self.run):
+            if self.node_id in recording.members:
+                self.ring(recording)
                 self.rings += 1
 
-    def ring(self, life: RingLife) -> None:
-        starts = has_started(life, self.node_id)
+    def ring(self, recording: RecordedRing) -> None:
+        starts = has_started(recording, self.node_id)
         # A recording may start with running daemons, whose previous members are unknown.
         is_known = starts or self.node is not None
         if self.node is None or starts:
-            self.node = daemon(life, self.node_id)
-            self.lives += 1
+            self.node = daemon(recording, self.node_id)
+            self.incarnations += 1
         node, engine = self.node, self.node.engine
-        node.ring = life.ring
-        spoken: list[bytes] = []
-        for change in configurations(life, self.node_id):
-            spoken += self.take(node, change)
-        barriers = sum(said.decoded.get("sync") == "barrier" for said in life.messages)
+        node.ring = recording.ring
+        emitted: list[bytes] = []
+        for change in configurations(recording, self.node_id):
+            emitted += self.take(node, change)
+        barriers = sum(record.decoded.get("sync") == "barrier" for record in recording.messages)
         expected: Groups = {}
-        for said in life.messages:
+        for record in recording.messages:
             event = Delivered(
-                said.origin, said.group, memoryview(said.payload), life.ring, Seq(said.seq)
+                record.origin,
+                record.group,
+                memoryview(record.payload),
+                recording.ring,
+                Seq(record.seq),
             )
-            spoken += self.take(node, event)
-            barriers -= said.decoded.get("sync") == "barrier"
+            emitted += self.take(node, event)
+            barriers -= record.decoded.get("sync") == "barrier"
             assert engine.accepting == (barriers == 0)
-            self.count(expected, said)
+            self.count(expected, record)
             if barriers == 0:
                 assert groups_of(engine) == {name: who for name, who in expected.items() if who}
         if is_known:
-            self.compare(life, spoken)
+            self.compare(recording, emitted)
         assert engine.status()["all_unisono"] is False
         votequorum = engine._context.find(Votequorum)
         if votequorum.has_phase:
             voters = {
-                one.origin for one in life.messages if one.decoded.get("service") == "VOTEQUORUM"
+                one.origin
+                for one in recording.messages
+                if one.decoded.get("service") == "VOTEQUORUM"
             }
             assert votequorum.state.total_votes == len(voters)
 
-    def compare(self, life: RingLife, spoken: list[bytes]) -> None:
-        recorded = [masked(said.payload) for said in own_words(life, self.node_id)]
+    def compare(self, recording: RecordedRing, emitted: list[bytes]) -> None:
+        recorded = [masked(record.payload) for record in sync_messages_of(recording, self.node_id)]
         # Skip the initial nodeinfo, which precedes the first service list.
-        assert spoken[len(spoken) - len(recorded) :] == recorded
+        assert emitted[len(emitted) - len(recorded) :] == recorded
         self.compared += 1
 
     @staticmethod
-    def count(expected: Groups, said: Said) -> None:
+    def count(expected: Groups, record: RecordedMessage) -> None:
         """Update the expected groups from a recorded join list, join or leave."""
-        match said.decoded.get("name"):
+        match record.decoded.get("name"):
             case "joinlist":
-                for entry in said.decoded["entries"]:
-                    expected.setdefault(entry["group"], set()).add((said.origin, entry["pid"]))
+                for entry in record.decoded["entries"]:
+                    expected.setdefault(entry["group"], set()).add((record.origin, entry["pid"]))
             case "procjoin":
-                group = expected.setdefault(said.decoded["group"], set())
-                group.add((said.origin, said.decoded["pid"]))
+                group = expected.setdefault(record.decoded["group"], set())
+                group.add((record.origin, record.decoded["pid"]))
             case "procleave":
-                expected[said.decoded["group"]].discard((said.origin, said.decoded["pid"]))
+                expected[record.decoded["group"]].discard((record.origin, record.decoded["pid"]))
 
     def take(self, node: Node, event: RingEvent) -> list[bytes]:
         """Deliver an event and return the masked messages that the node sends in response."""
@@ -180,10 +190,10 @@ class Replay:
         if node.shut_down is not None:
             self.stopped.append(node.shut_down)
             node.shut_down = None
-        said = [masked(bytes(one.payload)) for one in (*node.urgent, *node.queue)]
+        record = [masked(bytes(one.payload)) for one in (*node.urgent, *node.queue)]
         node.urgent.clear()
         node.queue.clear()
-        return said
+        return record
 
 
 @pytest.mark.parametrize("node_id", [1, 2, 3])
@@ -194,7 +204,7 @@ def test_sync_messages_match_recorded_daemon(run: str, node_id: int) -> None:
     assert replay.rings >= 4
     assert replay.rings - replay.compared == (run == "services_cfg")
     # Nodes that were killed or stopped have restarted.
-    assert (replay.lives > 1) == (node_id != 1 and (run != "services_cfg" or node_id == 3))
+    assert (replay.incarnations > 1) == (node_id != 1 and (run != "services_cfg" or node_id == 3))
 
 
 def test_recorded_commands_stop_the_right_nodes() -> None:
@@ -217,10 +227,10 @@ def test_recorded_burst_is_accepted() -> None:
     for change in configurations(first, NodeId(3)):
         node.take(change)
     burst = 0
-    for said in first.messages:
-        burst += said.group == GROUP_SERVICES and "msglen" in said.decoded
-        view = memoryview(said.payload)
-        node.take(Delivered(said.origin, said.group, view, first.ring, Seq(said.seq)))
+    for record in first.messages:
+        burst += record.group == GROUP_SERVICES and "msglen" in record.decoded
+        view = memoryview(record.payload)
+        node.take(Delivered(record.origin, record.group, view, first.ring, Seq(record.seq)))
     status = node.engine.status()
     assert status["messages"] == {"cpg": burst, "batches": 0}
     assert burst == 103

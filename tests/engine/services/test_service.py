@@ -36,17 +36,17 @@ class Lock(Service):
         self.messages = {make_id(self.id, 0): self.on_held}
 
     def on_take(self, _client: Connection, _message: memoryview) -> bytes:
-        self.tell(self.context.node_id)
+        self.announce(self.context.node_id)
         return encode_status(1, CsError.OK)
 
     def on_ask(self, _client: Connection, _message: memoryview) -> bytes:
         return encode_status(2, self.holder)
 
     def on_break(self, _client: Connection, _message: memoryview) -> bytes:
-        self.tell(0)
+        self.announce(0)
         return encode_status(3, CsError.OK)
 
-    def tell(self, holder: int) -> None:
+    def announce(self, holder: int) -> None:
         self.context.multicast(HELD.pack(make_id(self.id, 0), HELD.size, holder))
 
     def on_held(self, event: Delivered) -> None:
@@ -57,7 +57,7 @@ class Lock(Service):
 
     def sync_process(self) -> None:
         if self.holder:
-            self.tell(self.holder)
+            self.announce(self.holder)
 
     def deadline(self) -> Nanos | None:
         return self.until
@@ -69,8 +69,8 @@ class Lock(Service):
 class LockClient(Client):
     service = Lock.id  # type: ignore[assignment]  # the enum lists only built-in services
 
-    def request(self, ident: int) -> int:
-        reply = self.ask(encode_request(ident))
+    def request(self, handler_id: int) -> int:
+        reply = self.ask(encode_request(handler_id))
         assert reply is not None
         return decode_status(memoryview(reply))
 
@@ -92,10 +92,10 @@ def clients(bus: Bus) -> list[LockClient]:
 
 def test_all_nodes_agree_on_lock_holder() -> None:
     bus = ring(3)
-    everybody = clients(bus)
-    assert [everybody[one].request(1) for one in (1, 2)] == [CsError.OK, CsError.OK]
+    all_clients = clients(bus)
+    assert [all_clients[one].request(1) for one in (1, 2)] == [CsError.OK, CsError.OK]
     bus.settle()
-    holders = {client.request(2) for client in everybody}
+    holders = {client.request(2) for client in all_clients}
     assert len(holders) == 1
     assert holders < {2, 3}
 

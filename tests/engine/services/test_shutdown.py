@@ -4,7 +4,7 @@ import pytest
 
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import MapClient
-from tests.engine.services.test_orders import Asking
+from tests.engine.services.test_orders import RequestClient
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.ipc_interface import Service, ShutDown
@@ -14,7 +14,7 @@ from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import decode_status
 
 
-class Voter(Asking):
+class Voter(RequestClient):
     """A CFG client that can vote on a shutdown."""
 
     def __init__(self, bus: Bus, *, tracks: bool = True, uid: int = 0) -> None:
@@ -63,14 +63,14 @@ def test_one_veto_blocks_shutdown_unless_regardless(
     flag: int, answers: tuple[int, ...], outcome: int
 ) -> None:
     bus = cluster(1)
-    asker, voters = Voter(bus), [Voter(bus) for _ in answers]
-    assert asker.ask(cfg.encode_tryshutdown(flag)) is None
+    requester, voters = Voter(bus), [Voter(bus) for _ in answers]
+    assert requester.ask(cfg.encode_tryshutdown(flag)) is None
     assert decode_status(Voter(bus).get(cfg.encode_tryshutdown(flag))) == CsError.EXIST
     for voter, answer in zip(voters, answers, strict=True):
         assert voter.asked == [(CsError.OK, flag)]
         assert voter.vote(answer) == CsError.OK
-    assert asker.asked == []
-    assert asker.outcome == outcome
+    assert requester.asked == []
+    assert requester.outcome == outcome
     assert (stopped(bus) is not None) is (outcome == CsError.OK)
     assert voters[0].vote(1) == CsError.ACCESS
 
@@ -86,18 +86,18 @@ def test_immediate_shutdown_skips_vote() -> None:
 
 def test_disconnected_voter_consents() -> None:
     bus = cluster(1)
-    voter, asker = Voter(bus), Voter(bus)
-    asker.ask(cfg.encode_tryshutdown(0))
+    voter, requester = Voter(bus), Voter(bus)
+    requester.ask(cfg.encode_tryshutdown(0))
     voter.die()
-    assert asker.outcome == CsError.OK
+    assert requester.outcome == CsError.OK
     assert stopped(bus) is not None
 
 
 def test_vote_is_cancelled_when_requester_disconnects() -> None:
     bus = cluster(1)
-    voter, asker = Voter(bus), Voter(bus)
-    asker.ask(cfg.encode_tryshutdown(0))
-    asker.die()
+    voter, requester = Voter(bus), Voter(bus)
+    requester.ask(cfg.encode_tryshutdown(0))
+    requester.die()
     assert voter.vote(1) == CsError.ACCESS
     assert stopped(bus) is None
 
@@ -108,13 +108,13 @@ def test_vote_timeout_counts_as_veto(timeout_ms: int | None, due: int) -> None:
     node = bus.nodes[NodeId(1)]
     if timeout_ms is not None:
         MapClient(bus).put(b"cfg.shutdown_timeout", ValueType.UINT32, timeout_ms)
-    voter, asker = Voter(bus), Voter(bus)
-    asker.ask(cfg.encode_tryshutdown(0))
+    voter, requester = Voter(bus), Voter(bus)
+    requester.ask(cfg.encode_tryshutdown(0))
     assert node.core.deadline() == due
     node.core.expire(Nanos(due))
-    node.carry_out()
+    node.flush()
     assert voter.asked[-1] == (CsError.TIMEOUT, 0)
-    assert asker.outcome == CsError.BUSY
+    assert requester.outcome == CsError.BUSY
     assert stopped(bus) is None
 
 

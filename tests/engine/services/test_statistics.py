@@ -3,7 +3,7 @@
 import pytest
 
 from tests.engine.services.bus import Bus, cluster
-from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, told
+from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, notifications
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.wire.ipc import cmap
@@ -13,7 +13,7 @@ from unisono._engine.services.cmap import RingStatistics
 from unisono._engine.services.cmap.statistics import INTERVAL_NS
 
 
-class Facts(dict[str, int]):
+class FakeCounters(dict[str, int]):
     """Fake ring counters that default to zero."""
 
     reads = 0
@@ -23,17 +23,17 @@ class Facts(dict[str, int]):
 
 
 @pytest.fixture
-def facts() -> Facts:
-    return Facts()
+def counters() -> FakeCounters:
+    return FakeCounters()
 
 
 @pytest.fixture
-def bus(facts: Facts) -> Bus:
+def bus(counters: FakeCounters) -> Bus:
     bus = cluster(1)
 
-    def read() -> Facts:
-        facts.reads += 1
-        return Facts(facts)
+    def read() -> FakeCounters:
+        counters.reads += 1
+        return FakeCounters(counters)
 
     bus.nodes[NodeId(1)].engine.cmap.statistics.sources["totem"] = RingStatistics(read)
     return bus
@@ -58,24 +58,24 @@ def wait(bus: Bus, nanoseconds: int = INTERVAL_NS) -> None:
         node.call()
 
 
-def test_read_returns_current_value(bus: Bus, facts: Facts) -> None:
+def test_read_returns_current_value(bus: Bus, counters: FakeCounters) -> None:
     client = reader(MapClient(bus))
-    facts["messages_sent"] = 5
+    counters["messages_sent"] = 5
     assert value(client, "stats.srp.mcast_tx") == 5
-    facts["messages_sent"] = 6
-    facts["token_silence_ns"] = 70 * MS
+    counters["messages_sent"] = 6
+    counters["token_silence_ns"] = 70 * MS
     assert value(client, "stats.srp.mcast_tx") == 6
     assert value(client, "stats.srp.time_since_token_last_received") == 70
     assert value(client, "stats.srp.avg_backlog_calc") is None
     assert value(client, "totem.version") is None
 
 
-def test_repeated_consensus_timeouts_set_firewall_flag(bus: Bus, facts: Facts) -> None:
+def test_repeated_consensus_timeouts_set_firewall_flag(bus: Bus, counters: FakeCounters) -> None:
     client = reader(MapClient(bus))
-    for timeouts, is_cut_off in ((3, 0), (4, 1)):
-        facts["consensus_timeouts_in_a_row"] = timeouts
+    for timeouts, is_isolated in ((3, 0), (4, 1)):
+        counters["consensus_timeouts_in_a_row"] = timeouts
         assert value(client, "stats.srp.continuous_gather") == timeouts
-        assert value(client, "stats.srp.firewall_enabled_or_nic_failure") == is_cut_off
+        assert value(client, "stats.srp.firewall_enabled_or_nic_failure") == is_isolated
 
 
 @pytest.mark.parametrize(
@@ -89,14 +89,14 @@ def test_repeated_consensus_timeouts_set_firewall_flag(bus: Bus, facts: Facts) -
     ],
 )
 def test_clear_resets_counters_but_not_gauges(
-    bus: Bus, facts: Facts, part: str, error: CsError, after: int
+    bus: Bus, counters: FakeCounters, part: str, error: CsError, after: int
 ) -> None:
     client = reader(MapClient(bus))
-    facts |= {"messages_sent": 5, "token_silence_ns": 70 * MS}
+    counters |= {"messages_sent": 5, "token_silence_ns": 70 * MS}
     assert client.put(b"stats.clear." + part.encode(), ValueType.UINT32, 1) == error
     assert value(client, "stats.srp.mcast_tx") == after
     assert value(client, "stats.srp.time_since_token_last_received") == 70
-    facts["messages_sent"] += 2
+    counters["messages_sent"] += 2
     assert value(client, "stats.srp.mcast_tx") == after + 2
 
 
@@ -110,30 +110,30 @@ def test_statistics_are_read_only(bus: Bus) -> None:
     assert guest.put(b"stats.clear.all", ValueType.UINT32, 1) == CsError.ACCESS
 
 
-def test_tracked_value_is_reported_at_next_poll(bus: Bus, facts: Facts) -> None:
+def test_tracked_value_is_reported_at_next_poll(bus: Bus, counters: FakeCounters) -> None:
     client = reader(MapClient(bus))
     handle = client.track(b"stats.srp.mcast_tx", EVERYTHING & ~Track.PREFIX)[1]
-    facts["messages_sent"] = 5
+    counters["messages_sent"] = 5
     wait(bus, INTERVAL_NS - 1)
     MapClient(bus)  # a new connection must not trigger value events
-    assert told(client) == []
+    assert notifications(client) == []
     wait(bus, 1)
-    assert told(client) == ["modify> stats.srp.mcast_tx = 5"]
+    assert notifications(client) == ["modify> stats.srp.mcast_tx = 5"]
     wait(bus)
-    assert told(client) == []
+    assert notifications(client) == []
     client.get(cmap.encode_track_delete(handle))
     wait(bus)
-    reads = facts.reads
+    reads = counters.reads
     wait(bus, 10 * INTERVAL_NS)
-    assert facts.reads == reads, "somebody compares though nobody tracks"
+    assert counters.reads == reads, "somebody compares though nobody tracks"
 
 
-def test_prefix_tracker_ignores_value_changes(bus: Bus, facts: Facts) -> None:
+def test_prefix_tracker_ignores_value_changes(bus: Bus, counters: FakeCounters) -> None:
     client = reader(MapClient(bus))
     assert client.track(b"stats.") == (CsError.OK, 1)
-    facts["messages_sent"] = 5
+    counters["messages_sent"] = 5
     wait(bus)
-    assert told(client) == []
+    assert notifications(client) == []
     client.die()
     wait(bus)
     assert not bus.nodes[NodeId(1)].engine.cmap.statistics.trackers

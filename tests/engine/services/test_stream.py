@@ -70,21 +70,21 @@ def test_malformed_frame_disconnects_client(frame: bytes) -> None:
 
 
 def test_frame_before_hello_disconnects_client() -> None:
-    class Hasty(StreamClient):
-        def greet(self) -> None:
+    class NoHelloClient(StreamClient):
+        def send_hello(self) -> None:
             self.ask(stream.encode_join(b"g"))
 
     bus = cluster(1)
-    client = Hasty(bus, bus.nodes[NodeId(1)])
+    client = NoHelloClient(bus, bus.nodes[NodeId(1)])
     assert client.is_dropped
 
 
 def test_ring_frames_go_to_subscribed_members_only() -> None:
     bus = cluster(2)
-    client, deaf = bus.stream_client(1), bus.stream_client(1)
+    client, unsubscribed = bus.stream_client(1), bus.stream_client(1)
     assert client.join(b"g", rings=True) == CsError.OK
     bus.settle()
-    deaf.join(b"h")
+    unsubscribed.join(b"h")
     bus.settle()
     view, ring = client.events
     assert view == View((client.key,), (), ((*client.key, 1),))
@@ -92,7 +92,7 @@ def test_ring_frames_go_to_subscribed_members_only() -> None:
     bus.form([1])
     bus.settle()
     assert [one.members for one in client.rings] == [(1, 2), (1,)]
-    assert deaf.rings == []
+    assert unsubscribed.rings == []
     assert client.leave() == CsError.OK
     bus.settle()
     bus.form([1, 2])
@@ -129,7 +129,7 @@ def test_batch_travels_whole_on_unisono_ring(guarantee: Guarantee) -> None:
 
 
 def test_batch_becomes_cpg_messages_on_mixed_ring() -> None:
-    bus = cluster(3, stock=[3])
+    bus = cluster(3, corosync_ids=[3])
     ours, libcpg, remote = pair(bus)
     corosync = bus.libcpg(3)
     corosync.join(b"g")
@@ -141,19 +141,19 @@ def test_batch_becomes_cpg_messages_on_mixed_ring() -> None:
     corosync.send(b"back")
     bus.settle()
     assert groups_used(bus) == {GROUP_SERVICES}
-    assert [one.guarantee for _, who, one in bus.sent if who == 1] == [Guarantee.SAFE] * 3
+    assert [one.guarantee for _, sender, one in bus.sent if sender == 1] == [Guarantee.SAFE] * 3
     own = [one for one in ours.messages if one.pid == ours.pid]
     assert own == [Message(1, ours.pid, one) for one in (b"one", b"", b"three")]
     assert Message(3, corosync.pid, b"back") in ours.messages
     assert ours.events == libcpg.events == remote.events == corosync.events
 
 
-@pytest.mark.parametrize("stock", [[], [2]])
+@pytest.mark.parametrize("corosync_ids", [[], [2]])
 @pytest.mark.parametrize(
     "size", [CPG_ATOMIC_BYTES_MAX, CPG_ATOMIC_BYTES_MAX + 1, MESSAGE_BYTES_MAX]
 )
-def test_large_message_reaches_both_client_types(size: int, stock: list[int]) -> None:
-    bus = cluster(2, stock=stock)
+def test_large_message_reaches_both_client_types(size: int, corosync_ids: list[int]) -> None:
+    bus = cluster(2, corosync_ids=corosync_ids)
     ours, libcpg = bus.stream_client(1), bus.libcpg(1)
     remote = bus.libcpg(2)
     for client in (ours, libcpg, remote):
@@ -238,7 +238,7 @@ def test_batch_from_non_member_is_dropped() -> None:
 
 
 def test_queued_batches_are_resent_in_order_to_corosync() -> None:
-    bus = cluster(3, stock=[3])
+    bus = cluster(3, corosync_ids=[3])
     bus.form([1, 2], [3])
     bus.settle()
     assert [one.all_unisono for one in bus.nodes[NodeId(1)].finished] == [False, True]
@@ -266,15 +266,15 @@ def test_queued_batches_are_resent_in_order_to_corosync() -> None:
     assert len(bus.nodes[NodeId(2)].logged(LogEvent.BATCH_STALE)) == 3
     safe = [
         one.guarantee
-        for ring, who, one in bus.sent
-        if who == 1 and one.group == GROUP_SERVICES and one.payload[184:] in (b"a", b"b", b"c")
+        for ring, sender, one in bus.sent
+        if sender == 1 and one.group == GROUP_SERVICES and one.payload[184:] in (b"a", b"b", b"c")
     ]
     assert safe == [Guarantee.SAFE, Guarantee.SAFE, Guarantee.AGREED]
 
 
 @pytest.mark.parametrize("end", ["leave", "die"])
 def test_leave_does_not_overtake_queued_batches(end: str) -> None:
-    bus = cluster(3, stock=[3])
+    bus = cluster(3, corosync_ids=[3])
     bus.form([1, 2], [3])
     bus.settle()
     ours, libcpg, _ = pair(bus)

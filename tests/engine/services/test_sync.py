@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.engine.services.bus import Bus, Node, cluster, settings, stranger
+from tests.engine.services.bus import Bus, Node, cluster, settings, stub_manager
 from tests.support.cases import in_one_test
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId, RingId, RingSeq
@@ -20,22 +20,24 @@ from unisono._engine.services import ServiceManager
 
 def kinds(bus: Bus, origin: int) -> list[str]:
     """Return a short label for each message that `origin` has sent."""
-    words = []
-    for _, who, message in bus.sent:
-        if who != origin:
+    own_messages = []
+    for _, sender, message in bus.sent:
+        if sender != origin:
             continue
         view = memoryview(bytes(message.payload))
         if message.group == header.GROUP_EXTENSION:
-            words.append("hello")
+            own_messages.append("hello")
         elif message.group == GROUP_SYNC:
             match decode_sync(view):
                 case Barrier():
-                    words.append("barrier")
+                    own_messages.append("barrier")
                 case ServiceBuild() as build:
-                    words.append(f"services {build.services}")
+                    own_messages.append(f"services {build.services}")
         else:
-            words.append(f"{header.message_id(view) >> 16}.{header.message_id(view) & 0xFFFF}")
-    return words
+            own_messages.append(
+                f"{header.message_id(view) >> 16}.{header.message_id(view) & 0xFFFF}"
+            )
+    return own_messages
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4])
@@ -110,7 +112,7 @@ def test_sync_completes_with_unknown_peer_services(
     bus = Bus(
         [
             Node(1, ServiceManager(settings(1))),
-            Node(2, stranger(2, services), is_stock=True),
+            Node(2, stub_manager(2, services), is_corosync=True),
             Node(3, ServiceManager(settings(3))),
         ]
     )
@@ -122,9 +124,9 @@ def test_sync_completes_with_unknown_peer_services(
         assert [finished.all_unisono for finished in node.finished] == [False]
 
 
-@pytest.mark.parametrize("stock", [[1], [2], [1, 3]])
-def test_ring_with_corosync_member_is_not_all_unisono(stock: list[int]) -> None:
-    bus = cluster(3, stock=stock)
+@pytest.mark.parametrize("corosync_ids", [[1], [2], [1, 3]])
+def test_ring_with_corosync_member_is_not_all_unisono(corosync_ids: list[int]) -> None:
+    bus = cluster(3, corosync_ids=corosync_ids)
     assert {one.all_unisono for node in bus.nodes.values() for one in node.finished} == {False}
 
 
@@ -246,15 +248,15 @@ def test_node_down_is_reported_despite_aborted_sync() -> None:
     bus.steps(4)
     bus.form([1, 2, 3])
     bus.settle()
-    reborn = bus.libcpg(3, pid=42)
-    reborn.join(b"g")
+    restarted_client = bus.libcpg(3, pid=42)
+    restarted_client.join(b"g")
     bus.settle()
-    told = [(view.left, view.joined) for view in survivor.views[-2:]]
-    assert told == [(((3, 42, 3),), ()), ((), ((3, 42, 1),))]
+    notifications = [(view.left, view.joined) for view in survivor.views[-2:]]
+    assert notifications == [(((3, 42, 3),), ()), ((), ((3, 42, 1),))]
     downlists = [
         message
-        for _, who, message in bus.sent
-        if who == 1
+        for _, sender, message in bus.sent
+        if sender == 1
         and message.group == header.GROUP_SERVICES
         and header.message_id(memoryview(bytes(message.payload))) == DOWNLIST
     ]

@@ -27,8 +27,8 @@ from unisono._engine.services.votequorum import Votequorum
 DEVICE = QuorumSettings(
     votequorum=True, expected_votes=3, device_model="net", device_votes=1, wait_for_all=False
 )
-PATIENT = QuorumSettings(votequorum=True, expected_votes=3, wait_for_all=True)
-SHRINKS = QuorumSettings(
+WAIT_FOR_ALL = QuorumSettings(votequorum=True, expected_votes=3, wait_for_all=True)
+LAST_MAN_STANDING = QuorumSettings(
     votequorum=True,
     expected_votes=3,
     wait_for_all=True,
@@ -63,14 +63,14 @@ class Recorder(VotequorumClient):
     """A client that records the raw bytes of all replies and events."""
 
     def __init__(self, bus: Bus, node_id: int) -> None:
-        self.heard: list[bytes] = []
+        self.received: list[bytes] = []
         super().__init__(bus, node_id)
 
     def on_event(self, message: bytes) -> None:
-        self.heard.append(message)
+        self.received.append(message)
 
     def on_reply(self, message: bytes) -> None:
-        self.heard.append(message)
+        self.received.append(message)
 
 
 def exchanges() -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]]:
@@ -95,11 +95,11 @@ def test_recorded_requests_get_identical_replies() -> None:
     bus.settle()
     client = Recorder(bus, 1)
     for request, answers in exchanges():
-        client.heard.clear()
+        client.received.clear()
         client.ask(request)
         bus.settle()
-        client.heard.sort()  # replies and events use separate channels
-        for answer, (recorded, known) in zip(client.heard, sorted(answers), strict=True):
+        client.received.sort()  # replies and events use separate channels
+        for answer, (recorded, known) in zip(client.received, sorted(answers), strict=True):
             expected = bytes(a & b for a, b in zip(recorded, known, strict=True))
             assert bytes(a & b for a, b in zip(answer, known, strict=True)) == expected
 
@@ -124,8 +124,8 @@ def test_getinfo_reports_departed_node_as_dead() -> None:
     ("quorum", "flags"),
     [
         (QuorumSettings(votequorum=True), InfoFlag.QUORATE),
-        (PATIENT, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL),
-        (SHRINKS, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL | InfoFlag.LAST_MAN_STANDING),
+        (WAIT_FOR_ALL, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL),
+        (LAST_MAN_STANDING, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL | InfoFlag.LAST_MAN_STANDING),
         (DOWNSCALE, InfoFlag.QUORATE | InfoFlag.ALLOW_DOWNSCALE),
         (
             QuorumSettings(votequorum=True, auto_tie_breaker=True),
@@ -140,30 +140,30 @@ def test_getinfo_flags_reflect_options(quorum: QuorumSettings, flags: int) -> No
 def test_tracker_gets_nodelist_before_quorum() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
-    assert client.order(ipc.encode_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
-    assert client.told == []
+    assert client.execute(ipc.encode_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
+    assert client.notifications == []
     bus.form([1], [2, 3])
     bus.settle()
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
     member, dead = NodeState.MEMBER, NodeState.DEAD
-    assert client.told == [
+    assert client.notifications == [
         ipc.NodelistEvent(7, ring, [NodeId(1)]),
         ipc.QuorumEvent(7, False, [(NodeId(1), member), (NodeId(2), dead), (NodeId(3), dead)]),
     ]
-    assert client.order(ipc.encode_trackstop()) == CsError.OK
-    assert client.order(ipc.encode_trackstop()) == CsError.NOT_EXIST
+    assert client.execute(ipc.encode_trackstop()) == CsError.OK
+    assert client.execute(ipc.encode_trackstop()) == CsError.NOT_EXIST
     bus.form([1, 2, 3])
     bus.settle()
-    assert len(client.told) == 2
+    assert len(client.notifications) == 2
 
 
 def test_repeated_trackstart_still_sends_current_state() -> None:
     client = VotequorumClient(cluster(2), 1)
-    assert client.order(ipc.encode_trackstart(1, TRACK_CURRENT)) == CsError.OK
-    assert client.order(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.OK
-    assert client.order(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.EXIST
-    assert len(client.told) == 6
+    assert client.execute(ipc.encode_trackstart(1, TRACK_CURRENT)) == CsError.OK
+    assert client.execute(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.OK
+    assert client.execute(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.EXIST
+    assert len(client.notifications) == 6
 
 
 # -- commands ----------------------------------------------------------------------------------
@@ -184,11 +184,11 @@ def test_setexpected_must_preserve_quorum(expected: int, error: CsError) -> None
     bus = cluster(3)
     clients = [VotequorumClient(bus, one) for one in (1, 2, 3)]
     for client in clients:
-        client.order(ipc.encode_trackstart(client.id, TRACK_CHANGES_ONLY))
-    assert clients[0].order(ipc.encode_setexpected(expected)) == error
+        client.execute(ipc.encode_trackstart(client.id, TRACK_CHANGES_ONLY))
+    assert clients[0].execute(ipc.encode_setexpected(expected)) == error
     assert quorate(bus) == [True] * 3
     for client in clients:
-        assert client.told == ([(client.id, 5)] if expected == 5 else [])
+        assert client.notifications == ([(client.id, 5)] if expected == 5 else [])
         assert client.info().expected_votes == (5 if expected == 5 else 3)
 
 
@@ -217,15 +217,15 @@ def test_setvotes_applies_on_all_nodes(
     number: int, node: int, error: CsError, after: tuple[int, int, int]
 ) -> None:
     bus = cluster(3)
-    assert VotequorumClient(bus, 3).order(ipc.encode_setvotes(number, node)) == error
+    assert VotequorumClient(bus, 3).execute(ipc.encode_setvotes(number, node)) == error
     assert [votes(bus, one) for one in (1, 2, 3)] == [after] * 3
 
 
 def test_setvotes_that_loses_quorum_is_rejected() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
-    assert client.order(ipc.encode_setvotes(0, 2)) == CsError.OK
-    assert client.order(ipc.encode_setvotes(0, 3)) == CsError.INVALID_PARAM
+    assert client.execute(ipc.encode_setvotes(0, 2)) == CsError.OK
+    assert client.execute(ipc.encode_setvotes(0, 3)) == CsError.INVALID_PARAM
 
 
 def test_unprivileged_client_can_only_query() -> None:
@@ -233,27 +233,27 @@ def test_unprivileged_client_can_only_query() -> None:
     client = VotequorumClient(bus, 1)
     client.id = type(client.id)(99)
     client.node.clients[client.id] = client
-    who = Credentials(Pid(5), 1000, 0)
-    client.node.tell(ClientConnected(client.id, Service.VOTEQUORUM, who))
-    assert client.order(ipc.encode_setexpected(1)) == CsError.ACCESS
-    assert client.order(ipc.encode_device_name(REGISTER, b"x")) == CsError.ACCESS
+    credentials = Credentials(Pid(5), 1000, 0)
+    client.node.tell(ClientConnected(client.id, Service.VOTEQUORUM, credentials))
+    assert client.execute(ipc.encode_setexpected(1)) == CsError.ACCESS
+    assert client.execute(ipc.encode_device_name(REGISTER, b"x")) == CsError.ACCESS
     assert client.info().votes == 1
 
 
 def test_cancel_wait_for_all_applies_on_all_nodes() -> None:
-    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=WAIT_FOR_ALL))) for one in (1, 2))
     bus.form([1, 2])
     bus.settle()
     assert quorate(bus) == [False, False]
     client = VotequorumClient(bus, 1, Service.CMAP)
-    order = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
-    assert client.order(order) == CsError.OK
+    request = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
+    assert client.execute(request) == CsError.OK
     bus.settle()
     assert quorate(bus) == [True, True]
 
 
 def test_cancel_wait_for_all_works_during_sync() -> None:
-    options = replace(PATIENT, expected_votes=4, device_model="net", device_votes=1)
+    options = replace(WAIT_FOR_ALL, expected_votes=4, device_model="net", device_votes=1)
     bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=options))) for one in (1, 2))
     bus.form([1, 2])
     bus.settle()
@@ -261,8 +261,8 @@ def test_cancel_wait_for_all_works_during_sync() -> None:
     bus.form([1, 2])
     bus.settle()
     assert not any(node.engine.accepting for node in bus.nodes.values())
-    order = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
-    assert VotequorumClient(bus, 1, Service.CMAP).order(order) == CsError.OK
+    request = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
+    assert VotequorumClient(bus, 1, Service.CMAP).execute(request) == CsError.OK
     for device in devices:
         device.poll()
     bus.settle()
@@ -270,10 +270,10 @@ def test_cancel_wait_for_all_works_during_sync() -> None:
 
 
 def test_vote_change_updates_cmap_keys() -> None:
-    bus = cluster(3, quorum=PATIENT)
-    told: list[str] = []
+    bus = cluster(3, quorum=WAIT_FOR_ALL)
+    notifications: list[str] = []
     found = service(bus)
-    found.context.keys_changed = told.append
+    found.context.keys_changed = notifications.append
     keys = {name.removeprefix("runtime.votequorum."): value for name, _, value in found.cmap_keys()}
     assert keys == {
         "this_node_id": 1,
@@ -286,7 +286,7 @@ def test_vote_change_updates_cmap_keys() -> None:
     }
     bus.form([1], [2, 3])
     bus.settle()
-    assert set(told) == {"runtime.votequorum."}
+    assert set(notifications) == {"runtime.votequorum."}
     waits = [value for name, _, value in found.cmap_keys() if name.endswith("wait_for_all_status")]
     assert waits == [1]
 
@@ -295,16 +295,16 @@ def test_vote_change_updates_cmap_keys() -> None:
 
 
 def test_last_man_standing_lowers_expected_votes_after_window() -> None:
-    bus = cluster(3, quorum=SHRINKS)
+    bus = cluster(3, quorum=LAST_MAN_STANDING)
     client = VotequorumClient(bus, 1)
-    client.order(ipc.encode_trackstart(0, TRACK_CHANGES_ONLY))
+    client.execute(ipc.encode_trackstart(0, TRACK_CHANGES_ONLY))
     bus.form([1, 2])
     bus.settle()
     bus.wait(9_999 * MS)
     assert votes(bus) == (3, 2, 2)
     bus.wait(1 * MS)
     assert votes(bus) == votes(bus, 2) == (2, 2, 2)
-    assert client.told[-1] == (0, 2)
+    assert client.notifications[-1] == (0, 2)
     assert quorate(bus) == [True, True, True]
     bus.form([1], [2])
     bus.settle()
@@ -339,8 +339,8 @@ def test_tracked_expected_votes_survive_restart() -> None:
     bus.form([1])
     bus.settle()
     assert votes(bus) == (4, 1, 3)
-    forgetful = ServiceManager(settings(1, 4, quorum=PATIENT), highest_expected=kept)
-    bus.crash(1, forgetful)
+    untracked = ServiceManager(settings(1, 4, quorum=WAIT_FOR_ALL), highest_expected=kept)
+    bus.crash(1, untracked)
     assert votes(bus)[0] == 3
 
 
@@ -399,7 +399,7 @@ def test_tracker_lists_device_as_node_0() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     device.ask(ipc.encode_trackstart(7, TRACK_CURRENT))
-    event = device.told[-1]
+    event = device.notifications[-1]
     assert isinstance(event, ipc.QuorumEvent)
     assert event.nodes[-1] == (0, 0)
 
@@ -410,8 +410,10 @@ def test_poll_with_wrong_ring_or_name_is_rejected() -> None:
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
     stale = RingId(ring.rep, RingSeq(ring.seq - 4))
-    assert device.order(ipc.encode_poll(ipc.Poll(b"device", True, stale))) == CsError.MESSAGE_ERROR
-    assert device.order(ipc.encode_poll(ipc.Poll(b"other", True, ring))) == CsError.INVALID_PARAM
+    assert (
+        device.execute(ipc.encode_poll(ipc.Poll(b"device", True, stale))) == CsError.MESSAGE_ERROR
+    )
+    assert device.execute(ipc.encode_poll(ipc.Poll(b"other", True, ring))) == CsError.INVALID_PARAM
     assert votes(bus) == (3, 2, 2)
 
 
@@ -433,16 +435,16 @@ def test_device_name_must_match_across_cluster() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
     other = VotequorumClient(bus, 2)
-    assert other.order(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
-    assert other.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
-    assert device.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
-    assert device.order(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
-    assert device.order(ipc.encode_update(b"new", b"x")) == CsError.INVALID_PARAM
-    assert device.order(ipc.encode_update(b"device", b"new")) == CsError.OK
+    assert other.execute(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
+    assert other.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
+    assert device.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
+    assert device.execute(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
+    assert device.execute(ipc.encode_update(b"new", b"x")) == CsError.INVALID_PARAM
+    assert device.execute(ipc.encode_update(b"device", b"new")) == CsError.OK
     assert other.info().device_name == b"new"
     for client in (device, other):
-        assert client.order(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.OK
-        assert client.order(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.NOT_EXIST
+        assert client.execute(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.OK
+        assert client.execute(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.NOT_EXIST
     assert {one.info().device_name for one in (device, other)} == {b""}
 
 
@@ -468,10 +470,10 @@ def test_master_wins_makes_whole_partition_quorate() -> None:
     )
     bus = cluster(4, quorum=quorum)
     first, second = DeviceProgram(bus, 1), DeviceProgram(bus, 2, casts_vote=False)
-    standings = [bus.nodes[NodeId(n)].engine.status()["quorum_device"] for n in (1, 2, 3)]
-    assert standings == ["votes", "abstains", "absent"]
+    labels = [bus.nodes[NodeId(n)].engine.status()["quorum_device"] for n in (1, 2, 3)]
+    assert labels == ["votes", "abstains", "absent"]
     for device in (first, second):
-        assert device.order(ipc.encode_master_wins(b"device", allow=True)) == CsError.OK
+        assert device.execute(ipc.encode_master_wins(b"device", allow=True)) == CsError.OK
     bus.form([1, 2], [3, 4])
     for device in (first, second):
         bus.settle()
@@ -482,11 +484,11 @@ def test_master_wins_makes_whole_partition_quorate() -> None:
 
 
 def test_device_is_rejected_with_incompatible_option() -> None:
-    client = VotequorumClient(cluster(3, quorum=SHRINKS), 1)
-    assert client.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
+    client = VotequorumClient(cluster(3, quorum=LAST_MAN_STANDING), 1)
+    assert client.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
     ring = RingId(NodeId(1), RingSeq(4))
-    assert client.order(ipc.encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
-    assert client.order(ipc.encode_master_wins(b"device", allow=True)) == CsError.ACCESS
+    assert client.execute(ipc.encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
+    assert client.execute(ipc.encode_master_wins(b"device", allow=True)) == CsError.ACCESS
 
 
 @in_one_test("request_id", list(Request))

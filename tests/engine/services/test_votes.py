@@ -21,7 +21,7 @@ from unisono._engine.services import ServiceManager
 from unisono._runtime.logs.log_messages import LOG_MESSAGES
 
 TWO_NODE = QuorumSettings(votequorum=True, expected_votes=2, two_node=True)
-PATIENT = QuorumSettings(votequorum=True, wait_for_all=True)
+WAIT_FOR_ALL = QuorumSettings(votequorum=True, wait_for_all=True)
 NO_PROVIDER = QuorumSettings()
 LARGE = (pytest.param(nodes, marks=pytest.mark.long) for nodes in (6, 7))
 
@@ -33,7 +33,7 @@ class QuorumClient(Client):
 
     def __init__(self, bus: Bus, node_id: int, model: int = 0, track: bool = True) -> None:
         super().__init__(bus, bus.nodes[NodeId(node_id)])
-        self.told: list[ipc.Notification | ipc.V1Quorum | ipc.V1Nodelist] = []
+        self.notifications: list[ipc.Notification | ipc.V1Quorum | ipc.V1Nodelist] = []
         if model:
             self.ask(ipc.encode_model_gettype(model))
         if track:
@@ -43,11 +43,11 @@ class QuorumClient(Client):
         view = memoryview(message)
         match message_id(view):
             case ipc.Response.NOTIFICATION:
-                self.told.append(ipc.decode_notification(view))
+                self.notifications.append(ipc.decode_notification(view))
             case ipc.Response.V1_QUORUM:
-                self.told.append(ipc.decode_v1_quorum(view))
+                self.notifications.append(ipc.decode_v1_quorum(view))
             case ipc.Response.V1_NODELIST:
-                self.told.append(ipc.decode_v1_nodelist(view))
+                self.notifications.append(ipc.decode_v1_nodelist(view))
             case unknown:
                 raise AssertionError(unknown)
 
@@ -61,7 +61,7 @@ def quorate(bus: Bus) -> list[bool]:
     return [node.engine.quorate for node in bus.nodes.values()]
 
 
-def say(bus: Bus, origin: int, payload: bytes) -> None:
+def multicast_from(bus: Bus, origin: int, payload: bytes) -> None:
     bus.nodes[NodeId(origin)].queue.append(Multicast(GROUP_SERVICES, payload))
     bus.settle()
 
@@ -98,7 +98,7 @@ def test_two_node_survivor_stays_quorate() -> None:
 
 
 def test_wait_for_all_applies_until_all_nodes_are_seen() -> None:
-    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=WAIT_FOR_ALL))) for one in (1, 2, 3))
     bus.form([1, 2])
     bus.settle()
     assert quorate(bus) == [False, False, False]
@@ -111,18 +111,18 @@ def test_wait_for_all_applies_until_all_nodes_are_seen() -> None:
 
 
 def test_node_restarting_into_quorate_partition_does_not_wait() -> None:
-    bus = cluster(3, quorum=PATIENT)
+    bus = cluster(3, quorum=WAIT_FOR_ALL)
     bus.form([1, 2], [3])
     bus.settle()
-    bus.crash(2, ServiceManager(settings(2, 3, quorum=PATIENT)))
+    bus.crash(2, ServiceManager(settings(2, 3, quorum=WAIT_FOR_ALL)))
     bus.form([1], [2])
     bus.settle()
     assert quorate(bus) == [False, False, False]
-    bus = cluster(4, quorum=PATIENT)
-    bus.crash(4, ServiceManager(settings(4, 4, quorum=PATIENT)))
+    bus = cluster(4, quorum=WAIT_FOR_ALL)
+    bus.crash(4, ServiceManager(settings(4, 4, quorum=WAIT_FOR_ALL)))
     bus.form([1, 2, 3])
     bus.settle()
-    bus.crash(1, ServiceManager(settings(1, 4, quorum=PATIENT)))
+    bus.crash(1, ServiceManager(settings(1, 4, quorum=WAIT_FOR_ALL)))
     bus.form([1, 2, 3])
     bus.settle()
     assert [bus.nodes[NodeId(one)].engine.quorate for one in (1, 2, 3)] == [True] * 3
@@ -130,24 +130,24 @@ def test_node_restarting_into_quorate_partition_does_not_wait() -> None:
 
 def test_nodeinfo_carries_first_and_quorate_flags() -> None:
     bus = cluster(3)
-    told: list[tuple[int, int]] = []
+    notifications: list[tuple[int, int]] = []
     for _, origin, message in bus.sent:
         view = memoryview(bytes(message.payload))
         if message.group == GROUP_SERVICES and view[:4] == wire.NODEINFO.to_bytes(4, "little"):
             info = wire.decode_nodeinfo(view)
             if info.node_id:
                 assert info.node_id == origin
-                told.append((origin, info.flags))
+                notifications.append((origin, info.flags))
     first, both = int(NodeFlag.FIRST), int(NodeFlag.FIRST | NodeFlag.QUORATE)
     # As in Corosync: once at start-up, and again in the phase, by then counting the peers' votes.
-    assert told == [(1, first), (2, first), (3, first), (1, both), (2, both), (3, both)]
+    assert notifications == [(1, first), (2, first), (3, first), (1, both), (2, both), (3, both)]
     bus.sent.clear()
     bus.form([1, 2])
     bus.settle()
     own = [
         wire.decode_nodeinfo(memoryview(bytes(message.payload))).flags
-        for _, who, message in bus.sent
-        if who == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
+        for _, sender, message in bus.sent
+        if sender == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
     ]
     assert own == [int(NodeFlag.QUORATE), 0]
 
@@ -171,15 +171,15 @@ def test_minority_claims_quorum_only_with_fixed_majority(
     bus.settle()
     flags = [
         wire.decode_nodeinfo(memoryview(bytes(message.payload))).flags & NodeFlag.QUORATE
-        for _, who, message in bus.sent
-        if who == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
+        for _, sender, message in bus.sent
+        if sender == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
     ]
     assert flags == [int(claims), 0]
 
 
 def test_nodeinfo_about_another_node_is_ignored() -> None:
     bus = cluster(3)
-    say(bus, 2, wire.encode_nodeinfo(NodeInfo(NodeId(3), 100, 300, 1)))
+    multicast_from(bus, 2, wire.encode_nodeinfo(NodeInfo(NodeId(3), 100, 300, 1)))
     votes = bus.nodes[NodeId(1)].engine.status()["votes"]
     assert votes == {"expected": 3, "total": 3, "quorum": 2}
     assert bus.nodes[NodeId(1)].logged(LogEvent.SERVICE_ORDER_IGNORED)
@@ -189,13 +189,15 @@ def test_expected_votes_change_applies_on_all_nodes() -> None:
     bus = cluster(3)
     clients = [QuorumClient(bus, one) for one in (1, 2, 3)]
     change = wire.Reconfigure(NodeId(1), 7, wire.Parameter.EXPECTED_VOTES)
-    say(bus, 1, wire.encode_reconfigure(change))
+    multicast_from(bus, 1, wire.encode_reconfigure(change))
     assert quorate(bus) == [False] * 3
-    say(bus, 2, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 2, 1)))
+    multicast_from(bus, 2, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 2, 1)))
     assert quorate(bus) == [True] * 3
     for client in clients:
-        verdicts = [one.quorate for one in client.told if isinstance(one, ipc.Notification)]
-        assert verdicts == [False, True]
+        quorum_states = [
+            one.quorate for one in client.notifications if isinstance(one, ipc.Notification)
+        ]
+        assert quorum_states == [False, True]
     # A restarted node must adopt the cluster's expected votes too.
     bus.crash(3, ServiceManager(settings(3, 3)))
     bus.form([1], [2], [3])
@@ -207,17 +209,19 @@ def test_expected_votes_change_applies_on_all_nodes() -> None:
 
 def test_reconfigure_changes_node_votes() -> None:
     bus = cluster(3)
-    say(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 5, wire.Parameter.NODE_VOTES)))
+    multicast_from(
+        bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 5, wire.Parameter.NODE_VOTES))
+    )
     votes = bus.nodes[NodeId(3)].engine.status()["votes"]
     assert votes == {"expected": 7, "total": 7, "quorum": 4}
 
 
 def test_reconfigure_cancels_wait_for_all() -> None:
-    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=WAIT_FOR_ALL))) for one in (1, 2))
     bus.form([1, 2])
     bus.settle()
     assert quorate(bus) == [False, False]
-    say(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(1), 0, 3)))
+    multicast_from(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(1), 0, 3)))
     assert quorate(bus) == [True, True]
 
 
@@ -230,7 +234,7 @@ def test_reconfigure_cancels_wait_for_all() -> None:
 )
 def test_invalid_reconfigure_is_logged_and_ignored(payload: bytes) -> None:
     bus = cluster(3)
-    say(bus, 1, payload)
+    multicast_from(bus, 1, payload)
     assert bus.nodes[NodeId(2)].logged(LogEvent.SERVICE_ORDER_IGNORED)
     assert quorate(bus) == [True] * 3
 
@@ -245,8 +249,8 @@ def test_tracker_is_notified_in_its_api_model() -> None:
     bus.settle()
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
-    assert old.told == [ipc.Notification(False, ring.seq, [NodeId(1)])]
-    assert new.told == [
+    assert old.notifications == [ipc.Notification(False, ring.seq, [NodeId(1)])]
+    assert new.notifications == [
         ipc.V1Nodelist(ring, [NodeId(1)], [], [NodeId(2), NodeId(3)]),
         ipc.V1Quorum(False, ring, [NodeId(1)]),
     ]
@@ -255,8 +259,8 @@ def test_tracker_is_notified_in_its_api_model() -> None:
     nodes = [NodeId(1), NodeId(2), NodeId(3)]
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
-    assert old.told[1:] == [ipc.Notification(True, ring.seq, nodes)]
-    assert new.told[2:] == [
+    assert old.notifications[1:] == [ipc.Notification(True, ring.seq, nodes)]
+    assert new.notifications[2:] == [
         ipc.V1Nodelist(ring, nodes, nodes[1:], []),
         ipc.V1Quorum(True, ring, nodes),
     ]
@@ -274,7 +278,7 @@ def test_quick_restart_is_reported_as_leave_and_join() -> None:
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
     nodes = [NodeId(1), NodeId(2), NodeId(3)]
-    assert client.told == [
+    assert client.notifications == [
         ipc.V1Nodelist(ring, nodes, nodes[2:], nodes[2:]),
         ipc.V1Quorum(True, ring, nodes),
     ]
@@ -293,7 +297,11 @@ def test_aborted_minority_ring_does_not_report_quorum_loss(
     bus.form([1, 2, 3])
     assert len(bus.nodes[NodeId(1)].logged(LogEvent.SYNC_ABORTED)) == 1
     bus.settle()
-    assert [told.quorate for told in client.told if isinstance(told, ipc.Notification)] == [True]
+    assert [
+        notifications.quorate
+        for notifications in client.notifications
+        if isinstance(notifications, ipc.Notification)
+    ] == [True]
 
 
 @pytest.mark.parametrize("messages", [0, 3, 8])
@@ -311,8 +319,8 @@ def test_trackstart_during_sync_reports_previous_ring(
     for client in clients:
         assert client.status(ipc.encode_trackstart(ipc.TRACK_CURRENT)) == CsError.OK
     everyone = [NodeId(1), NodeId(2), NodeId(3)]
-    assert clients[0].told == [ipc.Notification(True, old.seq, everyone)]
-    assert clients[1].told == [
+    assert clients[0].notifications == [ipc.Notification(True, old.seq, everyone)]
+    assert clients[1].notifications == [
         ipc.V1Nodelist(new, [NodeId(1)], [], []),
         ipc.V1Quorum(True, old, everyone),
     ]
@@ -324,12 +332,12 @@ def test_repeated_trackstart_still_sends_current_state(model: int) -> None:
     client = QuorumClient(bus, 2, model, track=False)
     assert client.status(ipc.encode_trackstart(3)) == CsError.OK
     assert client.status(ipc.encode_trackstart(3)) == CsError.EXIST
-    assert len(client.told) == 2 * (1 + model)
+    assert len(client.notifications) == 2 * (1 + model)
     assert client.status(ipc.encode_trackstop()) == CsError.OK
     assert client.status(ipc.encode_trackstop()) == CsError.OK
     bus.form([1], [2])
     bus.settle()
-    assert len(client.told) == 2 * (1 + model)
+    assert len(client.notifications) == 2 * (1 + model)
 
 
 @pytest.mark.parametrize(("quorum", "kind"), [(NO_PROVIDER, ipc.TYPE_FREE), (None, ipc.TYPE_SET)])
@@ -351,7 +359,7 @@ def test_always_quorate_without_provider() -> None:
     bus.settle()
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
-    assert client.told == [ipc.Notification(True, ring.seq, [NodeId(1)])]
+    assert client.notifications == [ipc.Notification(True, ring.seq, [NodeId(1)])]
 
 
 def test_disconnected_tracker_is_not_notified() -> None:
@@ -360,7 +368,7 @@ def test_disconnected_tracker_is_not_notified() -> None:
     client.die()
     bus.form([1], [2])
     bus.settle()
-    assert client.told == []
+    assert client.notifications == []
 
 
 def test_unknown_or_unsupported_request_is_rejected() -> None:
@@ -368,7 +376,7 @@ def test_unknown_or_unsupported_request_is_rejected() -> None:
     client = QuorumClient(bus, 1)
     assert client.status(encode_request(77)) == CsError.INVALID_PARAM
     other = VotequorumClient(cluster(1, quorum=NO_PROVIDER), 1)
-    assert other.order(encode_request(0, bytes(8))) == CsError.NOT_SUPPORTED
+    assert other.execute(encode_request(0, bytes(8))) == CsError.NOT_SUPPORTED
 
 
 # -- log and status ----------------------------------------------------------------------------
@@ -413,7 +421,7 @@ def test_quorum_changes_are_logged_with_reason() -> None:
 
 
 def test_wait_for_all_is_shown_in_log_and_status() -> None:
-    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=WAIT_FOR_ALL))) for one in (1, 2, 3))
     bus.form([1, 2])
     bus.settle()
     assert quorum_lines(bus, 1) == [
@@ -421,7 +429,7 @@ def test_wait_for_all_is_shown_in_log_and_status() -> None:
     ]
     status = bus.nodes[NodeId(1)].engine.status()
     assert status["quorum_shortage"] == (
-        "waits until all nodes were seen once (wait_for_all); 2 of 3 votes present; "
+        "waiting for all nodes to join (wait_for_all); 2 of 3 votes present; "
         "set quorum.cancel_wait_for_all to stop waiting"
     )
     bus.form([1, 2, 3])
@@ -435,12 +443,16 @@ def test_lost_ring_revokes_quorum_until_next_sync() -> None:
     client = QuorumClient(bus, 1)
     for _ in range(2):
         node.take(RingLost())
-    assert [told.quorate for told in client.told if isinstance(told, ipc.Notification)] == [False]
+    assert [
+        notifications.quorate
+        for notifications in client.notifications
+        if isinstance(notifications, ipc.Notification)
+    ] == [False]
     assert ipc.decode_getquorate_reply(
         memoryview(client.ask(encode_request(ipc.Request.GETQUORATE)) or b"")
     ) == (CsError.OK, False)
     assert quorate(bus) == [False, True, True]
-    shortages = [str(each.engine.status()["quorum_shortage"]) for each in bus.nodes.values()]
+    shortages = [str(item.engine.status()["quorum_shortage"]) for item in bus.nodes.values()]
     assert [shortage[:17] for shortage in shortages] == ["the ring was lost", "", ""]
     bus.form([1, 2, 3])
     assert quorate(bus) == [False, True, True]
@@ -458,13 +470,13 @@ def test_stream_views_report_quorum_loss_on_lost_ring() -> None:
     for client in clients:
         client.join(b"g")
         bus.settle()
-        client.verdicts.clear()
+        client.quorum_states.clear()
     for _ in range(2):
         bus.nodes[NodeId(1)].take(RingLost())
-    assert [client.verdicts for client in clients] == [[True, False], []]
+    assert [client.quorum_states for client in clients] == [[True, False], []]
     bus.form([1, 2, 3])
     bus.settle()
-    assert [client.verdicts for client in clients] == [[True, False, True], []]
+    assert [client.quorum_states for client in clients] == [[True, False, True], []]
 
 
 def test_lost_ring_has_no_effect_without_provider() -> None:

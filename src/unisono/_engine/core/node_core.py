@@ -249,7 +249,7 @@ class NodeCore:
         elif (
             event_type is ClientBehind
             and request.is_slow
-            and not self.readers.knows(request.client)
+            and not self.readers.is_behind(request.client)
         ):
             self._poll_readers(now)  # much more output may arrive before the next poll
         elif event_type is ClientBehind:
@@ -485,19 +485,19 @@ class NodeCore:
         """Poll the client output queues and apply back-pressure for lagging clients."""
         self._polled_at = now
         readers, queues = self.readers, self._queues()
-        level, awake, asleep = readers.level, readers.awake, readers.asleep
-        readers.look(queues, now)
-        if readers.awake != awake:
-            self.submit(ReadersBehind(readers.awake), now)
+        level, lagging, stalled = readers.level, readers.lagging, readers.stalled
+        readers.update(queues, now)
+        if readers.lagging != lagging:
+            self.submit(ReadersBehind(readers.lagging), now)
         if readers.level != level:
             self._submit_to_ring(Throttle(readers.level), now)
             if not level:
                 self._effects.append(Log(LogEvent.RING_SLOWED))
             elif not readers.level:
                 self._effects.append(Log(LogEvent.RING_UNSLOWED))
-        if readers.asleep or asleep:
-            self._report_stalled_clients(asleep, {item.client for item in queues})
-        if readers.awake:
+        if readers.stalled or stalled:
+            self._report_stalled_clients(stalled, {item.client for item in queues})
+        if readers.lagging:
             self._poll_at = Nanos(now + SLOW_CLIENT_POLL_NS)
         elif any(item.output_bytes for item in queues):
             self._poll_at = Nanos(now + STALLED_CLIENT_POLL_NS)
@@ -508,15 +508,15 @@ class NodeCore:
         self, previously_stalled: dict[ClientId, int], present: set[ClientId]
     ) -> None:
         """Log clients that stopped or resumed reading, and disconnect one if memory is short."""
-        asleep, describe = self.readers.asleep, self._services.describe
-        for client in asleep.keys() - previously_stalled.keys():
-            event = Log(LogEvent.CLIENT_ASLEEP, client, asleep[client], describe(client))
+        stalled, describe = self.readers.stalled, self._services.describe
+        for client in stalled.keys() - previously_stalled.keys():
+            event = Log(LogEvent.CLIENT_ASLEEP, client, stalled[client], describe(client))
             self._effects.append(event)
-        for client in (previously_stalled.keys() - asleep.keys()) & present:
+        for client in (previously_stalled.keys() - stalled.keys()) & present:
             self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
-        surplus = self.readers.surplus
-        if surplus is not None:
+        to_evict = self.readers.to_evict
+        if to_evict is not None:
             reason = (
                 f"client is not reading and total unread output exceeds {_OUTPUT_LIMIT_MIB} MiB"
             )
-            self._effects.append(Disconnect(surplus, reason, LogEvent.CLIENT_TOO_SLOW))
+            self._effects.append(Disconnect(to_evict, reason, LogEvent.CLIENT_TOO_SLOW))

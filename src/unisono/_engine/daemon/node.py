@@ -370,13 +370,13 @@ class Node:
             for connection in self._ipc.clients.connections.values()
             if connection.output_bytes > BACKLOG_REPORT_BYTES_MIN
         ]
-        asleep = self._core.readers.asleep
+        stalled = self._core.readers.stalled
         return [
             {
                 "client": connection.client,
                 "who": self._services.describe(connection.client),
                 "bytes": connection.output_bytes,
-                "reads": connection.client not in asleep,
+                "reads": connection.client not in stalled,
             }
             for connection in sorted(backlogged, key=lambda connection: -connection.output_bytes)[
                 :BACKLOG_REPORT_CLIENTS_MAX

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 @event
-class Seen:
+class MemberRecord:
     """The join count, membership state and configuration version of a current or former member."""
 
     join_count: int
@@ -41,11 +41,11 @@ class ConfigVersion(Service):
         super().__init__(context)
         self.messages = {wire.MCAST: self.on_mcast}
         self._version = context.settings.config_version
-        self._is_settled = False
+        self._has_met_peers = False
         """Whether this node has completed a synchronisation with at least one peer."""
-        self._told: dict[NodeId, int] = {}
+        self._versions: dict[NodeId, int] = {}
         """The versions announced in the current ring, by node."""
-        self.seen: dict[NodeId, Seen] = {}
+        self.records: dict[NodeId, MemberRecord] = {}
         """The record of every current and former member, at most one per configured node id."""
 
     def reconfigure(self) -> None:
@@ -53,12 +53,12 @@ class ConfigVersion(Service):
         version = self.context.settings.config_version
         if version != self._version:
             self._version = version
-            told = wire.encode_config_version(version, wire.REASON_NEW_CONFIG_VERSION)
-            self.context.multicast(told)
+            message = wire.encode_config_version(version, wire.REASON_NEW_CONFIG_VERSION)
+            self.context.multicast(message)
 
     def status(self) -> "Status":
         """Report whether any member has a different version. Version 0 is ignored."""
-        versions = {self._version, *self._told.values()} - {0}
+        versions = {self._version, *self._versions.values()} - {0}
         return {"config_versions_differ": bool(self._version) and len(versions) > 1}
 
     def on_mcast(self, event: Delivered) -> None:
@@ -66,25 +66,25 @@ class ConfigVersion(Service):
         origin, version = event.origin, wire.config_version(wire.decode_mcast(event.payload).items)
         if version is None:
             return
-        self._told[origin] = version
-        seen = self.seen.get(origin)
-        if seen is not None:
-            seen.config_version = version
+        self._versions[origin] = version
+        record = self.records.get(origin)
+        if record is not None:
+            record.config_version = version
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Update the member records for the new membership."""
-        self._told.clear()
+        self._versions.clear()
         members = self.context.members
-        for node_id, seen in self.seen.items():
-            if seen.is_member and node_id in members and node_id not in survivors:
-                seen.join_count += 1  # it left and rejoined within one configuration change
-            if seen.is_member and node_id not in members:
-                seen.is_member = False
+        for node_id, record in self.records.items():
+            if record.is_member and node_id in members and node_id not in survivors:
+                record.join_count += 1  # it left and rejoined within one configuration change
+            if record.is_member and node_id not in members:
+                record.is_member = False
         for node_id in members:
-            seen = self.seen.setdefault(node_id, Seen(0, False, 0))
-            if not seen.is_member:
-                seen.is_member = True
-                seen.join_count += 1
+            record = self.records.setdefault(node_id, MemberRecord(0, False, 0))
+            if not record.is_member:
+                record.is_member = True
+                record.join_count += 1
 
     def sync_process(self) -> None:
         """Announce this node's configuration version."""
@@ -95,9 +95,9 @@ class ConfigVersion(Service):
 
         Version 0 is never compared.
         """
-        highest = max(self._told.values(), default=0)
-        is_first = not self._is_settled
-        self._is_settled = self._is_settled or len(self.context.members) > 1
+        highest = max(self._versions.values(), default=0)
+        is_first = not self._has_met_peers
+        self._has_met_peers = self._has_met_peers or len(self.context.members) > 1
         if self._version and highest > self._version:
             self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, highest)
             if not is_first:
@@ -108,10 +108,12 @@ class ConfigVersion(Service):
             )
             shut_down = ShutDown(reason=reason, clean=True, status=EXIT_KILLED)
             self.context.effects.append(shut_down)
-        elif self._version and any(0 < told < self._version for told in self._told.values()):
-            lowest = min(told for told in self._told.values() if told)
+        elif self._version and any(
+            0 < version < self._version for version in self._versions.values()
+        ):
+            lowest = min(version for version in self._versions.values() if version)
             self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, lowest)
 
     def sync_abort(self) -> None:
         """Discard the versions announced in the aborted synchronisation."""
-        self._told.clear()
+        self._versions.clear()

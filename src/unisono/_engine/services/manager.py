@@ -38,7 +38,7 @@ from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.quorum import Quorum
-from unisono._engine.services.service import Connection, Effect, SendAlone, Service, ServiceContext
+from unisono._engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
 from unisono._engine.services.stream import Stream
 from unisono._engine.services.sync import Sync
 from unisono._engine.services.votequorum import Votequorum
@@ -102,24 +102,24 @@ class ServiceManager:
         """
         context = self._context = ServiceContext(settings, owner, highest_expected)
         context.status = self.status
-        for kind in services:
-            context.services.append(kind(context))
-        made = context.services
-        self._services = {service.id: service for service in made}
+        for service_class in services:
+            context.services.append(service_class(context))
+        instances = context.services
+        self._services = {service.id: service for service in instances}
         self._sync = Sync(context)
         self._messages = {extension.HELLO: self._sync.hello}
         self._reports: dict[type, Callable[[Any], None]] = {
             ClientConnected: self._connect,
             ClientGone: self._disconnected,
-            DumpReport: self._dumped,
+            DumpReport: self._on_dumped,
             KeysChanged: lambda report: context.keys_changed(report.prefix),
             Leave: self._leave,
         }
-        for service in made:
+        for service in instances:
             self._messages.update(service.messages)
             self._reports.update(service.reports)
         self._timed = context.timed
-        self._timed += [one for one in made if type(one).deadline is not Service.deadline]
+        self._timed += [time for time in instances if type(time).deadline is not Service.deadline]
         self._connections: dict[ClientId, Connection] = {}
 
     # -- state machine interface -------------------------------------------------------------------
@@ -135,19 +135,19 @@ class ServiceManager:
         try:
             group, payload = event.group, event.payload
             if group == _SERVICES:
-                ident = _read_id(payload)[0]
+                handler_id = _read_id(payload)[0]
             elif group == _EXTENSION:
-                ident = _EXTENSION_ID + payload[0] if payload else 0
+                handler_id = _EXTENSION_ID + payload[0] if payload else 0
             else:
                 if group == _SYNC:
                     self._sync.receive(event)
                 return
-            handler = self._messages.get(ident)
+            handler = self._messages.get(handler_id)
             if handler is not None:
                 handler(event)
             else:
                 header.message_id(payload)
-                context.on_log(LogEvent.SERVICE_MESSAGE_UNKNOWN, event.origin, ident)
+                context.on_log(LogEvent.SERVICE_MESSAGE_UNKNOWN, event.origin, handler_id)
         except _BAD_INPUT as error:
             context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
 
@@ -166,20 +166,20 @@ class ServiceManager:
             return Submitted.ACCEPTED
         message = request.message
         try:
-            ident = connection.read_header(message)[0]
-            handle = connection.handlers.get(ident)
-            if handle is not None:
-                answer = handle(connection, message)
+            handler_id = connection.read_header(message)[0]
+            handler = connection.handlers.get(handler_id)
+            if handler is not None:
+                reply = handler(connection, message)
             else:
-                answer = connection.service.refuse(connection, ident)
-            if answer is not None:
-                context.effects.append(Reply(request.client, answer))
+                reply = connection.service.reject(connection, handler_id)
+            if reply is not None:
+                context.effects.append(Reply(request.client, reply))
         except _BAD_INPUT as error:
             context.effects.append(Disconnect(request.client, str(error)))
         return Submitted.ACCEPTED
 
     def relay(
-        self, client: ClientId, message: memoryview, try_fast_send: SendAlone, now: Nanos
+        self, client: ClientId, message: memoryview, try_fast_send: FastSend, now: Nanos
     ) -> list[Any] | None:
         """Try to send a client's message through the fast path, bypassing `submit` and `drain`.
 
@@ -203,7 +203,7 @@ class ServiceManager:
         if not self._timed:
             return None
         due = [service.deadline() for service in self._timed]
-        return min((one for one in due if one is not None), default=None)
+        return min((time for time in due if time is not None), default=None)
 
     def drain(self) -> list[Effect]:
         """Return and clear the pending effects, oldest first."""
@@ -216,17 +216,17 @@ class ServiceManager:
     @property
     def accepting(self) -> bool:
         """Whether client connections and requests may be submitted."""
-        return self._context.is_agreed and not self._context.holds_clients
+        return self._context.is_synced and not self._context.holds_clients
 
     @property
     def agreed(self) -> bool:
-        """Whether synchronisation has finished. Clients may have to wait longer; see `accepting`."""
-        return self._context.is_agreed
+        """Whether synchronisation has finished. Clients may wait longer; see `accepting`."""
+        return self._context.is_synced
 
     @property
     def is_reloading(self) -> bool:
-        """Whether a reload is in progress, so that only some nodes might see a file change."""
-        return self._context.find(Cfg).reload.is_under_way
+        """Whether a reload is in progress, so a file change might reach only some nodes."""
+        return self._context.find(Cfg).reload.is_in_progress
 
     @property
     def cfg(self) -> Cfg:
@@ -290,10 +290,10 @@ class ServiceManager:
         service.connected(connection)
         self._context.keys_changed(_CONNECTIONS)
 
-    def _dumped(self, report: DumpReport) -> None:
+    def _on_dumped(self, report: DumpReport) -> None:
         connection = self._connections.get(report.client)
         if connection is not None:
-            connection.service.dumped(connection, report)
+            connection.service.on_dumped(connection, report)
 
     def _leave(self, request: Leave) -> None:
         """Pass the request on to the ring. This is the default if no service intercepts it."""
@@ -302,5 +302,5 @@ class ServiceManager:
     def _disconnected(self, request: ClientGone) -> None:
         connection = self._connections.pop(request.client, None)
         if connection is not None:
-            connection.service.gone(connection)
+            connection.service.disconnected(connection)
             self._context.keys_changed(_CONNECTIONS)

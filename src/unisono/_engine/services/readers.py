@@ -46,8 +46,8 @@ class Bounds(NamedTuple):
     far_bytes: int = CLIENT_OUTPUT_BYTES_FAR
     client_bytes: int = CLIENT_OUTPUT_BYTES_MAX
     all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
-    awake_bytes: int = CLIENT_AWAKE_BYTES
-    asleep_ns: int = CLIENT_ASLEEP_SECONDS * SECOND
+    progress_bytes: int = CLIENT_AWAKE_BYTES
+    stall_timeout_ns: int = CLIENT_ASLEEP_SECONDS * SECOND
 
 
 class _Progress(NamedTuple):
@@ -63,61 +63,63 @@ BOUNDS: Final = Bounds()
 class Readers:
     """The monitor that classifies slow clients and derives the ring's throttle level."""
 
-    __slots__ = ("_behind", "_bounds", "asleep", "awake", "level", "surplus")
+    __slots__ = ("_behind", "_bounds", "lagging", "level", "stalled", "to_evict")
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         self._bounds = bounds
         self._behind: dict[ClientId, _Progress] = {}
         self.level = 0
         """The ring's throttle level, from 0 (none) to PACE_LEVELS."""
-        self.awake: frozenset[ClientId] = frozenset()
+        self.lagging: frozenset[ClientId] = frozenset()
         """The clients that are behind but still reading. Senders to their groups are paused."""
-        self.asleep: dict[ClientId, int] = {}
+        self.stalled: dict[ClientId, int] = {}
         """The clients that have stopped reading, with their unread bytes."""
-        self.surplus: ClientId | None = None
+        self.to_evict: ClientId | None = None
         """The client to disconnect because the total queue size exceeds the limit, or None."""
 
-    def knows(self, client: ClientId) -> bool:
+    def is_behind(self, client: ClientId) -> bool:
         """Return True if the client was lagging or stalled at the last update."""
         return client in self._behind
 
-    def look(self, queues: Collection[Queue], now: Nanos) -> None:
+    def update(self, queues: Collection[Queue], now: Nanos) -> None:
         """Reclassify the clients. Call this frequently while any client is behind."""
         bounds = self._bounds
         sizes = [queue.output_bytes for queue in queues]
         total = sum(sizes)
-        is_scarce = total > bounds.all_bytes // 2
-        if not self._behind and not is_scarce and max(sizes, default=0) <= bounds.slow_bytes:
+        is_memory_low = total > bounds.all_bytes // 2
+        if not self._behind and not is_memory_low and max(sizes, default=0) <= bounds.slow_bytes:
             return
         behind: dict[ClientId, _Progress] = {}
-        asleep: dict[ClientId, int] = {}
-        worst = 0
+        stalled: dict[ClientId, int] = {}
+        largest = 0
         for queue, size in zip(queues, sizes, strict=True):
             client = queue.client
-            before = self._behind.get(client)
+            progress = self._behind.get(client)
             # Hysteresis: a client stays behind until its queue is down to half the threshold.
-            least = bounds.slow_bytes if before is None else bounds.slow_bytes // 2
-            if size <= (0 if is_scarce else least):
+            threshold = bounds.slow_bytes if progress is None else bounds.slow_bytes // 2
+            if size <= (0 if is_memory_low else threshold):
                 continue
             taken = queue.taken_bytes
-            if before is None or taken - before.taken_bytes >= bounds.awake_bytes:
-                before = _Progress(taken, now)
-            behind[client] = before
-            if now - before.since >= bounds.asleep_ns:
-                asleep[client] = size
+            if progress is None or taken - progress.taken_bytes >= bounds.progress_bytes:
+                progress = _Progress(taken, now)
+            behind[client] = progress
+            if now - progress.since >= bounds.stall_timeout_ns:
+                stalled[client] = size
             else:
-                worst = max(worst, size)
-        self._behind, self.asleep = behind, asleep
-        self.awake = frozenset(behind.keys() - asleep.keys())
-        is_far = worst > (bounds.far_bytes // 2 if self.level else bounds.far_bytes)
+                largest = max(largest, size)
+        self._behind, self.stalled = behind, stalled
+        self.lagging = frozenset(behind.keys() - stalled.keys())
+        is_far_behind = largest > (bounds.far_bytes // 2 if self.level else bounds.far_bytes)
         self.level = max(
-            _level(worst, bounds.far_bytes, bounds.client_bytes // 2) if is_far else 0,
-            _level(total, bounds.all_bytes // 2, bounds.all_bytes) if is_scarce and worst else 0,
+            _level(largest, bounds.far_bytes, bounds.client_bytes // 2) if is_far_behind else 0,
+            _level(total, bounds.all_bytes // 2, bounds.all_bytes)
+            if is_memory_low and largest
+            else 0,
         )
-        is_surplus = total > bounds.all_bytes and asleep
-        self.surplus = max(asleep, key=asleep.__getitem__) if is_surplus else None
+        must_evict = total > bounds.all_bytes and stalled
+        self.to_evict = max(stalled, key=stalled.__getitem__) if must_evict else None
 
 
-def _level(size: int, least: int, most: int) -> int:
+def _level(size: int, low: int, high: int) -> int:
     """Map `size` linearly onto levels from 1 (at `low`) to PACE_LEVELS (at `high`), clamped."""
-    return max(1, min(PACE_LEVELS, 1 + (PACE_LEVELS - 1) * (size - least) // (most - least)))
+    return max(1, min(PACE_LEVELS, 1 + (PACE_LEVELS - 1) * (size - low) // (high - low)))

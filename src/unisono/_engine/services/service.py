@@ -74,14 +74,14 @@ Effect: TypeAlias = (
 )
 EXIT_KILLED: Final = 255
 """The exit status after a kill command or a configuration version mismatch."""
-Handle: TypeAlias = Callable[[Any, memoryview], Buffer | None]
+HandlerFunction: TypeAlias = Callable[[Any, memoryview], Buffer | None]
 """A request handler. It returns the reply, or None if it has none yet, and may raise WireError."""
-SendAlone: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
+FastSend: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
 """The ring's fast-path send. It returns the effects, starting with the delivery, or None."""
 S = TypeVar("S", bound="Service")
 
 
-def _nothing(*_: object) -> None: ...
+def _noop(*_: object) -> None: ...
 
 
 class Timed(Protocol):
@@ -108,8 +108,8 @@ class ServiceContext:
         "hellos",
         "highest_expected",
         "holds_clients",
-        "is_agreed",
         "is_quorate",
+        "is_synced",
         "is_transitional",
         "key",
         "keys_changed",
@@ -140,13 +140,13 @@ class ServiceContext:
         self.timed: list[Timed] = []
         """The objects that may have a deadline. Keep this short: it is scanned for every message.
         """
-        self.key: Callable[[str], float | str | bytes | None] = _nothing
+        self.key: Callable[[str], float | str | bytes | None] = _noop
         """A function that returns the current value of a CMAP key, or None if it does not exist."""
-        self.keys_changed: Callable[[str], None] = _nothing
+        self.keys_changed: Callable[[str], None] = _noop
         """A function that tells CMAP that the keys with a given prefix may have changed."""
         self.status: Callable[[], Status] = lambda: {}  # noqa: PIE807  # `dict` is not a Status
         """A function that returns the status of the whole daemon."""
-        self.end_phase: Callable[[], None] = _nothing
+        self.end_phase: Callable[[], None] = _noop
         """A function that ends a synchronisation phase that was kept open with `holds_phase`."""
         self.now = Nanos(0)
         """The time passed to the current call of the manager."""
@@ -155,7 +155,7 @@ class ServiceContext:
         """The id of the most recent regular configuration."""
         self.members: tuple[NodeId, ...] = ()
         """The members of `ring`, in ascending order."""
-        self.is_agreed = False
+        self.is_synced = False
         """Whether synchronisation has finished on this ring, so that application messages flow."""
         self.holds_clients = False
         """Whether client requests are paused even though synchronisation has finished."""
@@ -175,12 +175,12 @@ class ServiceContext:
         self.has_keyring = settings.transport.secure is not None
         """Whether the transport uses authkeys, so that the daemon handles keyring effects."""
 
-    def find(self, kind: type[S]) -> S:
+    def find(self, service_class: type[S]) -> S:
         """Return the service of the given class.
 
         During construction, only services that precede the caller in `SERVICES` are available.
         """
-        return next(service for service in self.services if isinstance(service, kind))
+        return next(service for service in self.services if isinstance(service, service_class))
 
     def on_log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
         """Count and emit a log event."""
@@ -214,36 +214,36 @@ class Connection:
         self.roles = {
             role for role in Role if is_allowed(credentials, service.id, role, access, owner)
         }
-        self.handlers: dict[int, Handle] = {}
+        self.handlers: dict[int, HandlerFunction] = {}
         """The handlers that the client may use, precomputed to avoid per-request access checks."""
-        self.offer(service.requests)
+        self.set_handlers(service.requests)
 
-    def offer(self, requests: Mapping[int, "Handler"]) -> None:
+    def set_handlers(self, requests: Mapping[int, "Handler"]) -> None:
         """Replace the client's handlers with those of `requests` that its roles permit."""
         self.handlers = {
-            ident: handler.handle
-            for ident, handler in requests.items()
+            handler_id: handler.handle
+            for handler_id, handler in requests.items()
             if handler.role in self.roles
         }
 
     def describe(self) -> str:
         """Return a description of the client, for log messages."""
-        return "no member of a group"
+        return "not in a group"
 
 
 class Handler(NamedTuple):
     """A request handler and the role that it requires."""
 
-    handle: Handle
+    handle: HandlerFunction
     role: Role = Role.READ
     response: int = 0
     """The id of the ACCESS response that is sent to clients without the role."""
 
 
-def always(response: int, error: CsError) -> Handler:
+def constant_reply(response: int, error: CsError) -> Handler:
     """Return a handler that always replies with the given status."""
-    answer = encode_status(response, error)
-    return Handler(lambda _connection, _message: answer)
+    reply = encode_status(response, error)
+    return Handler(lambda _connection, _message: reply)
 
 
 class Service:
@@ -273,11 +273,11 @@ class Service:
     def connected(self, connection: Any) -> None:
         """Handle a new client connection."""
 
-    def gone(self, connection: Any) -> None:
+    def disconnected(self, connection: Any) -> None:
         """Clean up after a client has disconnected."""
 
     def relay(
-        self, connection: Any, message: memoryview, try_fast_send: SendAlone, now: Nanos
+        self, connection: Any, message: memoryview, try_fast_send: FastSend, now: Nanos
     ) -> list[Any] | None:
         """Try to send a group message through the ring's fast path, and return the effects.
 
@@ -287,17 +287,17 @@ class Service:
         del connection, message, try_fast_send, now
         return None
 
-    def refuse(self, connection: Connection, ident: int) -> Buffer:
+    def reject(self, connection: Connection, handler_id: int) -> Buffer:
         """Return the error reply to an unknown or unauthorised request.
 
         Overrides may raise WireError to disconnect the client instead.
         """
-        if ident in self.requests:
-            return encode_status(self.requests[ident].response, CsError.ACCESS)
-        self.context.on_log(LogEvent.CLIENT_REQUEST_UNKNOWN, connection.client, ident)
+        if handler_id in self.requests:
+            return encode_status(self.requests[handler_id].response, CsError.ACCESS)
+        self.context.on_log(LogEvent.CLIENT_REQUEST_UNKNOWN, connection.client, handler_id)
         return encode_status(0, CsError.INVALID_PARAM)
 
-    def dumped(self, connection: Any, report: DumpReport) -> None:
+    def on_dumped(self, connection: Any, report: DumpReport) -> None:
         """Handle the result of a blackbox dump that this client requested."""
 
     # -- synchronisation ---------------------------------------------------------------------------
@@ -315,7 +315,7 @@ class Service:
         """Discard the state of an interrupted synchronisation, whichever phase it had reached."""
 
     def quorum_known(self) -> None:
-        """Handle the quorum state. Called after synchronisation and whenever `is_quorate` changes."""
+        """Handle the quorum state, after synchronisation and whenever `is_quorate` changes."""
 
     def resumed(self) -> None:
         """Resume after synchronisation. Messages sent from now on do not overtake queued ones."""

@@ -50,9 +50,9 @@ class Sync:
     """The state machine that runs the services' synchronisation phases."""
 
     __slots__ = (
+        "_arrived",
         "_context",
-        "_heard",
-        "_parts",
+        "_participants",
         "_phase",
         "_services",
         "_survivors",
@@ -63,10 +63,12 @@ class Sync:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         context.end_phase = self.end_phase
-        self._parts = {service.id: service for service in context.services if service.has_phase}
+        self._participants = {
+            service.id: service for service in context.services if service.has_phase
+        }
         self._services: list[int] = []
         """The union of all members' service ids, sorted once the phases start."""
-        self._heard: set[NodeId] = set()
+        self._arrived: set[NodeId] = set()
         """The members whose service list or barrier for the current phase has arrived."""
         self._survivors: frozenset[NodeId] = frozenset()
         self._phase = 0
@@ -89,8 +91,8 @@ class Sync:
     # -- configurations ----------------------------------------------------------------------------
 
     def change(self, event: ConfigurationChanged) -> None:
-        """Abort any running synchronisation, and start a new one if the configuration is regular."""
-        self._context.is_agreed = False
+        """Abort any running synchronisation, and start a new one for a regular configuration."""
+        self._context.is_synced = False
         self._context.is_transitional = event.kind is ConfigurationKind.TRANSITIONAL
         self._abort()
         if event.kind is ConfigurationKind.TRANSITIONAL:
@@ -114,7 +116,7 @@ class Sync:
         context.members = tuple(sorted(event.members))
         self.state = SyncState.BUILDING
         self._services = []
-        self._heard.clear()
+        self._arrived.clear()
         context.hellos.begin(context.members)
         context.on_log(LogEvent.SYNC_STARTED, event.ring.rep, event.ring.seq)
         survivors = self._survivors.intersection(event.members)
@@ -122,8 +124,8 @@ class Sync:
         for service in context.services:
             service.sync_init(survivors)
         hello = Hello(event.ring, context.settings_held)
-        own = encode_service_build(event.ring, sorted(self._parts))
-        context.effects.append(Multicast(GROUP_SYNC, own))
+        service_list = encode_service_build(event.ring, sorted(self._participants))
+        context.effects.append(Multicast(GROUP_SYNC, service_list))
         context.effects.append(Multicast(GROUP_EXTENSION, encode_hello(hello)))
 
     # -- messages ----------------------------------------------------------------------------------
@@ -135,11 +137,11 @@ class Sync:
             return
         if isinstance(message, Barrier):
             if self.state is SyncState.RUNNING:
-                self._heard.add(origin)
+                self._arrived.add(origin)
                 if self._is_complete():
                     self._activate()
         elif self.state is SyncState.BUILDING:
-            self._heard.add(origin)
+            self._arrived.add(origin)
             self._services.extend(message.services)
             if self._is_complete():
                 self._services = sorted(set(self._services))
@@ -148,33 +150,33 @@ class Sync:
                 self._next_phase()
 
     def hello(self, event: Delivered) -> None:
-        """Record that a member runs Unisono, if its hello belongs to the current synchronisation."""
+        """Record that a member runs Unisono, if its hello is for the current synchronisation."""
         context, hello = self._context, decode_hello(event.payload)
-        if hello.ring == context.ring and not context.is_agreed:
+        if hello.ring == context.ring and not context.is_synced:
             context.hellos.report(event.origin, hello)
 
     def _is_complete(self) -> bool:
-        return len(self._heard) == len(self._context.members)
+        return len(self._arrived) == len(self._context.members)
 
     # -- phases ------------------------------------------------------------------------------------
 
     def _activate(self) -> None:
-        part = self._parts.get(self._services[self._phase])
-        if part is not None:
-            part.sync_activate()
+        participant = self._participants.get(self._services[self._phase])
+        if participant is not None:
+            participant.sync_activate()
         self._next_phase()
 
     def _next_phase(self) -> None:
-        self._heard.clear()
+        self._arrived.clear()
         self._phase += 1
         if self._phase == len(self._services):
             self._finish()
             return
         # For a service that only other members have, just send the barrier.
-        part = self._parts.get(self._services[self._phase])
-        if part is not None:
-            part.sync_process()
-        if part is None or not part.holds_phase:
+        participant = self._participants.get(self._services[self._phase])
+        if participant is not None:
+            participant.sync_process()
+        if participant is None or not participant.holds_phase:
             self.end_phase()
 
     def end_phase(self) -> None:
@@ -186,7 +188,7 @@ class Sync:
         self.state = SyncState.FINISHED
         context.all_unisono = context.hellos.is_complete
         context.all_unisono_ring = context.ring if context.all_unisono else NO_RING
-        context.is_agreed = True
+        context.is_synced = True
         for service in context.services:
             service.quorum_known()
         context.effects.append(SyncFinished(all_unisono=context.all_unisono, ring=context.ring))

@@ -49,8 +49,8 @@ READER_BOUNDS: Final = Bounds(
     far_bytes=128 * KIB,
     client_bytes=512 * KIB,
     all_bytes=2 * MIB,
-    awake_bytes=1,
-    asleep_ns=1_000 * MS,
+    progress_bytes=1,
+    stall_timeout_ns=1_000 * MS,
 )
 """Slow-reader limits, far below the daemon's defaults so that short runs reach them."""
 
@@ -385,7 +385,7 @@ class SimulatedIpc:
     def _overflow(self, number: ClientId) -> None:
         """Disconnect a stalled client. Raises Violation if the client was merely slow."""
         client, core = self.clients[number], self._node.core
-        if core is not None and number not in core.readers.asleep:
+        if core is not None and number not in core.readers.stalled:
             text = (
                 f"client {client.member} overflowed with {client.unread_bytes} unread bytes "
                 "before it was considered stalled"

@@ -54,7 +54,7 @@ def check_idle(cluster: Cluster) -> None:
         return
     # Wait for delayed datagrams first, since each one causes a log event.
     cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm_up_ns)
-    if any(node.core.readers.asleep for node in cluster.nodes.values() if node.core):
+    if any(node.core.readers.stalled for node in cluster.nodes.values() if node.core):
         # Stalled clients have resumed by now, which the daemon logs at its next check.
         cluster.run_until(cluster.now + STALLED_CLIENT_POLL_NS)
     since, datagrams, log_events = cluster.now, cluster.datagrams_sent, _log_events(cluster)

@@ -36,14 +36,14 @@ from unisono._engine.services.service import (
     Handler,
     Service,
     ServiceContext,
-    always,
+    constant_reply,
 )
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
 
 _CRYPTO_STEPS: Final = frozenset(CryptoStep)
-_BY_WILL: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
+_CLEAN_SHUTDOWN: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
 
 
 class LinkState(NamedTuple):
@@ -68,7 +68,7 @@ class Cfg(Service):
         unsupported, admin = CsError.NOT_SUPPORTED, Role.ADMIN
         self.requests = {
             Request.RINGSTATUSGET: Handler(self._on_ring_status),
-            Request.RINGREENABLE: always(Response.RINGREENABLE, unsupported),
+            Request.RINGREENABLE: constant_reply(Response.RINGREENABLE, unsupported),
             Request.KILLNODE: Handler(self._on_killnode, Role.WRITE, Response.KILLNODE),
             Request.TRYSHUTDOWN: Handler(self._on_try_shutdown, admin, Response.TRYSHUTDOWN),
             Request.REPLYTOSHUTDOWN: Handler(self._on_reply_to_shutdown),
@@ -81,7 +81,7 @@ class Cfg(Service):
             Request.TRACKSTOP: Handler(self._on_track_stop),
         }
         self.messages = {
-            wire.RINGREENABLE: self.on_sourced,
+            wire.RINGREENABLE: self.on_ringreenable,
             wire.KILLNODE: self.on_killnode,
             wire.SHUTDOWN: self.on_shutdown,
             wire.RELOAD_CONFIG: self.on_reload_config,
@@ -89,8 +89,8 @@ class Cfg(Service):
             extension.RELOAD: self.reload.on_extension,
         }
         self.reports = {
-            ConfigurationRead: self.reload.read,
-            ReloadAsked: lambda _: self.reload.ask(self._log_reload),
+            ConfigurationRead: self.reload.on_configuration_read,
+            ReloadAsked: lambda _: self.reload.start(self._log_reload),
         }
 
     def status(self) -> "Status":
@@ -99,7 +99,7 @@ class Cfg(Service):
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Restart any reload that is in progress."""
-        self.reload.change()
+        self.reload.on_membership_change()
 
     def resumed(self) -> None:
         """Compare settings with the other members and start any pending reload."""
@@ -114,7 +114,7 @@ class Cfg(Service):
         del now
         self._shutdown.expire()
 
-    def gone(self, connection: Connection) -> None:
+    def disconnected(self, connection: Connection) -> None:
         """Remove the client from the shutdown voters, which counts as consent."""
         self._shutdown.untrack(connection)
 
@@ -122,26 +122,26 @@ class Cfg(Service):
 
     def on_killnode(self, event: Delivered) -> None:
         """Log a kill command, and exit immediately if it names this node."""
-        order, origin = wire.decode_killnode(event.payload), event.origin
-        reason = order.reason.decode(errors="replace")
-        self.context.on_log(LogEvent.NODE_KILLED, order.node_id, origin, reason)
-        if order.node_id == self.context.node_id:
-            why = f"killed by node {origin}: {reason}"
-            effect = ShutDown(reason=why, clean=False, status=EXIT_KILLED)
+        command, origin = wire.decode_killnode(event.payload), event.origin
+        reason = command.reason.decode(errors="replace")
+        self.context.on_log(LogEvent.NODE_KILLED, command.node_id, origin, reason)
+        if command.node_id == self.context.node_id:
+            message = f"killed by node {origin}: {reason}"
+            effect = ShutDown(reason=message, clean=False, status=EXIT_KILLED)
             self.context.effects.append(effect)
 
     def on_shutdown(self, event: Delivered) -> None:
         """Exit cleanly if the shutdown announcement is this node's own."""
         wire.decode_shutdown(event.payload)
         if event.origin == self.context.node_id:
-            self.context.effects.append(_BY_WILL)
+            self.context.effects.append(_CLEAN_SHUTDOWN)
 
     def on_reload_config(self, event: Delivered) -> None:
         """Reload the local configuration without coordinating with other nodes."""
         wire.decode_sourced(event.payload)
         self.reload.on_reload_config(event.origin)
 
-    def on_sourced(self, event: Delivered) -> None:
+    def on_ringreenable(self, event: Delivered) -> None:
         """Log and ignore a request to re-enable the ring."""
         wire.decode_sourced(event.payload)
         self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin)
@@ -161,18 +161,18 @@ class Cfg(Service):
 
     def _stop(self) -> None:
         """Announce the shutdown to the other nodes, or exit immediately if still synchronising."""
-        if self.context.is_agreed:
+        if self.context.is_synced:
             self.context.multicast(wire.encode_shutdown())
         else:
-            self.context.effects.append(_BY_WILL)
+            self.context.effects.append(_CLEAN_SHUTDOWN)
 
     def _on_try_shutdown(self, client: Connection, message: memoryview) -> bytes | None:
-        error = self._shutdown.ask(client, ipc.decode_tryshutdown(message))
+        error = self._shutdown.start_vote(client, ipc.decode_tryshutdown(message))
         return None if error is None else encode_status(Response.TRYSHUTDOWN, error)
 
     def _on_reply_to_shutdown(self, client: Connection, message: memoryview) -> bytes:
         agrees = ipc.decode_reply_to_shutdown(message) == 1
-        error = self._shutdown.answer(client, agrees=agrees)
+        error = self._shutdown.record_vote(client, agrees=agrees)
         return encode_status(Response.REPLYTOSHUTDOWN, error)
 
     def _on_track_start(self, client: Connection, _message: memoryview) -> bytes:
@@ -183,7 +183,7 @@ class Cfg(Service):
         self._shutdown.untrack(client)
         return encode_status(Response.TRACKSTOP, CsError.OK)
 
-    def _find(self, node_id: int) -> NodeSettings | None:
+    def _find_node(self, node_id: int) -> NodeSettings | None:
         for node in self.context.settings.nodes:
             if node.node_id == node_id:
                 return node
@@ -193,10 +193,10 @@ class Cfg(Service):
         return ipc.encode_local_get_reply(self.context.node_id)
 
     def _on_killnode(self, _client: Connection, message: memoryview) -> bytes:
-        order = ipc.decode_killnode(message)
-        if order.node_id not in self.context.members:
+        command = ipc.decode_killnode(message)
+        if command.node_id not in self.context.members:
             return encode_status(Response.KILLNODE, CsError.NOT_EXIST)
-        killnode = wire.encode_killnode(wire.KillNode(order.node_id, order.reason))
+        killnode = wire.encode_killnode(wire.KillNode(command.node_id, command.reason))
         self.context.multicast(killnode, Guarantee.SAFE)
         return encode_status(Response.KILLNODE, CsError.OK)
 
@@ -204,12 +204,12 @@ class Cfg(Service):
         def answer(error: CsError, _outcome: object) -> None:
             self.context.reply(client.client, encode_status(Response.RELOAD_CONFIG, error))
 
-        self.reload.ask(answer)
+        self.reload.start(answer)
 
     def _log_reload(self, error: CsError, outcome: dict[str, Any]) -> None:
         """Log the result of a reload that was triggered by a signal."""
-        done = "done" if error is CsError.OK else "failed"
-        text = f"{done}; {outcome['text']}" if outcome["text"] else done
+        summary = "done" if error is CsError.OK else "failed"
+        text = f"{summary}; {outcome['text']}" if outcome["text"] else summary
         self.context.on_log(LogEvent.RELOAD_ENDED, error, text=text)
 
     def _on_reopen(self, _client: Connection, _message: memoryview) -> bytes:
@@ -217,26 +217,26 @@ class Cfg(Service):
         return encode_status(Response.REOPEN_LOG_FILES, CsError.OK)
 
     def _on_get_node_addrs(self, _client: Connection, message: memoryview) -> bytes:
-        node = self._find(ipc.decode_get_node_addrs(message) or self.context.node_id)
+        node = self._find_node(ipc.decode_get_node_addrs(message) or self.context.node_id)
         if node is None or not any(node.addresses):
             return ipc.encode_get_node_addrs_reply(ipc.AF_INET, [], CsError.NOT_EXIST)
         addresses = [ip_address(address) for address in node.addresses if address]
         family = ipc.AF_INET6 if addresses[0].version == 6 else ipc.AF_INET
-        packed = [one.packed for one in addresses if one.version == addresses[0].version]
+        packed = [item.packed for item in addresses if item.version == addresses[0].version]
         return ipc.encode_get_node_addrs_reply(family, packed)
 
     def _on_ring_status(self, _client: Connection, _message: memoryview) -> bytes:
-        node = self._find(self.context.node_id)
+        node = self._find_node(self.context.node_id)
         addresses = node.addresses if node is not None else ()
         states = self.link_states()
         rings = [
-            (f"{link} {address}", self._letters(link, states) if states else "OK")
+            (f"{link} {address}", self._link_status_string(link, states) if states else "OK")
             for link, address in enumerate(addresses)
             if address
         ]
         return cfg_status.encode_ring_status_reply(rings)
 
-    def _letters(self, link: int, states: Mapping[tuple[NodeId, int], LinkState]) -> str:
+    def _link_status_string(self, link: int, states: Mapping[tuple[NodeId, int], LinkState]) -> str:
         """Return Corosync's knet status string: per node, "n" (local), "3" (up) or "1" (down)."""
         return "".join(
             "n" if node == self.context.node_id else "3" if state and state.is_up else "1"
@@ -248,8 +248,8 @@ class Cfg(Service):
         node_id, version = cfg_status.decode_node_status_get(message)
         if version != cfg_status.NODE_STATUS_VERSION:
             return cfg_status.encode_node_status_failure(CsError.NOT_SUPPORTED)
-        node = self._find(node_id)
-        own = self._find(self.context.node_id)
+        node = self._find_node(node_id)
+        own = self._find_node(self.context.node_id)
         if node is None or own is None:
             return cfg_status.encode_node_status_failure(CsError.FAILED_OPERATION)
         reachable = node_id in self.context.members

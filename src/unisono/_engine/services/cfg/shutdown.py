@@ -19,21 +19,21 @@ from unisono._base.wire.ipc.qb import encode_status
 from unisono._engine.services.service import Connection, ServiceContext
 
 TIMEOUT_MS: Final = 5_000
-_TIMEOUT: Final = "cfg.shutdown_timeout"
+_TIMEOUT_KEY: Final = "cfg.shutdown_timeout"
 """The CMAP key that overrides `TIMEOUT_MS`."""
 
 
 class _Vote:
     """A vote in progress: its requester, flags and outstanding voters."""
 
-    __slots__ = ("client", "deadline", "flags", "waits_for")
+    __slots__ = ("client", "deadline", "flags", "pending")
 
     def __init__(
-        self, client: Connection, flags: int, waits_for: list[Connection], deadline: Nanos
+        self, client: Connection, flags: int, pending: list[Connection], deadline: Nanos
     ) -> None:
         self.client = client
         self.flags = flags
-        self.waits_for = waits_for
+        self.pending = pending
         self.deadline = deadline
 
 
@@ -58,10 +58,10 @@ class Shutdown:
         vote = self._vote
         if vote is None:
             return
-        late = ipc.encode_testshutdown(vote.flags, CsError.TIMEOUT)
-        for voter in vote.waits_for:
-            self._context.notify(voter.client, late)
-        self._end(is_agreed=False)
+        timeout_event = ipc.encode_testshutdown(vote.flags, CsError.TIMEOUT)
+        for voter in vote.pending:
+            self._context.notify(voter.client, timeout_event)
+        self._finish(is_approved=False)
 
     def track(self, client: Connection) -> None:
         """Register a client as a voter."""
@@ -74,9 +74,9 @@ class Shutdown:
             if self._vote.client is client:
                 self._vote = None  # the requester is gone, so cancel the vote
             else:
-                self.answer(client, agrees=True)
+                self.record_vote(client, agrees=True)
 
-    def ask(self, client: Connection, flags: int) -> CsError | None:
+    def start_vote(self, client: Connection, flags: int) -> CsError | None:
         """Start a vote. Return the result, or None if the reply is deferred until the vote ends."""
         if self._vote is not None:
             return CsError.EXIST
@@ -84,7 +84,7 @@ class Shutdown:
         if flags == ShutdownFlag.IMMEDIATE or not voters:
             self._stop()
             return CsError.OK
-        timeout_ms = self._context.key(_TIMEOUT)
+        timeout_ms = self._context.key(_TIMEOUT_KEY)
         if not isinstance(timeout_ms, int):
             timeout_ms = TIMEOUT_MS
         deadline = Nanos(self._context.now + timeout_ms * MS)
@@ -93,23 +93,23 @@ class Shutdown:
             self._context.notify(voter.client, ipc.encode_testshutdown(flags))
         return None
 
-    def answer(self, client: Connection, *, agrees: bool) -> CsError:
+    def record_vote(self, client: Connection, *, agrees: bool) -> CsError:
         """Record a client's vote. Return ACCESS if no vote is expected from it."""
         vote = self._vote
-        if vote is None or client not in vote.waits_for:
+        if vote is None or client not in vote.pending:
             return CsError.ACCESS
-        vote.waits_for.remove(client)
+        vote.pending.remove(client)
         if not agrees and vote.flags != ShutdownFlag.REGARDLESS:
-            self._end(is_agreed=False)
-        elif not vote.waits_for:
-            self._end(is_agreed=True)
+            self._finish(is_approved=False)
+        elif not vote.pending:
+            self._finish(is_approved=True)
         return CsError.OK
 
-    def _end(self, *, is_agreed: bool) -> None:
+    def _finish(self, *, is_approved: bool) -> None:
         vote, self._vote = self._vote, None
         assert vote is not None
-        is_agreed = is_agreed or vote.flags == ShutdownFlag.REGARDLESS
-        if is_agreed:
+        is_approved = is_approved or vote.flags == ShutdownFlag.REGARDLESS
+        if is_approved:
             self._stop()
-        error = CsError.OK if is_agreed else CsError.BUSY
+        error = CsError.OK if is_approved else CsError.BUSY
         self._context.reply(vote.client.client, encode_status(Response.TRYSHUTDOWN, error))

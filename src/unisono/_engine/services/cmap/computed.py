@@ -24,7 +24,7 @@ Provider: TypeAlias = Callable[[], Keys]
 _OK: Final = 1
 _CLIENT_SERVICES_MAX: Final = 100
 """The first service id that is specific to Unisono and hidden from Corosync's tools."""
-_ORDERS: Final = (
+_TRIGGER_KEYS: Final = (
     "runtime.blackbox.dump_flight_data",
     "runtime.blackbox.dump_state",
     "runtime.force_gather",
@@ -41,9 +41,9 @@ def _knet_constants(knet: KnetSettings) -> Keys:
     yield prefix + "knet_mtu", U32, knet.mtu_bytes
     yield prefix + "knet_pmtud_interval", U32, knet.mtu_interval_ns // SECOND
     for link in knet.links:
-        start = f"{prefix}interface.{link.number}."
-        yield start + "knet_ping_interval", U32, link.ping_interval_ns // MS
-        yield start + "knet_ping_timeout", U32, link.ping_timeout_ns // MS
+        link_prefix = f"{prefix}interface.{link.number}."
+        yield link_prefix + "knet_ping_interval", U32, link.ping_interval_ns // MS
+        yield link_prefix + "knet_ping_timeout", U32, link.ping_timeout_ns // MS
 
 
 class ComputedKeys:
@@ -59,7 +59,7 @@ class ComputedKeys:
             "nodelist.": self._nodes,
             "resources.watchdog_timeout": self._watchdog,
             "uidgid.config.": self._access,
-            "runtime.": self._orders,
+            "runtime.": self._triggers,
             "runtime.config.totem.": self._timers,
             "runtime.members.": self._members,
             "runtime.services.": self._service_ids,
@@ -69,10 +69,10 @@ class ComputedKeys:
     def _reload(self) -> Keys:
         """Yield the reload status keys, which exist only after the first reload."""
         reload = self._context.find(Cfg).reload
-        if not reload.is_known:
+        if not reload.has_started:
             return
-        yield "config.reload_in_progress", U8, int(reload.is_under_way)
-        yield "config.totemconfig_reload_in_progress", U8, int(reload.is_under_way)
+        yield "config.reload_in_progress", U8, int(reload.is_in_progress)
+        yield "config.totemconfig_reload_in_progress", U8, int(reload.is_in_progress)
         yield "config.reload_status", I32, _OK
 
     def _watchdog(self) -> Keys:
@@ -81,8 +81,8 @@ class ComputedKeys:
 
     def _services(self) -> Keys:
         """Yield the service table, in creation order."""
-        for place, service in enumerate(self._corosync_services()):
-            prefix = f"internal_configuration.service.{place}."
+        for index, service in enumerate(self._corosync_services()):
+            prefix = f"internal_configuration.service.{index}."
             yield prefix + "name", STRING, f"corosync_{type(service).__name__.lower()}"
             yield prefix + "ver", U32, 0
 
@@ -92,13 +92,13 @@ class ComputedKeys:
             yield f"runtime.services.{name}.service_id", U16, service.id
 
     def _corosync_services(self) -> Iterable[Service]:
-        return [each for each in self._context.services if each.id < _CLIENT_SERVICES_MAX]
+        return [service for service in self._context.services if service.id < _CLIENT_SERVICES_MAX]
 
-    def _orders(self) -> Keys:
-        return ((name, STRING, "no") for name in _ORDERS)
+    def _triggers(self) -> Keys:
+        return ((name, STRING, "no") for name in _TRIGGER_KEYS)
 
     def _transport(self) -> Keys:
-        """Yield the transport even if the file omits it, since our default differs from Corosync's."""
+        """Yield the transport even if the file omits it, as our default is not Corosync's."""
         transport = self._context.settings.transport
         yield "totem.transport", STRING, transport.kind
         if transport.kind != UST:
@@ -111,9 +111,9 @@ class ComputedKeys:
             yield prefix + "nodeid", U32, node.node_id
             if node.name:
                 yield prefix + "name", STRING, node.name
-            for link, written in enumerate(node.names or node.addresses):
-                if written:
-                    yield f"{prefix}ring{link}_addr", STRING, written
+            for link, address in enumerate(node.names or node.addresses):
+                if address:
+                    yield f"{prefix}ring{link}_addr", STRING, address
             if node.node_id == self._context.node_id:
                 yield "nodelist.local_node_pos", U32, position
 
@@ -129,28 +129,28 @@ class ComputedKeys:
         settings = self._context.settings
         prefix = "runtime.config."
         yield prefix + "totem.block_unlisted_ips", U32, int(settings.transport.block_unlisted_ips)
-        told = set()
+        emitted = set()
         for field in fields(settings.ring):
             path: str = field.metadata.get("directive", "")
             # If a directive sets several fields, the first is the one that Corosync also uses.
-            is_new = path.startswith("totem.") and path not in told
+            is_new = path.startswith("totem.") and path not in emitted
             if is_new and (row := directive(path)).reload:
-                told.add(path)
-                one = row.setting(1)  # the internal value of one unit in the file
-                yield prefix + path, U32, getattr(settings.ring, field.name) // one
+                emitted.add(path)
+                unit = row.setting(1)  # the internal value of one unit in the file
+                yield prefix + path, U32, getattr(settings.ring, field.name) // unit
         if settings.transport.knet is not None:
             yield from _knet_constants(settings.transport.knet)
 
     def _members(self) -> Keys:
         """Yield the keys of every current and former member."""
         addresses = {node.node_id: node.addresses for node in self._context.settings.nodes}
-        for node_id, seen in self._service.seen.items():
+        for node_id, record in self._service.records.items():
             prefix = f"runtime.members.{node_id}."
             ips = enumerate(addresses.get(node_id, ()))
             yield prefix + "ip", STRING, "".join(f"r({link}) ip({ip}) " for link, ip in ips if ip)
-            yield prefix + "join_count", U32, seen.join_count
-            yield prefix + "status", STRING, "joined" if seen.is_member else "left"
-            yield prefix + "config_version", U64, seen.config_version
+            yield prefix + "join_count", U32, record.join_count
+            yield prefix + "status", STRING, "joined" if record.is_member else "left"
+            yield prefix + "config_version", U64, record.config_version
 
     def _votes(self) -> Keys:
         return self._context.find(Votequorum).cmap_keys()

@@ -50,7 +50,7 @@ _READ_ONLY: Final = frozenset(
         "config.totemconfig_reload_in_progress",
     )
 )  # fmt: skip
-_OF_ADMINISTRATORS: Final = (
+_ADMIN_PREFIXES: Final = (
     "cfg.",
     "config.",
     "logging.",
@@ -71,4 +71,4 @@ def role_to_write(name: str) -> Role | None:
     """Return the role required to set or delete a key, or None if it is read-only."""
     if name in _READ_ONLY or name.startswith(_READ_ONLY_PREFIXES):
         return None
-    return Role.ADMIN if name.startswith(_OF_ADMINISTRATORS) else Role.WRITE
+    return Role.ADMIN if name.startswith(_ADMIN_PREFIXES) else Role.WRITE

@@ -30,16 +30,16 @@ from unisono._engine.services.cmap.computed import ComputedKeys, Provider
 from unisono._engine.services.cmap.names import is_valid, role_to_write
 from unisono._engine.services.cmap.statistics import Statistics
 from unisono._engine.services.cmap.trackers import Tracker, Trackers
-from unisono._engine.services.cmap.written import Value, Written
+from unisono._engine.services.cmap.written import Value, WrittenKeys
 from unisono._engine.services.config_version import ConfigVersion
 from unisono._engine.services.service import Handler, ServiceContext
 from unisono._engine.services.votequorum import Votequorum
 
-_DUMP: Final = "runtime.blackbox.dump_flight_data"
-_STATE: Final = "runtime.blackbox.dump_state"
-_GATHER: Final = "runtime.force_gather"
-_GRANTS: Final = "uidgid."
-_CANCEL_WAITING: Final = "quorum.cancel_wait_for_all"
+_DUMP_KEY: Final = "runtime.blackbox.dump_flight_data"
+_DUMP_STATE_KEY: Final = "runtime.blackbox.dump_state"
+_FORCE_GATHER_KEY: Final = "runtime.force_gather"
+_UIDGID_PREFIX: Final = "uidgid."
+_CANCEL_WAIT_KEY: Final = "quorum.cancel_wait_for_all"
 _TRACK_FLAGS: Final = int(Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX)
 
 
@@ -63,8 +63,8 @@ class Cmap(ConfigVersion):
             Request.SET_CURRENT_MAP: Handler(self._on_set_current_map),
         }
         self._providers = ComputedKeys(self).providers
-        self._written = Written()
-        self._listed: Counter[int] = Counter()
+        self._written = WrittenKeys()
+        self._buffered_entries: Counter[int] = Counter()
         """The number of entries buffered in open iterations, by uid."""
         self._trackers = Trackers(lambda: self.read(Map.ICMAP, ""))
         self.statistics = Statistics(context)
@@ -75,62 +75,64 @@ class Cmap(ConfigVersion):
         """Register `provider` as the source of the keys that start with `prefix`."""
         self._providers[prefix] = provider
 
-    def read(self, which: Map, prefix: str) -> dict[str, Value]:
+    def read(self, map_id: Map, prefix: str) -> dict[str, Value]:
         """Return the entries of a map whose keys start with `prefix`.
 
         Only the providers whose prefix overlaps with `prefix` are called.
         """
-        if which is Map.STATS:
+        if map_id is Map.STATS:
             return self.statistics.read(prefix)
         keys = self.context.settings.keys.items()
-        found: dict[str, Value] = {
+        result: dict[str, Value] = {
             name: (key.kind, key.value) for name, key in keys if name.startswith(prefix)
         }
-        for start, provider in self._providers.items():
-            if start.startswith(prefix) or prefix.startswith(start):
+        for provider_prefix, provider in self._providers.items():
+            if provider_prefix.startswith(prefix) or prefix.startswith(provider_prefix):
                 for name, kind, value in provider():
                     if name.startswith(prefix):
-                        found[name] = kind, value
+                        result[name] = kind, value
         written = self._written.values.items()
-        found |= {name: value for name, value in written if name.startswith(prefix)}
-        for name in self._written.deleted & found.keys():
-            del found[name]
-        return found
+        result |= {name: value for name, value in written if name.startswith(prefix)}
+        for name in self._written.deleted & result.keys():
+            del result[name]
+        return result
 
     def _key(self, name: str) -> float | str | bytes | None:
-        found = self.read(Map.ICMAP, name).get(name)
-        return None if found is None else found[1]
+        result = self.read(Map.ICMAP, name).get(name)
+        return None if result is None else result[1]
 
-    def gone(self, connection: CmapClient) -> None:
+    def disconnected(self, connection: CmapClient) -> None:
         """Release the client's iterations and trackers."""
-        self._listed[connection.credentials.uid] -= sum(map(len, connection.iterations.values()))
+        self._buffered_entries[connection.credentials.uid] -= sum(
+            map(len, connection.iterations.values())
+        )
         trackers = self._trackers_for(connection)
-        for handle in trackers.of(connection):
+        for handle in trackers.handles_of(connection):
             trackers.remove(handle)
 
     # -- change notifications ----------------------------------------------------------------------
 
     def _keys_changed(self, prefix: str) -> None:
         if prefix.startswith("stats."):  # a client (dis)connected; values are polled by a timer
-            self.statistics.trackers.tell(Track.ADD | Track.DELETE)
+            self.statistics.trackers.notify_changes(Track.ADD | Track.DELETE)
         else:
-            self._trackers.tell()
+            self._trackers.notify_changes()
 
     def sync_init(self, survivors: frozenset[int]) -> None:
         """Notify trackers of the changed membership keys."""
         super().sync_init(survivors)  # type: ignore[arg-type]  # node ids
-        self._trackers.tell()
+        self._trackers.notify_changes()
 
     def quorum_known(self) -> None:
         """Notify trackers of the changed vote and version keys."""
-        self._trackers.tell()
+        self._trackers.notify_changes()
 
     def reconfigure(self) -> None:
         """Discard client overrides of keys in the reloaded file, and notify trackers."""
         super().reconfigure()
-        self._written.forget(set(self.context.settings.keys))
-        self._grant()
-        self._trackers.tell()
+        self._written.discard_overrides(set(self.context.settings.keys))
+        self._update_access()
+        self._trackers.notify_changes()
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -174,8 +176,8 @@ class Cmap(ConfigVersion):
             return encode_status(Response.ADJUST_INT, CsError.NOT_EXIST)
         if not isinstance(value, int):
             return encode_status(Response.ADJUST_INT, CsError.INVALID_PARAM)
-        sum_ = ipc.wrap(kind, value + step)
-        error = self._write(client, name, (kind, sum_), Response.ADJUST_INT)
+        total = ipc.wrap(kind, value + step)
+        error = self._write(client, name, (kind, total), Response.ADJUST_INT)
         return None if error is None else encode_status(Response.ADJUST_INT, error)
 
     def _write(
@@ -190,17 +192,17 @@ class Cmap(ConfigVersion):
             return CsError.ACCESS
         if client.map is Map.STATS:
             return self.statistics.write(name)
-        if name == _DUMP:
+        if name == _DUMP_KEY:
             self.context.effects.append(DumpAsked(client.client, response, for_libqb=True))
             return None
-        if name == _STATE:
+        if name == _DUMP_STATE_KEY:
             state = dumps(self.context.status(), separators=(",", ":"))
             self.context.on_log(LogEvent.STATE_RECORDED, text=state)
             return CsError.OK
-        if name == _GATHER:
+        if name == _FORCE_GATHER_KEY:
             self.context.effects.append(FormAnew())
             return CsError.OK
-        if name == _CANCEL_WAITING and value is not None and value[1]:  # a trigger, never stored
+        if name == _CANCEL_WAIT_KEY and value is not None and value[1]:  # a trigger, never stored
             self.context.find(Votequorum).cancel_wait_for_all()
             return CsError.OK
         row = written_row(name)
@@ -209,31 +211,31 @@ class Cmap(ConfigVersion):
                 return CsError.INVALID_PARAM
             text = None if value is None else str(value[1])
             self.context.find(Cfg).reload.write(
-                name, text, lambda error: self._end_write(client, response, error)
+                name, text, lambda error: self._finish_write(client, response, error)
             )
             return None
         if value is None:
             self._written.delete(name, in_file=name in self.context.settings.keys)
         elif (error := self._written.put(name, value, client.credentials.uid)) is not CsError.OK:
             return error
-        if name.startswith(_GRANTS):
-            self._grant()
-        self._trackers.tell()
+        if name.startswith(_UIDGID_PREFIX):
+            self._update_access()
+        self._trackers.notify_changes()
         return CsError.OK
 
-    def _end_write(self, client: CmapClient, response: Response, error: CsError) -> None:
+    def _finish_write(self, client: CmapClient, response: Response, error: CsError) -> None:
         self.context.reply(client.client, encode_status(response, error))
 
-    def dumped(self, client: CmapClient, report: DumpReport) -> None:
+    def on_dumped(self, client: CmapClient, report: DumpReport) -> None:
         """Send the result of a blackbox dump to the client that requested it."""
         self.context.reply(client.client, encode_status(report.request, report.error))
 
-    def _grant(self) -> None:
+    def _update_access(self) -> None:
         """Recompute client access from the file and the `uidgid.uid.N` and `uidgid.gid.N` keys."""
         numbers: dict[str, set[int]] = {"uid": set(), "gid": set()}
         for name, value in self._written.values.items():
-            kind, _, number = name.removeprefix(_GRANTS).partition(".")
-            if name.startswith(_GRANTS) and kind in numbers and value[0] is U8 and value[1]:
+            kind, _, number = name.removeprefix(_UIDGID_PREFIX).partition(".")
+            if name.startswith(_UIDGID_PREFIX) and kind in numbers and value[0] is U8 and value[1]:
                 numbers[kind].update(map(int, filter(str.isdigit, [number])))
         access = self.context.settings.access
         self.context.access = AccessSettings(
@@ -267,7 +269,7 @@ class Cmap(ConfigVersion):
     def _on_track_delete(self, client: CmapClient, message: memoryview) -> bytes:
         handle = ipc.decode_track_delete(message)
         trackers = self._trackers_for(client)
-        if handle not in trackers.of(client):
+        if handle not in trackers.handles_of(client):
             return ipc.encode_track_delete_reply(0, CsError.BAD_HANDLE)
         tracker = trackers.remove(handle)
         assert tracker is not None
@@ -281,10 +283,10 @@ class Cmap(ConfigVersion):
         except ipc.NameTooLong:
             return ipc.encode_get_failure(CsError.NAME_TOO_LONG)
         name = key.decode("ascii", "replace")
-        found = self.read(client.map, name).get(name)
-        if found is None:
+        result = self.read(client.map, name).get(name)
+        if result is None:
             return ipc.encode_get_failure(CsError.NOT_EXIST)
-        kind, value = found[0], ipc.encode_value(*found)
+        kind, value = result[0], ipc.encode_value(*result)
         if buffer_bytes and buffer_bytes < len(value):
             return ipc.encode_get_failure(CsError.INVALID_PARAM)
         return ipc.encode_get_reply(kind, value, min(buffer_bytes, CMAP_VALUE_BYTES_MAX))
@@ -296,37 +298,37 @@ class Cmap(ConfigVersion):
             return ipc.encode_iter_init_reply(0, CsError.NAME_TOO_LONG)
         if len(client.iterations) >= ITERATIONS_PER_CLIENT_MAX:
             return ipc.encode_iter_init_reply(0, CsError.NO_RESOURCES)
-        found = self.read(client.map, prefix.decode("ascii", "replace"))
+        result = self.read(client.map, prefix.decode("ascii", "replace"))
         uid = client.credentials.uid
-        if self._listed[uid] + len(found) > CMAP_LISTED_KEYS_PER_USER_MAX:
+        if self._buffered_entries[uid] + len(result) > CMAP_LISTED_KEYS_PER_USER_MAX:
             return ipc.encode_iter_init_reply(0, CsError.NO_RESOURCES)
-        self._listed[uid] += len(found)
+        self._buffered_entries[uid] += len(result)
         handle = next(client.handles)
         client.iterations[handle] = [
             (name, kind, len(ipc.encode_value(kind, value)))
-            for name, (kind, value) in sorted(found.items(), reverse=True)
+            for name, (kind, value) in sorted(result.items(), reverse=True)
         ]
         return ipc.encode_iter_init_reply(handle)
 
     def _on_iter_next(self, client: CmapClient, message: memoryview) -> bytes:
-        listed = client.iterations.get(ipc.decode_iter_handle(message))
-        if listed is None:
+        entries = client.iterations.get(ipc.decode_iter_handle(message))
+        if entries is None:
             return ipc.encode_iter_next_reply(error=CsError.BAD_HANDLE)
-        if not listed:
+        if not entries:
             return ipc.encode_iter_next_reply(error=CsError.NO_SECTIONS)
-        name, kind, value_bytes = listed.pop()
-        self._listed[client.credentials.uid] -= 1
+        name, kind, value_bytes = entries.pop()
+        self._buffered_entries[client.credentials.uid] -= 1
         return ipc.encode_iter_next_reply(name.encode(), value_bytes, kind)
 
     def _on_iter_finalize(self, client: CmapClient, message: memoryview) -> bytes:
-        found = client.iterations.pop(ipc.decode_iter_handle(message), None)
-        self._listed[client.credentials.uid] -= len(found or ())
-        error = CsError.OK if found is not None else CsError.BAD_HANDLE
+        result = client.iterations.pop(ipc.decode_iter_handle(message), None)
+        self._buffered_entries[client.credentials.uid] -= len(result or ())
+        error = CsError.OK if result is not None else CsError.BAD_HANDLE
         return encode_status(Response.ITER_FINALIZE, error)
 
     def _on_set_current_map(self, client: CmapClient, message: memoryview) -> bytes:
         number = ipc.decode_set_current_map(message)
-        if client.iterations or self._trackers_for(client).of(client):
+        if client.iterations or self._trackers_for(client).handles_of(client):
             return encode_status(Response.SET_CURRENT_MAP, CsError.BUSY)
         if number not in (Map.ICMAP, Map.STATS):
             return encode_status(Response.SET_CURRENT_MAP, CsError.NOT_EXIST)

@@ -18,7 +18,7 @@ from unisono._engine.services.service import ServiceContext
 
 INTERVAL_NS: Final = 1_500 * MS
 """The interval at which tracked statistics are polled, as in Corosync."""
-CLEAR: Final = "stats.clear."
+CLEAR_PREFIX: Final = "stats.clear."
 _PARTS: Final = ("totem", "ipc", "knet", "schedmiss")
 _CONSENSUS_TIMEOUTS_MAX: Final = 3
 """More consecutive timeouts than this indicate a firewall or NIC failure (MAX_NO_CONT_GATHER)."""
@@ -39,7 +39,7 @@ class Statistics:
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
-        self._due = Nanos(0)
+        self._next_poll = Nanos(0)
         self.sources: dict[str, Source] = {}
         self.trackers = Trackers(lambda: self.read("stats."))
 
@@ -54,13 +54,13 @@ class Statistics:
 
     def write(self, name: str) -> CsError:
         """Clear the counters named by a `stats.clear.*` key. All other keys are read-only."""
-        if not name.startswith(CLEAR):
+        if not name.startswith(CLEAR_PREFIX):
             return CsError.ACCESS
-        part = name.removeprefix(CLEAR)
+        part = name.removeprefix(CLEAR_PREFIX)
         if part not in (*_PARTS, "all"):
             return CsError.NOT_SUPPORTED
-        for each, source in self.sources.items():
-            if part in (each, "all"):
+        for source_name, source in self.sources.items():
+            if part in (source_name, "all"):
                 source.clear()
         return CsError.OK
 
@@ -76,25 +76,25 @@ class Statistics:
         handle = self.trackers.add(tracker)
         if handle is not None and self not in self._context.timed:
             self._context.timed.append(self)
-            self._due = Nanos(self._context.now + INTERVAL_NS)
+            self._next_poll = Nanos(self._context.now + INTERVAL_NS)
         return handle
 
     def deadline(self) -> Nanos | None:
         """Return the time of the next poll."""
-        return self._due
+        return self._next_poll
 
     def expire(self, now: Nanos) -> None:
         """Notify trackers of changes, or stop polling if there are no trackers left."""
         if self.trackers:
-            self.trackers.tell()
-            self._due = Nanos(now + INTERVAL_NS)
+            self.trackers.notify_changes()
+            self._next_poll = Nanos(now + INTERVAL_NS)
         else:
             self._context.timed.remove(self)
 
 
 # -- ring statistics -------------------------------------------------------------------------------
 
-_COUNTS: Final = {
+_COUNTER_NAMES: Final = {
     "commit_entered": "commit_entered",
     "commit_token_lost": "commit_token_lost",
     "consensus_timeouts": "consensus_timeouts",
@@ -125,25 +125,25 @@ _COUNTS: Final = {
 class RingStatistics:
     """The source of the stats.srp keys, backed by `Totem.statistics`."""
 
-    def __init__(self, facts: Callable[[], Mapping[str, int]]) -> None:
-        self._facts = facts
-        self._cleared: Mapping[str, int] = dict.fromkeys(_COUNTS.values(), 0)
+    def __init__(self, read_counters: Callable[[], Mapping[str, int]]) -> None:
+        self._read_counters = read_counters
+        self._baseline: Mapping[str, int] = dict.fromkeys(_COUNTER_NAMES.values(), 0)
 
     def keys(self, prefix: str) -> Keys:
         """Yield all stats.srp entries if any of them can match `prefix`."""
         start = "stats.srp."
         if not (prefix.startswith(start) or start.startswith(prefix)):
             return
-        facts, cleared = self._facts(), self._cleared
-        for name, counter in _COUNTS.items():
-            yield start + name, U64, facts[counter] - cleared[counter]
-        timeouts = facts["consensus_timeouts_in_a_row"]
+        counters, baseline = self._read_counters(), self._baseline
+        for name, counter in _COUNTER_NAMES.items():
+            yield start + name, U64, counters[counter] - baseline[counter]
+        timeouts = counters["consensus_timeouts_in_a_row"]
         yield start + "continuous_gather", U32, timeouts
-        is_cut_off = timeouts > _CONSENSUS_TIMEOUTS_MAX
-        yield start + "firewall_enabled_or_nic_failure", U8, int(is_cut_off)
-        yield start + "mtt_rx_token", U32, facts["token_interval_ns"] // MS
-        yield start + "time_since_token_last_received", U64, facts["token_silence_ns"] // MS
+        is_isolated = timeouts > _CONSENSUS_TIMEOUTS_MAX
+        yield start + "firewall_enabled_or_nic_failure", U8, int(is_isolated)
+        yield start + "mtt_rx_token", U32, counters["token_interval_ns"] // MS
+        yield start + "time_since_token_last_received", U64, counters["token_silence_ns"] // MS
 
     def clear(self) -> None:
         """Reset the reported counters to zero. Gauges are not affected."""
-        self._cleared = self._facts()
+        self._baseline = self._read_counters()

@@ -16,9 +16,9 @@ from unisono._engine.limits import CMAP_TRACKERS_PER_CLIENT_MAX, CMAP_TRACKERS_P
 from unisono._engine.services.cmap.client import CmapClient
 from unisono._engine.services.cmap.written import Value
 
-Read = Callable[[], Mapping[str, Value]]
+MapReader = Callable[[], Mapping[str, Value]]
 """A function that returns the current contents of a map."""
-_NOTHING: Final = (0, b"")
+_ABSENT: Final = (0, b"")
 _ALL: Final = Track.ADD | Track.MODIFY | Track.DELETE
 
 
@@ -31,7 +31,7 @@ class Tracker(NamedTuple):
     token: int
     """An opaque value that is returned to the client in each event."""
 
-    def wants(self, name: str, event: Track) -> bool:
+    def matches(self, name: str, event: Track) -> bool:
         """Return True if this tracker subscribes to `event` on the key `name`."""
         if not self.flags & event:
             return False
@@ -41,13 +41,13 @@ class Tracker(NamedTuple):
 class Trackers:
     """The trackers registered on one map."""
 
-    __slots__ = ("_by_handle", "_handles", "_known", "_read")
+    __slots__ = ("_by_handle", "_handles", "_read", "_snapshot")
 
-    def __init__(self, read: Read) -> None:
+    def __init__(self, read: MapReader) -> None:
         self._read = read
         self._by_handle: dict[int, Tracker] = {}
         self._handles = count(1)
-        self._known: dict[str, tuple[int, bytes]] = {}
+        self._snapshot: dict[str, tuple[int, bytes]] = {}
         """The snapshot taken at the last notification. It is maintained only while there are
         trackers.
         """
@@ -55,15 +55,15 @@ class Trackers:
     def __bool__(self) -> bool:
         return bool(self._by_handle)
 
-    def of(self, client: CmapClient) -> list[int]:
+    def handles_of(self, client: CmapClient) -> list[int]:
         """Return the handles of a client's trackers."""
-        return [handle for handle, one in self._by_handle.items() if one.client is client]
+        return [handle for handle, tracker in self._by_handle.items() if tracker.client is client]
 
     def is_full(self, client: CmapClient) -> bool:
         """Return True if the client or its user has reached the tracker limit."""
         uid = client.credentials.uid
-        of_user = sum(one.client.credentials.uid == uid for one in self._by_handle.values())
-        of_client = len(self.of(client))
+        of_user = sum(tracker.client.credentials.uid == uid for tracker in self._by_handle.values())
+        of_client = len(self.handles_of(client))
         return of_client >= CMAP_TRACKERS_PER_CLIENT_MAX or of_user >= CMAP_TRACKERS_PER_USER_MAX
 
     def add(self, tracker: Tracker) -> int | None:
@@ -71,7 +71,7 @@ class Trackers:
         if tracker in self._by_handle.values():
             return None
         if not self._by_handle:
-            self._known = self._values()
+            self._snapshot = self._values()
         handle = next(self._handles)
         self._by_handle[handle] = tracker
         return handle
@@ -80,20 +80,20 @@ class Trackers:
         """Remove and return a tracker, or return None if the handle is unknown."""
         return self._by_handle.pop(handle, None)
 
-    def tell(self, kinds: Track = _ALL) -> None:
+    def notify_changes(self, kinds: Track = _ALL) -> None:
         """Send an event for each changed key, deferring changes that are not among `kinds`."""
         if not self._by_handle:
             return
-        before, now = self._known, self._values()
-        self._known = now
+        previous, current = self._snapshot, self._values()
+        self._snapshot = current
         ordered = [self._by_handle[handle] for handle in sorted(self._by_handle, key=self._rank)]
-        for change in _changes(before, now):
+        for change in _changes(previous, current):
             name = change.key.decode()
             if not change.event & kinds:
-                now[name] = before[name]
+                current[name] = previous[name]
                 continue
             for tracker in ordered:
-                if tracker.wants(name, change.event):
+                if tracker.matches(name, change.event):
                     event = encode_notify(tracker.token, change)
                     tracker.client.service.context.notify(tracker.client.client, event)
 
@@ -107,10 +107,10 @@ class Trackers:
 
 
 def _changes(
-    before: Mapping[str, tuple[int, bytes]], now: Mapping[str, tuple[int, bytes]]
+    previous: Mapping[str, tuple[int, bytes]], current: Mapping[str, tuple[int, bytes]]
 ) -> Iterable[Change]:
-    for name in sorted(before.keys() | now.keys()):
-        old, new = before.get(name, _NOTHING), now.get(name, _NOTHING)
+    for name in sorted(previous.keys() | current.keys()):
+        old, new = previous.get(name, _ABSENT), current.get(name, _ABSENT)
         if old != new:
             event = Track.MODIFY if old[0] and new[0] else Track.ADD if new[0] else Track.DELETE
             yield Change(name.encode(), event, new, old)

@@ -14,7 +14,7 @@ from unisono._engine.limits import CMAP_BYTES_PER_USER_MAX, CMAP_KEYS_PER_USER_M
 Value = tuple[ValueType, float | str | bytes]
 
 
-class Written:
+class WrittenKeys:
     """Client-written values, which override the configuration file until it is reloaded."""
 
     __slots__ = ("_bytes", "_keys", "_owners", "deleted", "values")
@@ -33,10 +33,13 @@ class Written:
         size = len(name) + len(encode_value(*value))
         if size - len(name) > CMAP_VALUE_BYTES_MAX:
             return CsError.INVALID_PARAM
-        owner, before = self._owners.get(name, (uid, 0))
-        own = before if owner == uid else 0
-        keys = self._keys[uid] + (not own)
-        if keys > CMAP_KEYS_PER_USER_MAX or self._bytes[uid] - own + size > CMAP_BYTES_PER_USER_MAX:
+        owner, old_size = self._owners.get(name, (uid, 0))
+        reclaimed = old_size if owner == uid else 0
+        keys = self._keys[uid] + (not reclaimed)
+        if (
+            keys > CMAP_KEYS_PER_USER_MAX
+            or self._bytes[uid] - reclaimed + size > CMAP_BYTES_PER_USER_MAX
+        ):
             return CsError.NO_SPACE
         self._free(name)
         self._owners[name] = uid, size
@@ -53,7 +56,7 @@ class Written:
         if in_file:
             self.deleted.add(name)
 
-    def forget(self, names: set[str]) -> None:
+    def discard_overrides(self, names: set[str]) -> None:
         """Drop the overrides for `names`, the keys in a reloaded file, and undo all deletions."""
         for name in names & self.values.keys():
             self._free(name)

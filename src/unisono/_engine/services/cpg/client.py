@@ -13,7 +13,7 @@ from unisono._engine.services.service import Service
 class CpgClient(LocalMember):
     """A libcpg connection."""
 
-    __slots__ = ("changes", "changes_at_first", "handles", "iterations")
+    __slots__ = ("changes", "changes_at_first_fragment", "handles", "iterations")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
@@ -22,7 +22,7 @@ class CpgClient(LocalMember):
         self.changes = 0
         """The number of group changes sent to the client. A fragmented message must not span one.
         """
-        self.changes_at_first = 0
+        self.changes_at_first_fragment = 0
 
     def attach(self, group: Group) -> None:
         """Start delivering the group's messages as DELIVER events."""
@@ -44,5 +44,5 @@ class CpgClient(LocalMember):
             context = self.context
             context.notify(self.client, encode_totem_confchg(context.ring, context.members))
 
-    def tell_changes(self, quorate: bool | None) -> None:
+    def flush_changes(self, quorate: bool | None) -> None:
         """Do nothing: libcpg views carry no quorum state, so they are never deferred."""

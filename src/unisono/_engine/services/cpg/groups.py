@@ -39,8 +39,8 @@ class Group:
 
     def has(self, node_id: NodeId, pid: Pid) -> bool:
         """Return True if the process is a member of this group."""
-        at = bisect_left(self.members, (node_id, pid))
-        return at < len(self.members) and self.members[at][:2] == (node_id, pid)
+        index = bisect_left(self.members, (node_id, pid))
+        return index < len(self.members) and self.members[index][:2] == (node_id, pid)
 
 
 class Groups:
@@ -56,7 +56,7 @@ class Groups:
         """The total number of members across all groups."""
 
     def find_field(self, field: bytes) -> Group | None:
-        """Look up a group by raw name field and cache it. Raise WireError if the field is invalid."""
+        """Find and cache a group by raw name field. Raise WireError if the field is invalid."""
         group = self.by_name.get(decode_name(field))
         if group is not None:
             if len(self.by_field) >= _FIELDS_MAX:
@@ -86,7 +86,7 @@ class Groups:
         return group
 
     def remove(self, name: bytes, node_id: NodeId, pid: Pid) -> Group | None:
-        """Remove a process and return its group, now possibly empty, or None if it was no member."""
+        """Remove a process and return its (possibly empty) group, or None if it was absent."""
         group = self.by_name.get(name)
         if group is None or not group.has(node_id, pid):
             return None

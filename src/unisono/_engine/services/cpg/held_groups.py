@@ -23,35 +23,35 @@ from unisono._engine.services.service import ServiceContext
 class HeldGroups:
     """The set of held groups, and the local clients that are paused because of them."""
 
-    __slots__ = ("_behind", "_by_node", "_clients", "_context", "_own", "names")
+    __slots__ = ("_by_node", "_context", "_lagging", "_local_names", "_paused", "names")
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
-        self._behind: Mapping[ClientId, bytes] = {}
+        self._lagging: Mapping[ClientId, bytes] = {}
         """The lagging local clients and their groups."""
-        self._own: frozenset[bytes] = frozenset()
+        self._local_names: frozenset[bytes] = frozenset()
         """The groups in which this node has lagging clients."""
         self._by_node: dict[NodeId, frozenset[bytes]] = {}
-        self._clients: dict[ClientId, bytes] = {}
+        self._paused: dict[ClientId, bytes] = {}
         """The paused local clients, and the group that each one sends to."""
         self.names: frozenset[bytes] = frozenset()
 
-    def report(self, behind: Mapping[ClientId, bytes]) -> None:
+    def report(self, lagging: Mapping[ClientId, bytes]) -> None:
         """Replace the set of lagging local clients, and announce any change in their groups."""
-        self._behind = behind
+        self._lagging = lagging
         self._release()
-        own = frozenset(islice(sorted({*behind.values()}), HELD_GROUPS_MAX))
-        if own != self._own:
-            self._own = own
-            if self._context.is_agreed:
-                self.tell()
+        names = frozenset(islice(sorted({*lagging.values()}), HELD_GROUPS_MAX))
+        if names != self._local_names:
+            self._local_names = names
+            if self._context.is_synced:
+                self.announce()
 
-    def tell(self) -> None:
+    def announce(self) -> None:
         """Multicast the groups that this node holds."""
-        held = extension.encode_held(sorted(self._own))
+        held = extension.encode_held(sorted(self._local_names))
         self._context.effects.append(Multicast(GROUP_EXTENSION, held))
 
-    def learn(self, node: NodeId, names: frozenset[bytes]) -> None:
+    def record(self, node: NodeId, names: frozenset[bytes]) -> None:
         """Record the groups that `node` holds."""
         self._by_node[node] = names
         self._release()
@@ -63,22 +63,22 @@ class HeldGroups:
 
     def resumed(self) -> None:
         """Announce this node's holds again after synchronisation."""
-        if self._own:
-            self.tell()
+        if self._local_names:
+            self.announce()
 
     def hold(self, client: ClientId, name: bytes) -> None:
         """Pause a client that has sent to a held group, unless it is lagging itself."""
-        if client not in self._clients and client not in self._behind:
-            self._clients[client] = name
+        if client not in self._paused and client not in self._lagging:
+            self._paused[client] = name
             self._context.effects.append(HoldClient(client))
 
     def forget(self, client: ClientId) -> None:
         """Remove a disconnected client."""
-        self._clients.pop(client, None)
+        self._paused.pop(client, None)
 
     def _release(self) -> None:
         self.names = frozenset().union(*self._by_node.values())
-        for client, name in list(self._clients.items()):
-            if name not in self.names or client in self._behind:
-                del self._clients[client]
+        for client, name in list(self._paused.items()):
+            if name not in self.names or client in self._lagging:
+                del self._paused[client]
                 self._context.effects.append(ReleaseClient(client))

@@ -15,14 +15,14 @@ from unisono._engine.limits import CPG_PROCESSES_MAX
 class Joinlists:
     """The join lists of the current phase, and the nodes that survived any aborted phases."""
 
-    __slots__ = ("_is_open", "_left", "_told", "old_members", "survivors")
+    __slots__ = ("_is_open", "_left", "_lists", "old_members", "survivors")
 
     def __init__(self) -> None:
         self.old_members: frozenset[NodeId] = frozenset()
         """The members at the last complete synchronisation."""
         self.survivors: frozenset[NodeId] = frozenset()
         """The `old_members` that have been in every configuration since then."""
-        self._told: dict[NodeId, set[Process]] = {}
+        self._lists: dict[NodeId, set[Process]] = {}
         self._left: set[tuple[NodeId, Process]] = set()
         """The leaves delivered in this phase. An older join list must not revive these processes.
         """
@@ -46,11 +46,11 @@ class Joinlists:
 
     def close(self) -> dict[NodeId, set[Process]]:
         """End the phase and return the collected processes, by node."""
-        told = self._told
-        self._told = {}
+        lists = self._lists
+        self._lists = {}
         self._left = set()
         self._is_open = False
-        return told
+        return lists
 
     def install(self, members: frozenset[NodeId]) -> None:
         """Record the membership of a completed synchronisation."""
@@ -59,21 +59,21 @@ class Joinlists:
 
     def listed(self, origin: NodeId, processes: list[Process]) -> bool:
         """Add a node's join list. Return False if it is stale or exceeds the process limit."""
-        count = sum(map(len, self._told.values())) + len(processes)
+        count = sum(map(len, self._lists.values())) + len(processes)
         if not self._is_open or count > CPG_PROCESSES_MAX:
             return False
-        alive = {one for one in processes if (origin, one) not in self._left}
-        self._told.setdefault(origin, set()).update(alive)
+        alive = {process for process in processes if (origin, process) not in self._left}
+        self._lists.setdefault(origin, set()).update(alive)
         return True
 
     def joined(self, origin: NodeId, process: Process) -> None:
         """Add a process to its node's list if the phase is open."""
         if self._is_open:
             self._left.discard((origin, process))
-            self._told.setdefault(origin, set()).add(process)
+            self._lists.setdefault(origin, set()).add(process)
 
     def left(self, origin: NodeId, process: Process) -> None:
         """Remove a process from its node's list if the phase is open."""
         if self._is_open:
             self._left.add((origin, process))
-            self._told.get(origin, set()).discard(process)
+            self._lists.get(origin, set()).discard(process)

@@ -47,8 +47,8 @@ class GroupChange:
         """Return the change as a libcpg CONFCHG event, with lists truncated to libcpg's limit."""
         if self._confchg is None:
             lists = (self._members, self._left, self._joined)
-            cut = [part[:CPG_MEMBERS_MAX] for part in lists]
-            self._confchg = encode_confchg(self._group.name, *cut)
+            truncated = [part[:CPG_MEMBERS_MAX] for part in lists]
+            self._confchg = encode_confchg(self._group.name, *truncated)
         return self._confchg
 
     def as_view(self, *, quorate: bool) -> bytes:
@@ -59,7 +59,7 @@ class GroupChange:
         """
         if self._view is None:
             parts = (self._members, self._joined, self._left)
-            lists = ([StreamMember(*one) for one in part] for part in parts)
+            lists = ([StreamMember(*member) for member in part] for part in parts)
             self._view = encode_view(*lists, quorate=quorate)
         return self._view
 
@@ -71,7 +71,7 @@ class LocalMember(Connection, ABC):
         "batches",
         "context",
         "headers",
-        "is_gone",
+        "is_closed",
         "leave_reason",
         "name",
         "pid",
@@ -95,7 +95,7 @@ class LocalMember(Connection, ABC):
         """
         self.leave_reason: int | None = None
         """The reason code of a leave that is deferred until `batches` is empty."""
-        self.is_gone = False
+        self.is_closed = False
 
     def describe(self) -> str:
         """Return the client's pid and group, for log messages."""
@@ -128,7 +128,7 @@ class LocalMember(Connection, ABC):
         """
 
     @abstractmethod
-    def tell_changes(self, quorate: bool | None) -> None:
+    def flush_changes(self, quorate: bool | None) -> None:
         """Send the notifications that were waiting for the quorum state.
 
         `quorate` is None if the ring broke before the quorum state was known.

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from unisono._base.status import GroupMember, Status
 
 _SAFE: Final = ipc.GUARANTEE_SAFE
-_Listed = tuple[bytes, NodeId, Pid]
+_IterationEntry = tuple[bytes, NodeId, Pid]
 
 
 class Cpg(Service):
@@ -59,16 +59,16 @@ class Cpg(Service):
         self.groups = Groups()
         self.members: dict[int, LocalMember] = {}
         """All libcpg and stream connections, by client id."""
-        self._keyed: dict[tuple[bytes, Pid], LocalMember] = {}
+        self._local_members: dict[tuple[bytes, Pid], LocalMember] = {}
         """Local members by (group, pid), from the join request until the leave is delivered."""
         self._joinlists = Joinlists()
-        self._leaves: list[bytes] = []
+        self._deferred_leaves: list[bytes] = []
         """Leaves deferred until synchronisation ends. Messages sent during synchronisation overtake
         those already queued, so a leave could otherwise overtake its own join.
         """
         self.held = HeldGroups(context)
         """The groups that are under back-pressure."""
-        self._listed: Counter[int] = Counter()
+        self._buffered_entries: Counter[int] = Counter()
         """The number of entries buffered in open iterations, by uid."""
         self.delivered = 0
         """The number of group messages received from the ring, with or without a local recipient.
@@ -103,12 +103,12 @@ class Cpg(Service):
         """Register a new connection."""
         self.members[connection.client] = connection
 
-    def gone(self, connection: LocalMember) -> None:
+    def disconnected(self, connection: LocalMember) -> None:
         """Remove the client from its group and release its iterations."""
         self.depart(connection)
         if isinstance(connection, CpgClient):
             listed = sum(map(len, connection.iterations.values()))
-            self._listed[connection.credentials.uid] -= listed
+            self._buffered_entries[connection.credentials.uid] -= listed
 
     def status(self) -> "Status":
         """Return the members of each group and the names of the held groups."""
@@ -125,12 +125,12 @@ class Cpg(Service):
 
     def join(self, member: LocalMember, name: bytes) -> CsError:
         """Start a join. If this returns OK, the client will receive a view that includes it."""
-        if member.is_gone:  # a request after FINALIZE
+        if member.is_closed:  # a request after FINALIZE
             return CsError.BAD_HANDLE
         key = (name, member.pid)
-        other = self._keyed.get(key)
+        other = self._local_members.get(key)
         if other is not None:
-            return CsError.TRY_AGAIN if other.is_gone else CsError.EXIST
+            return CsError.TRY_AGAIN if other.is_closed else CsError.EXIST
         if self.groups.has(name, self.context.node_id, member.pid):
             return CsError.TRY_AGAIN
         if member.state is MemberState.LEAVE_STARTED:
@@ -142,12 +142,12 @@ class Cpg(Service):
         member.state = MemberState.JOIN_STARTED
         member.name = name
         member.headers = wire.McastHeaders(name, member.pid, self.context.node_id)
-        self._keyed[key] = member
+        self._local_members[key] = member
         self.context.multicast(wire.encode_procjoin(name, member.pid, Reason.JOIN))
         return CsError.OK
 
     def leave(self, member: LocalMember) -> CsError:
-        """Start a leave. If this returns OK, the client will receive a view that shows it leaving."""
+        """Start a leave. If this returns OK, the client will receive a view without it."""
         if member.state is MemberState.JOIN_STARTED:
             return CsError.BUSY
         if member.state is not MemberState.JOINED:
@@ -157,9 +157,9 @@ class Cpg(Service):
 
     def depart(self, member: LocalMember) -> None:
         """Remove a client that has disconnected or finalised, leaving its group if necessary."""
-        if member.is_gone:
+        if member.is_closed:
             return
-        member.is_gone = True
+        member.is_closed = True
         self.members.pop(member.client, None)
         self.held.forget(member.client)
         group = self.groups.by_name.get(member.name)
@@ -179,10 +179,10 @@ class Cpg(Service):
             return
         member.leave_reason = None
         leave = wire.encode_procleave(member.name, member.pid, reason)
-        if self.context.is_agreed:
+        if self.context.is_synced:
             self.context.multicast(leave)
         else:
-            self._leaves.append(leave)
+            self._deferred_leaves.append(leave)
 
     # -- libcpg requests ---------------------------------------------------------------------------
 
@@ -218,8 +218,8 @@ class Cpg(Service):
         if headers is None:
             return encode_status(Response.PARTIAL_SEND, CsError.NOT_EXIST)
         if partial.fragment == ipc.Fragment.FIRST:
-            client.changes_at_first = client.changes
-        if client.changes != client.changes_at_first:
+            client.changes_at_first_fragment = client.changes
+        if client.changes != client.changes_at_first_fragment:
             return encode_status(Response.PARTIAL_SEND, CsError.INTERRUPT)
         payload = partial.payload
         head = headers.partial_header(partial.message_bytes, len(payload), partial.fragment)
@@ -270,20 +270,20 @@ class Cpg(Service):
         if len(client.iterations) >= ITERATIONS_PER_CLIENT_MAX:
             return ipc.encode_iteration_initialize_reply(0, CsError.NO_RESOURCES)
         listed, uid = self._list(kind, name)[::-1], client.credentials.uid
-        if self._listed[uid] + len(listed) > CPG_LISTED_PER_USER_MAX:
+        if self._buffered_entries[uid] + len(listed) > CPG_LISTED_PER_USER_MAX:
             return ipc.encode_iteration_initialize_reply(0, CsError.NO_RESOURCES)
-        self._listed[uid] += len(listed)
+        self._buffered_entries[uid] += len(listed)
         handle = next(client.handles)
         client.iterations[handle] = listed
         return ipc.encode_iteration_initialize_reply(handle)
 
-    def _list(self, kind: int, name: bytes) -> list[_Listed]:
+    def _list(self, kind: int, name: bytes) -> list[_IterationEntry]:
         if kind == ipc.IterationType.NAME_ONLY:
-            return [(one, NodeId(0), Pid(0)) for one in sorted(self.groups.by_name)]
+            return [(group_name, NodeId(0), Pid(0)) for group_name in sorted(self.groups.by_name)]
         return [
-            (one, member.node_id, member.pid)
-            for one, member in self.groups.processes()
-            if kind == ipc.IterationType.ALL or one == name
+            (group_name, member.node_id, member.pid)
+            for group_name, member in self.groups.processes()
+            if kind == ipc.IterationType.ALL or group_name == name
         ]
 
     def _on_iteration_next(self, client: CpgClient, message: memoryview) -> bytes:
@@ -292,12 +292,12 @@ class Cpg(Service):
             return ipc.encode_iteration_next_reply(error=CsError.LIBRARY)
         if not listed:
             return ipc.encode_iteration_next_reply(error=CsError.NO_SECTIONS)
-        self._listed[client.credentials.uid] -= 1
+        self._buffered_entries[client.credentials.uid] -= 1
         return ipc.encode_iteration_next_reply(*listed.pop())
 
     def _on_iteration_finalize(self, client: CpgClient, message: memoryview) -> bytes:
         found = client.iterations.pop(ipc.decode_iteration_handle(message), None)
-        self._listed[client.credentials.uid] -= len(found or ())
+        self._buffered_entries[client.credentials.uid] -= len(found or ())
         error = CsError.OK if found is not None else CsError.LIBRARY
         return encode_status(Response.ITERATION_FINALIZE, error)
 
@@ -305,7 +305,7 @@ class Cpg(Service):
 
     def local(self, name: bytes, pid: Pid) -> LocalMember | None:
         """Return the local client that is joining, in or leaving a group, or None."""
-        return self._keyed.get((name, pid))
+        return self._local_members.get((name, pid))
 
     def batch_ordered(self, member: LocalMember) -> None:
         """Send the client's deferred leave once its last batch has been ordered."""
@@ -319,7 +319,7 @@ class Cpg(Service):
         origin, change = event.origin, wire.decode_process(event.payload)
         name, pid = change.name, change.pid
         self._joinlists.joined(origin, wire.Process(name, pid))
-        own = self._own(origin, name, pid, MemberState.JOIN_STARTED)
+        own = self._pending_member(origin, name, pid, MemberState.JOIN_STARTED)
         if self.groups.add(name, origin, pid) is None:
             self.context.on_log(LogEvent.GROUP_JOIN_IGNORED, origin, pid)
             if own is None or not self.groups.has(name, origin, pid):
@@ -336,21 +336,23 @@ class Cpg(Service):
         """Remove a process that left or disconnected, and notify the local members."""
         origin, change = event.origin, wire.decode_process(event.payload)
         self._joinlists.left(origin, wire.Process(change.name, change.pid))
-        own = self._own(origin, change.name, change.pid, MemberState.LEAVE_STARTED)
+        own = self._pending_member(origin, change.name, change.pid, MemberState.LEAVE_STARTED)
         group = self.groups.remove(change.name, origin, change.pid)
         if group is not None:
             self._announce(group, left=[Member(origin, change.pid, change.reason)])
         if own is not None:
             if group is not None:
                 own.detach(group)
-            del self._keyed[change.name, change.pid]
+            del self._local_members[change.name, change.pid]
             own.reset()
 
-    def _own(self, origin: NodeId, name: bytes, pid: Pid, state: MemberState) -> LocalMember | None:
+    def _pending_member(
+        self, origin: NodeId, name: bytes, pid: Pid, state: MemberState
+    ) -> LocalMember | None:
         """Return the local client that this message is about, provided that it is in `state`."""
         if origin != self.context.node_id:
             return None
-        own = self._keyed.get((name, pid))
+        own = self._local_members.get((name, pid))
         return own if own is not None and own.state is state else None
 
     def _announce(
@@ -363,7 +365,7 @@ class Cpg(Service):
     # -- messages ----------------------------------------------------------------------------------
 
     def on_mcast(self, event: Delivered) -> None:
-        """Deliver a message to local members, unless the sender's node has no member in the group."""
+        """Deliver a message locally, provided that the sender's node has a member in the group."""
         origin = event.origin
         field, pid, payload = wire.decode_mcast(event.payload)
         group = self.groups.by_field.get(field) or self.groups.find_field(field)
@@ -381,18 +383,18 @@ class Cpg(Service):
     ) -> None:
         """Deliver a message to the group's libcpg clients, sharing the buffers among them."""
         effects = self.context.effects
-        pieces: list[Buffer] = [group.headers.header(origin, pid, len(payload)), payload]
+        buffers: list[Buffer] = [group.headers.header(origin, pid, len(payload)), payload]
         for client in group.libcpg:
-            effects.append(Notify(client, pieces))
+            effects.append(Notify(client, buffers))
 
     def _deliver_to_stream(
         self, group: Group, origin: NodeId, pid: Pid, payload: memoryview | bytearray
     ) -> None:
         batch = encode_batch([payload])
         flags = self.context.is_transitional
-        pieces: list[Buffer] = [batch_header(origin, pid, len(batch), flags), batch]
+        buffers: list[Buffer] = [batch_header(origin, pid, len(batch), flags), batch]
         for client in group.stream:
-            self.context.effects.append(Notify(client, pieces))
+            self.context.effects.append(Notify(client, buffers))
 
     def on_partial_mcast(self, event: Delivered) -> None:
         """Forward a fragment to libcpg clients, and reassemble the message for stream clients."""
@@ -407,12 +409,12 @@ class Cpg(Service):
         if group.stream and group.has(origin, partial.pid):
             part = partial.fragment, partial.message_bytes, partial.payload
             try:
-                whole = group.assembler.add((origin, partial.pid), *part)
+                payload = group.assembler.add((origin, partial.pid), *part)
             except WireError as error:
                 self.context.on_log(LogEvent.FRAGMENT_DROPPED, origin, partial.pid, str(error))
                 return
-            if whole is not None:
-                self._deliver_to_stream(group, origin, partial.pid, whole)
+            if payload is not None:
+                self._deliver_to_stream(group, origin, partial.pid, payload)
 
     def deliver_partial(self, group: Group, origin: NodeId, partial: wire.PartialMcast) -> None:
         """Deliver a fragment to the group's libcpg clients."""
@@ -431,11 +433,13 @@ class Cpg(Service):
 
     def _on_readers_behind(self, report: ReadersBehind) -> None:
         members = (self.members.get(client) for client in sorted(report.clients))
-        self.held.report({one.client: one.name for one in members if one is not None and one.name})
+        self.held.report(
+            {member.client: member.name for member in members if member is not None and member.name}
+        )
 
     def on_held(self, event: Delivered) -> None:
         """Record the groups in which the sending node has lagging clients."""
-        self.held.learn(event.origin, extension.decode_held(event.payload))
+        self.held.record(event.origin, extension.decode_held(event.payload))
 
     # -- synchronisation ---------------------------------------------------------------------------
 
@@ -446,19 +450,19 @@ class Cpg(Service):
             self.context.on_log(LogEvent.JOINLIST_STALE, event.origin)
 
     def on_downlist(self, event: Delivered) -> None:
-        """Validate and ignore a down list, since each node works out for itself which nodes left."""
+        """Validate and ignore a down list, since each node can tell which nodes have left."""
         wire.decode_downlist(event.payload)
 
     def quorum_known(self) -> None:
         """Send clients the quorum state and the views that were waiting for it."""
         for member in self.members.values():
-            member.tell_changes(self.context.is_quorate)
+            member.flush_changes(self.context.is_quorate)
 
     def resumed(self) -> None:
         """Send the deferred leaves and announce held groups."""
-        for leave in self._leaves:
+        for leave in self._deferred_leaves:
             self.context.multicast(leave)
-        self._leaves = []
+        self._deferred_leaves = []
         self.held.resumed()
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
@@ -484,7 +488,7 @@ class Cpg(Service):
         """Discard the collected join lists and flush deferred views."""
         self._joinlists.close()
         for member in self.members.values():
-            member.tell_changes(None)  # that ring's quorum state is unknown
+            member.flush_changes(None)  # that ring's quorum state is unknown
 
     def sync_activate(self) -> None:
         """Apply the join lists and notify local clients.
@@ -492,43 +496,45 @@ class Cpg(Service):
         Clients see failed nodes first, then new nodes, then dead processes, and finally the ring.
         """
         members = frozenset(self.context.members)
-        told = self._joinlists.close()
-        self._remove_downs(members)
-        self._add_ups(told, members)
-        self._remove_ghosts(told)
+        joinlists = self._joinlists.close()
+        self._remove_down_nodes(members)
+        self._add_listed_processes(joinlists, members)
+        self._remove_unlisted_processes(joinlists)
         self._joinlists.install(members)
         for member in self.members.values():
             member.ring_changed(joined=False)
 
-    def _remove_downs(self, members: frozenset[NodeId]) -> None:
+    def _remove_down_nodes(self, members: frozenset[NodeId]) -> None:
         own = self.context.node_id
-        stayed = (self._joinlists.survivors & members) | {own}
+        survivors = (self._joinlists.survivors & members) | {own}
         left: dict[Group, list[Member]] = {}
         for name, member in self.groups.processes():
-            if member.node_id not in stayed:
+            if member.node_id not in survivors:
                 group = self.groups.remove(name, member.node_id, member.pid)
                 assert group is not None
-                gone = Member(member.node_id, member.pid, Reason.NODEDOWN)
-                left.setdefault(group, []).append(gone)
-        for group, gone_members in left.items():
-            self._announce(group, left=gone_members)
+                departed = Member(member.node_id, member.pid, Reason.NODEDOWN)
+                left.setdefault(group, []).append(departed)
+        for group, departed_members in left.items():
+            self._announce(group, left=departed_members)
 
-    def _add_ups(self, told: dict[NodeId, set[wire.Process]], members: frozenset[NodeId]) -> None:
+    def _add_listed_processes(
+        self, joinlists: dict[NodeId, set[wire.Process]], members: frozenset[NodeId]
+    ) -> None:
         joined: dict[Group, list[Member]] = {}
-        for node_id in sorted(told.keys() & members - {self.context.node_id}):
-            for name, pid in sorted(told[node_id]):
+        for node_id in sorted(joinlists.keys() & members - {self.context.node_id}):
+            for name, pid in sorted(joinlists[node_id]):
                 group = self.groups.add(name, node_id, pid)
                 if group is not None:
                     joined.setdefault(group, []).append(Member(node_id, pid, Reason.NODEUP))
         for group in sorted(joined, key=lambda group: group.name):
             self._announce(group, joined=joined[group])
 
-    def _remove_ghosts(self, told: dict[NodeId, set[wire.Process]]) -> None:
+    def _remove_unlisted_processes(self, joinlists: dict[NodeId, set[wire.Process]]) -> None:
         for name, member in list(self.groups.processes()):
             node_id, pid, _ = member
             if node_id == self.context.node_id:
                 continue
-            if wire.Process(name, pid) not in told.get(node_id, ()):
+            if wire.Process(name, pid) not in joinlists.get(node_id, ()):
                 group = self.groups.remove(name, node_id, pid)
                 assert group is not None
                 self.context.on_log(LogEvent.GHOST_REMOVED, node_id, pid)

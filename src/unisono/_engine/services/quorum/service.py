@@ -18,7 +18,7 @@ from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.ipc.quorum import Request, Response
 from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
 
-_VERDICTS: Final = {
+_QUORUM_LOG_LINES: Final = {
     True: "This node is within the primary component and will provide service.",
     False: "This node is within the non-primary component and will NOT provide any services.",
 }
@@ -28,11 +28,11 @@ _VERDICTS: Final = {
 class QuorumClient(Connection):
     """A libquorum connection."""
 
-    __slots__ = ("model", "tracks")
+    __slots__ = ("is_tracking", "model")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
-        self.tracks = False
+        self.is_tracking = False
         self.model = 0
 
 
@@ -46,14 +46,14 @@ class Quorum(Service):
     def __init__(self, context: ServiceContext) -> None:
         super().__init__(context)
         self.clients: dict[ClientId, QuorumClient] = {}
-        self.provided = context.settings.quorum.votequorum
+        self.has_provider = context.settings.quorum.votequorum
         self.members: tuple[NodeId, ...] = ()
         """The members of the last synchronised configuration."""
-        self._judged: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
+        self._quorum_view: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The ring and members that the quorum state applies to. Clients see these until the next
         ring has a quorum state of its own.
         """
-        self._stayed: frozenset[NodeId] = frozenset()
+        self._survivors: frozenset[NodeId] = frozenset()
         """The `members` that have been in every configuration since the last synchronisation."""
         self.requests = {
             Request.GETQUORATE: Handler(self._on_getquorate),
@@ -67,43 +67,43 @@ class Quorum(Service):
     @property
     def type(self) -> int:
         """The quorum type reported to clients: TYPE_SET with a provider, otherwise TYPE_FREE."""
-        return ipc.TYPE_SET if self.provided else ipc.TYPE_FREE
+        return ipc.TYPE_SET if self.has_provider else ipc.TYPE_FREE
 
     def connected(self, connection: QuorumClient) -> None:
         """Register a new connection."""
         self.clients[connection.client] = connection
 
-    def gone(self, connection: QuorumClient) -> None:
+    def disconnected(self, connection: QuorumClient) -> None:
         """Unregister a closed connection."""
         del self.clients[connection.client]
 
     def set_quorate(self, quorate: bool) -> None:
         """Publish the provider's quorum state to all trackers, and log it if it has changed."""
-        self._judged = self.context.ring, self.members
-        self._take_verdict(quorate)
+        self._quorum_view = self.context.ring, self.members
+        self._publish(quorate)
 
-    def _take_verdict(self, quorate: bool) -> None:
+    def _publish(self, quorate: bool) -> None:
         context = self.context
         if quorate != context.is_quorate:
-            context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _VERDICTS[quorate])
+            context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _QUORUM_LOG_LINES[quorate])
         context.is_quorate = quorate
         for client in self.clients.values():
-            if client.tracks:
-                self._tell_quorum(client)
-        if context.is_agreed:  # otherwise they are notified when synchronisation ends
+            if client.is_tracking:
+                self._notify_quorum(client)
+        if context.is_synced:  # otherwise they are notified when synchronisation ends
             for service in context.services:
                 service.quorum_known()
 
     def _on_ring_lost(self, _report: RingLost) -> None:
-        """Give up quorum until the next synchronisation, as another partition may have it by now."""
-        if self.provided and self.context.is_quorate:
-            self._take_verdict(False)
+        """Give up quorum until the next synchronisation; another partition may have it by now."""
+        if self.has_provider and self.context.is_quorate:
+            self._publish(False)
 
     # -- synchronisation ---------------------------------------------------------------------------
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Treat absent nodes as having left, since they have restarted or missed events."""
-        self._stayed &= survivors
+        self._survivors &= survivors
 
     def sync_activate(self) -> None:
         """Notify trackers of the new membership, and declare quorum if there is no provider.
@@ -112,14 +112,14 @@ class Quorum(Service):
         joined.
         """
         members = self.context.members
-        joined = tuple(node for node in members if node not in self._stayed)
-        left = tuple(node for node in self.members if node not in self._stayed)
+        joined = tuple(node for node in members if node not in self._survivors)
+        left = tuple(node for node in self.members if node not in self._survivors)
         self.members = members
-        self._stayed = frozenset(members)
+        self._survivors = frozenset(members)
         for client in self.clients.values():
-            if client.tracks and client.model:
-                self._tell_nodes(client, joined, left)
-        if not self.provided:
+            if client.is_tracking and client.model:
+                self._notify_nodelist(client, joined, left)
+        if not self.has_provider:
             self.set_quorate(True)
 
     # -- requests ----------------------------------------------------------------------------------
@@ -142,28 +142,28 @@ class Quorum(Service):
         # The current state is sent before the reply, even if the request fails.
         if flags & (ipc.TRACK_CURRENT | ipc.TRACK_CHANGES):
             if client.model:
-                self._tell_nodes(client, (), ())
-            self._tell_quorum(client)
+                self._notify_nodelist(client, (), ())
+            self._notify_quorum(client)
         error = CsError.OK
         if flags & (ipc.TRACK_CHANGES | ipc.TRACK_CHANGES_ONLY):
-            error = CsError.EXIST if client.tracks else CsError.OK
-            client.tracks = True
+            error = CsError.EXIST if client.is_tracking else CsError.OK
+            client.is_tracking = True
         return encode_status(Response.TRACKSTART, error)
 
     def _on_trackstop(self, client: QuorumClient, _message: memoryview) -> bytes:
-        client.tracks = False
+        client.is_tracking = False
         return encode_status(Response.TRACKSTOP, CsError.OK)
 
-    def _tell_quorum(self, client: QuorumClient) -> None:
+    def _notify_quorum(self, client: QuorumClient) -> None:
         """Send the quorum state and its ring, in the format of the client's API model."""
-        ring, members = self._judged
+        ring, members = self._quorum_view
         if client.model:
             event = ipc.encode_v1_quorum(self.context.is_quorate, ring, members)
         else:
             event = ipc.encode_notification(self.context.is_quorate, ring.seq, members)
         self.context.notify(client.client, event)
 
-    def _tell_nodes(
+    def _notify_nodelist(
         self, client: QuorumClient, joined: tuple[NodeId, ...], left: tuple[NodeId, ...]
     ) -> None:
         """Send a node list event (API model 1 only)."""

@@ -15,15 +15,15 @@ from unisono._engine.services.service import Service
 class StreamClient(LocalMember):
     """A connection that speaks the stream protocol."""
 
-    __slots__ = ("_told_quorate", "_untold", "group")
+    __slots__ = ("_deferred", "_sent_quorate", "group")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
         self.group: Group | None = None
         """The group whose messages the client receives, or None."""
-        self._untold: list[GroupChange | bytes] = []
+        self._deferred: list[GroupChange | bytes] = []
         """The group changes and RING frames that are waiting for the quorum state."""
-        self._told_quorate: bool | None = None
+        self._sent_quorate: bool | None = None
         """The quorum state that was last sent to the client."""
 
     def attach(self, group: Group) -> None:
@@ -39,30 +39,30 @@ class StreamClient(LocalMember):
 
     def group_changed(self, change: GroupChange) -> None:
         """Send a VIEW frame as soon as the quorum state is known."""
-        self._tell(change)
+        self._enqueue(change)
 
     def ring_changed(self, *, joined: bool) -> None:
         """Send a RING frame if the client subscribed to them when it joined."""
         del joined
         if self.wants_rings:
-            self._tell(stream.encode_ring(self.context.ring, self.context.members))
+            self._enqueue(stream.encode_ring(self.context.ring, self.context.members))
 
-    def _tell(self, change: GroupChange | bytes) -> None:
-        self._untold.append(change)
+    def _enqueue(self, change: GroupChange | bytes) -> None:
+        self._deferred.append(change)
         # Transitional changes must stay in order with messages, which are never deferred.
-        if self.context.is_agreed or self.context.is_transitional:
-            self.tell_changes(self.context.is_quorate)
+        if self.context.is_synced or self.context.is_transitional:
+            self.flush_changes(self.context.is_quorate)
 
-    def tell_changes(self, quorate: bool | None) -> None:
-        """Send the deferred frames, adding an unchanged VIEW if only the quorum state has changed."""
-        changes, self._untold = self._untold, []
+    def flush_changes(self, quorate: bool | None) -> None:
+        """Send the deferred frames, adding a VIEW if only the quorum state has changed."""
+        changes, self._deferred = self._deferred, []
         group = self.group
-        is_news = quorate is not None and quorate is not self._told_quorate
-        if is_news and group is not None and self.state is MemberState.JOINED:
+        quorum_changed = quorate is not None and quorate is not self._sent_quorate
+        if quorum_changed and group is not None and self.state is MemberState.JOINED:
             if not any(isinstance(change, GroupChange) for change in changes):
                 changes.insert(0, GroupChange(group, (), ()))
         for change in changes:
             if isinstance(change, GroupChange):
-                self._told_quorate = bool(quorate)
-                change = change.as_view(quorate=self._told_quorate)
+                self._sent_quorate = bool(quorate)
+                change = change.as_view(quorate=self._sent_quorate)
             self.context.notify(self.client, change)

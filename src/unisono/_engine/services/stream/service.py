@@ -30,7 +30,7 @@ from unisono._engine.services.access import Role
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.cpg.groups import Group
-from unisono._engine.services.service import Connection, Handler, SendAlone, Service, ServiceContext
+from unisono._engine.services.service import Connection, FastSend, Handler, Service, ServiceContext
 from unisono._engine.services.stream.client import StreamClient
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class Stream(Service):
         """The number of batches received from the ring."""
         self.requests = {stream.Kind.HELLO: Handler(self._on_hello)}
         """The requests allowed before the handshake."""
-        self._greeted = self.requests | {
+        self._session_requests = self.requests | {
             stream.Kind.SEND: Handler(self._on_send, Role.WRITE),
             stream.Kind.JOIN: Handler(self._on_join, Role.WRITE),
             stream.Kind.LEAVE: Handler(self._on_leave, Role.WRITE),
@@ -82,15 +82,15 @@ class Stream(Service):
         """Register the connection with the CPG service."""
         self._cpg.connected(connection)
 
-    def gone(self, connection: StreamClient) -> None:
+    def disconnected(self, connection: StreamClient) -> None:
         """Remove the client from its group."""
-        self._cpg.gone(connection)
+        self._cpg.disconnected(connection)
 
-    def refuse(self, connection: Connection, ident: int) -> Buffer:
-        """Disconnect the client by raising WireError, as the protocol has no generic error reply."""
+    def reject(self, connection: Connection, handler_id: int) -> Buffer:
+        """Disconnect the client by raising WireError; the protocol has no generic error reply."""
         if stream.Kind.SEND not in connection.handlers:
-            raise WireError(f"the first frame must be HELLO, got frame kind {ident}")
-        raise WireError(f"unexpected frame kind {ident} from client")
+            raise WireError(f"the first frame must be HELLO, got frame kind {handler_id}")
+        raise WireError(f"unexpected frame kind {handler_id} from client")
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
         """Report the new membership to the keyring."""
@@ -108,7 +108,7 @@ class Stream(Service):
     # -- sending -----------------------------------------------------------------------------------
 
     def relay(
-        self, connection: StreamClient, message: memoryview, try_fast_send: SendAlone, now: Nanos
+        self, connection: StreamClient, message: memoryview, try_fast_send: FastSend, now: Nanos
     ) -> list[Any] | None:
         """Order and locally deliver a SEND in one step, if the client has no batch in flight."""
         batch = stream.split_send(message)
@@ -121,7 +121,7 @@ class Stream(Service):
             or connection.headers is None
             or connection.batches
             or not context.all_unisono
-            or not context.is_agreed
+            or not context.is_synced
             or context.node_id not in group.nodes
             or group.name in self._cpg.held.names
         ):
@@ -132,8 +132,8 @@ class Stream(Service):
             return None
         self.delivered += 1
         header = stream.batch_header(context.node_id, connection.pid, len(batch))
-        pieces: list[Buffer] = [header, batch]
-        effects[1:1] = [Notify(client, pieces) for client in group.stream]
+        buffers: list[Buffer] = [header, batch]
+        effects[1:1] = [Notify(client, buffers) for client in group.stream]
         return effects
 
     def _on_send(self, client: StreamClient, frame: memoryview) -> None:
@@ -165,9 +165,9 @@ class Stream(Service):
             if length <= CPG_ATOMIC_BYTES_MAX:
                 self.context.multicast(headers.header(length) + payload, guarantee)
                 continue
-            for fragment, piece in _fragments(payload):
-                head = headers.partial_header(length, len(piece), fragment)
-                self.context.multicast(head + piece, guarantee)
+            for fragment, chunk in _fragments(payload):
+                head = headers.partial_header(length, len(chunk), fragment)
+                self.context.multicast(head + chunk, guarantee)
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -178,19 +178,17 @@ class Stream(Service):
             self.context.effects.append(KeyringDelivered(event.origin, body))
 
     def on_batch(self, event: Delivered) -> None:
-        """Deliver a batch to local members, unless it was ordered on a mixed or unsynchronised
-        ring.
-        """
+        """Deliver a batch locally, provided that it was ordered on an all-Unisono ring."""
         message = ring.decode_batch(event.payload)
         is_valid = event.ring == self.context.all_unisono_ring
         if event.origin == self.context.node_id:
-            self._settle(message, is_valid)
+            self._retire(message, is_valid)
         if is_valid:
             self._deliver(event.origin, message)
         else:
             self.context.on_log(LogEvent.BATCH_STALE, event.origin, message.pid)
 
-    def _settle(self, message: ring.Batch, is_valid: bool) -> None:
+    def _retire(self, message: ring.Batch, is_valid: bool) -> None:
         """Retire one of this node's batches, resending it as CPG messages if it is not valid."""
         member = self._cpg.local(message.name, message.pid)
         if member is None or not member.batches:
@@ -218,9 +216,9 @@ class Stream(Service):
             effects = self.context.effects
             flags = self.context.is_transitional
             header = stream.batch_header(origin, message.pid, len(batch), flags)
-            pieces: list[Buffer] = [header, batch]
+            buffers: list[Buffer] = [header, batch]
             for client in group.stream:
-                effects.append(Notify(client, pieces))
+                effects.append(Notify(client, buffers))
         if group.libcpg:
             for payload in decode_batch(batch):
                 self._deliver_libcpg(group, origin, message.pid, payload)
@@ -230,8 +228,8 @@ class Stream(Service):
         if length <= CPG_ATOMIC_BYTES_MAX:
             self._cpg.deliver_libcpg(group, origin, pid, payload)
             return
-        for fragment, piece in _fragments(payload):
-            partial = PartialMcast(b"", length, pid, fragment, piece)
+        for fragment, chunk in _fragments(payload):
+            partial = PartialMcast(b"", length, pid, fragment, chunk)
             self._cpg.deliver_partial(group, origin, partial)
 
     # -- requests ----------------------------------------------------------------------------------
@@ -242,7 +240,7 @@ class Stream(Service):
             raise WireError(
                 f"unsupported stream protocol version {hello.version}: expected {stream.VERSION}"
             )
-        client.offer(self._greeted)
+        client.set_handlers(self._session_requests)
         return stream.encode_welcome(self.context.node_id, client.pid, self.context.ring)
 
     def _on_join(self, client: StreamClient, frame: memoryview) -> bytes:
@@ -258,19 +256,19 @@ class Stream(Service):
 
     def _on_keyring(self, client: StreamClient, frame: memoryview) -> bytes | None:
         """Check a keyring request's permissions and forward it to the keyring, which replies."""
-        asked = stream.decode_keyring(frame)
+        request = stream.decode_keyring(frame)
         if not self.context.has_keyring:
-            return stream.encode_answer(asked.request, b"", CsError.NOT_SUPPORTED)
-        if asked.verb != stream.Verb.SHOW and Role.ADMIN not in client.roles:
-            return stream.encode_answer(asked.request, _KEYS_REFUSED, CsError.ACCESS)
+            return stream.encode_answer(request.request, b"", CsError.NOT_SUPPORTED)
+        if request.verb != stream.Verb.SHOW and Role.ADMIN not in client.roles:
+            return stream.encode_answer(request.request, _KEYS_REFUSED, CsError.ACCESS)
         self.context.effects.append(
             KeyringAsked(
                 client.client,
-                asked.request,
-                asked.verb,
-                asked.is_forced,
-                asked.timeout_ms,
-                asked.argument,
+                request.request,
+                request.verb,
+                request.is_forced,
+                request.timeout_ms,
+                request.argument,
             )
         )
         return None
@@ -301,16 +299,16 @@ class Stream(Service):
     def _on_members(self, _client: StreamClient, query: stream.Query) -> bytes:
         group = self._cpg.groups.by_name.get(query.argument)
         members = group.members if group is not None else []
-        return stream.view_body([stream.Member(*one) for one in members])
+        return stream.view_body([stream.Member(*member) for member in members])
 
-    def dumped(self, connection: StreamClient, report: DumpReport) -> None:
+    def on_dumped(self, connection: StreamClient, report: DumpReport) -> None:
         """Send the response to a DUMP query."""
         answer = stream.encode_answer(report.request, report.text, report.error)
         self.context.reply(connection.client, answer)
 
     def _on_dump(self, client: StreamClient, query: stream.Query) -> None:
-        asked = DumpAsked(client.client, query.request)
-        self.context.effects.append(asked)
+        request = DumpAsked(client.client, query.request)
+        self.context.effects.append(request)
 
     def _on_reload(self, client: StreamClient, query: stream.Query) -> None:
         def answer(error: CsError, outcome: dict[str, Any]) -> None:
@@ -319,7 +317,7 @@ class Stream(Service):
                 body = dumps({**outcome, "nodes": {}}).encode()
             self.context.reply(client.client, stream.encode_answer(query.request, body, error))
 
-        self._reload.ask(answer)
+        self._reload.start(answer)
 
 
 def _encode(status: "Status") -> bytes:
@@ -329,6 +327,6 @@ def _encode(status: "Status") -> bytes:
 def _fragments(payload: memoryview) -> list[tuple[Fragment, memoryview]]:
     """Split a payload that exceeds CPG_ATOMIC_BYTES_MAX into fragments of at most that size."""
     step: Final = CPG_ATOMIC_BYTES_MAX
-    pieces = [payload[at : at + step] for at in range(0, len(payload), step)]
-    kinds = [Fragment.FIRST] + [Fragment.CONTINUED] * (len(pieces) - 2) + [Fragment.LAST]
-    return list(zip(kinds, pieces, strict=True))
+    buffers = [payload[index : index + step] for index in range(0, len(payload), step)]
+    kinds = [Fragment.FIRST] + [Fragment.CONTINUED] * (len(buffers) - 2) + [Fragment.LAST]
+    return list(zip(kinds, buffers, strict=True))

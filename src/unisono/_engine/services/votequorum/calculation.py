@@ -25,33 +25,33 @@ class Verdict(NamedTuple):
 
 
 @event
-class Count:
+class Tally:
     """The inputs to the quorum calculation for one partition."""
 
     total: int
     """The votes present in the partition."""
     expected: int
     """The votes of the whole cluster, never less than `total`."""
-    is_pair: bool = False
+    is_two_node: bool = False
     """Whether one of two nodes is enough (two_node)."""
-    waits: bool = False
+    must_wait: bool = False
     """Whether all votes must be present because no member was quorate before (wait_for_all)."""
     has_tie_breaker: bool = False
     """Whether exactly half of the votes is enough (auto_tie_breaker)."""
     has_master: bool = False
     """Whether a member with the quorum device's vote makes the partition quorate (master_wins)."""
 
-    def judge(self) -> Verdict:
+    def evaluate(self) -> Verdict:
         """Decide whether the partition is quorate."""
         total, expected = self.total, self.expected
-        quorum = 1 if self.is_pair else majority(expected)
+        quorum = 1 if self.is_two_node else majority(expected)
         votes = f"{total} of {expected} votes present"
-        if self.waits and total < expected:
-            reason = f"waits until all nodes were seen once (wait_for_all); {votes}"
+        if self.must_wait and total < expected:
+            reason = f"waiting for all nodes to join (wait_for_all); {votes}"
             return Verdict(False, quorum, reason)
         if total >= quorum:
-            one_of_two = "; one of two nodes is enough (two_node)" if self.is_pair else ""
-            return Verdict(True, quorum, votes + one_of_two)
+            two_node_note = "; one of two nodes is enough (two_node)" if self.is_two_node else ""
+            return Verdict(True, quorum, votes + two_node_note)
         if self.has_tie_breaker and total == expected // 2 > 0:
             return Verdict(True, quorum, f"{votes}, and the tie breaker (auto_tie_breaker)")
         if self.has_master:
@@ -60,31 +60,33 @@ class Count:
 
 
 def wins_tie(
-    before: Mapping[NodeId, int],
-    left: Collection[NodeId],
+    previous: Mapping[NodeId, int],
+    survivors: Collection[NodeId],
     expected: int,
-    breaker: str | tuple[NodeId, ...],
+    tie_breaker: str | tuple[NodeId, ...],
 ) -> bool:
     """Return True if `survivors` have half of the votes and the tie-breaker node.
 
     `previous` maps the members of the last quorate partition to their votes. The other side must
     not have a majority, which is possible if the number of votes is odd.
     """
-    present = sum(before[node] for node in left)
-    others = sum(before.values()) - present
+    present = sum(previous[node] for node in survivors)
+    others = sum(previous.values()) - present
     return (
         present == expected // 2 > 0
         and others < majority(expected)
-        and (_has_breaker(before, left, breaker))
+        and (_includes_tie_breaker(previous, survivors, tie_breaker))
     )
 
 
-def _has_breaker(
-    before: Collection[NodeId], left: Collection[NodeId], breaker: str | tuple[NodeId, ...]
+def _includes_tie_breaker(
+    previous: Collection[NodeId],
+    survivors: Collection[NodeId],
+    tie_breaker: str | tuple[NodeId, ...],
 ) -> bool:
-    if breaker == "lowest":
-        return min(before) in left
-    if breaker == "highest":
-        return max(before) in left
+    if tie_breaker == "lowest":
+        return min(previous) in survivors
+    if tie_breaker == "highest":
+        return max(previous) in survivors
     # The first listed node that was a member decides; any other node is on neither side.
-    return next((node in left for node in breaker if node in before), False)
+    return next((node in survivors for node in tie_breaker if node in previous), False)

@@ -28,7 +28,7 @@ def status(error: CsError) -> bytes:
     return encode_status(Response.STATUS, error)
 
 
-class Orders:
+class Commands:
     """The handlers of SETEXPECTED, SETVOTES and the quorum device requests.
 
     `on_registered` is called when the local device has registered, and `on_device_changed` whenever
@@ -73,8 +73,8 @@ class Orders:
     ) -> None:
         """Multicast a change, and reply to `client` when it has been applied."""
         self._changes.append(client)
-        order = wire.encode_reconfigure(Reconfigure(node, value, parameter))
-        self._context.multicast(order)
+        payload = wire.encode_reconfigure(Reconfigure(node, value, parameter))
+        self._context.multicast(payload)
 
     def changed(self) -> None:
         """Reply to the client whose change has just been applied."""
@@ -85,7 +85,7 @@ class Orders:
     def set_expected(self, client: VotequorumClient, message: memoryview) -> bytes | None:
         """Handle SETEXPECTED, rejecting values that are below the votes present or lose quorum."""
         votes, state = ipc.decode_setexpected(message), self._state
-        quorum = 1 if state.is_pair else majority(votes)
+        quorum = 1 if state.is_two_node else majority(votes)
         if votes < state.total_votes or (state.verdict.quorate and quorum > state.total_votes):
             return status(CsError.INVALID_PARAM)
         self.change(Parameter.EXPECTED_VOTES, votes, state.node_id, client.client)
@@ -103,7 +103,7 @@ class Orders:
             total += votes - self._device.votes if self._device.votes_cast else 0
         elif node in state.members:
             total += votes - voter.votes
-        quorum = 1 if state.is_pair else majority(max(state.expected_votes, total))
+        quorum = 1 if state.is_two_node else majority(max(state.expected_votes, total))
         if not quorum <= total <= U32_MAX:
             return status(CsError.INVALID_PARAM)
         self.change(Parameter.NODE_VOTES, votes, node, client.client)
@@ -125,7 +125,7 @@ class Orders:
         return None
 
     def registered(self, name: bytes) -> None:
-        """Complete this node's registration, unless the cluster already uses another device name."""
+        """Complete this node's registration, unless the cluster uses another device name."""
         if self._registering is None or self._registering[1] != name:
             return
         client, _ = self._registering
@@ -133,12 +133,12 @@ class Orders:
         if self._device.name in (b"", name):
             self._device.register(name)
             self._on_registered()
-            answer = CsError.OK
+            result = CsError.OK
         else:
-            answer = CsError.EXIST
-        self._context.reply(client.client, status(answer))
+            result = CsError.EXIST
+        self._context.reply(client.client, status(result))
 
-    def gone(self, client: VotequorumClient) -> None:
+    def disconnected(self, client: VotequorumClient) -> None:
         """Cancel a disconnected client's pending registration."""
         if self._registering is not None and self._registering[0] is client:
             self._registering = None
@@ -146,9 +146,9 @@ class Orders:
     def unregister(self, _client: VotequorumClient, message: memoryview) -> bytes:
         """Handle QDEVICE_UNREGISTER."""
         name = ipc.decode_device_name(message)
-        refusal = self._refusal(name)
-        if refusal is not None:
-            return refusal
+        error_reply = self._check_device(name)
+        if error_reply is not None:
+            return error_reply
         self._device.unregister()
         self._on_device_changed()
         self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(0, name)))
@@ -157,12 +157,12 @@ class Orders:
     def rename(self, client: VotequorumClient, message: memoryview) -> bytes | None:
         """Handle QDEVICE_UPDATE. The reply is deferred until the new name is delivered."""
         old, new = ipc.decode_update(message)
-        refusal = self._refusal(old)
-        if refusal is not None:
-            return refusal
+        error_reply = self._check_device(old)
+        if error_reply is not None:
+            return error_reply
         self._renames.append(client.client)
-        order = wire.encode_qdevice_reconfigure(wire.QdeviceReconfigure(old, new))
-        self._context.multicast(order)
+        payload = wire.encode_qdevice_reconfigure(wire.QdeviceReconfigure(old, new))
+        self._context.multicast(payload)
         return None
 
     def renamed(self) -> None:
@@ -177,9 +177,9 @@ class Orders:
             return status(CsError.ACCESS)
         if self._device.flags & REGISTERED and poll.ring != context.ring:
             return status(CsError.MESSAGE_ERROR)
-        refusal = self._refusal(poll.name)
-        if refusal is not None:
-            return refusal
+        error_reply = self._check_device(poll.name)
+        if error_reply is not None:
+            return error_reply
         self._device.poll(context.now, casts_vote=poll.casts_vote)
         self._on_device_changed()
         return status(CsError.OK)
@@ -189,15 +189,15 @@ class Orders:
         name, allow = ipc.decode_master_wins(message)
         if not self._device.is_allowed:
             return status(CsError.ACCESS)
-        refusal = self._refusal(name)
-        if refusal is not None:
-            return refusal
+        error_reply = self._check_device(name)
+        if error_reply is not None:
+            return error_reply
         flags = self._device.flags & ~MASTER_WINS
         self._device.flags = flags | (MASTER_WINS if allow else 0)
         self._on_device_changed()
         return status(CsError.OK)
 
-    def _refusal(self, name: bytes) -> bytes | None:
+    def _check_device(self, name: bytes) -> bytes | None:
         if not self._device.flags & REGISTERED:
             return status(CsError.NOT_EXIST)
         return status(CsError.INVALID_PARAM) if name != self._device.name else None

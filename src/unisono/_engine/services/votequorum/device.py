@@ -20,7 +20,7 @@ MASTER_WINS: Final = int(NodeFlag.QDEVICE_MASTER_WINS)
 class QuorumDevice:
     """The local quorum device. Its `flags` are included in this node's nodeinfo messages."""
 
-    __slots__ = ("_settings", "due", "flags", "is_awaited", "name", "votes")
+    __slots__ = ("_settings", "due", "flags", "is_poll_awaited", "name", "votes")
 
     def __init__(self, settings: QuorumSettings) -> None:
         self._settings = settings
@@ -30,7 +30,7 @@ class QuorumDevice:
         self.flags = 0
         self.due: Nanos | None = None
         """The deadline for the next poll, or None."""
-        self.is_awaited = False
+        self.is_poll_awaited = False
         """Whether synchronisation is waiting for the device to poll."""
 
     @property
@@ -50,7 +50,7 @@ class QuorumDevice:
         return self.votes if self.flags & CASTS_VOTE else 0
 
     @property
-    def standing(self) -> str:
+    def status_label(self) -> str:
         """The state shown in `unisono status`: absent, silent, votes or abstains."""
         if not self.flags & REGISTERED:
             return "absent"
@@ -75,22 +75,22 @@ class QuorumDevice:
         """Mark the device as unregistered and withdraw its vote."""
         self.flags = 0
         self.due = None
-        self.is_awaited = False
+        self.is_poll_awaited = False
 
     def poll(self, now: Nanos, *, casts_vote: bool) -> None:
         """Record a poll for the current ring and restart the timeout."""
         self.flags = self.flags & ~CASTS_VOTE | ALIVE | (CASTS_VOTE if casts_vote else 0)
         self.due = Nanos(now + self._settings.device_timeout_ns)
-        self.is_awaited = False
+        self.is_poll_awaited = False
 
     def ring_changed(self, now: Nanos) -> None:
         """Wait for a live device to poll again, since its vote applied to the previous ring."""
         if self.flags & ALIVE:
             self.due = Nanos(now + self._settings.device_sync_timeout_ns)
-            self.is_awaited = True
+            self.is_poll_awaited = True
 
     def expire(self) -> None:
         """Withdraw the vote of a device that has not polled in time."""
         self.flags &= ~(ALIVE | CASTS_VOTE)
         self.due = None
-        self.is_awaited = False
+        self.is_poll_awaited = False

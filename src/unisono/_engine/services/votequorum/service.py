@@ -25,7 +25,7 @@ from unisono._base.wire.service.votequorum import NodeInfo, Parameter
 from unisono._engine.services.access import Role
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
-from unisono._engine.services.votequorum.commands import Orders
+from unisono._engine.services.votequorum.commands import Commands
 from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import Trackers, VotequorumClient
@@ -47,7 +47,7 @@ class Votequorum(Service):
     def __init__(self, context: ServiceContext) -> None:
         super().__init__(context)
         self.state = QuorumState(context.node_id, context.settings, context.highest_expected)
-        self.orders = Orders(
+        self.commands = Commands(
             context,
             self.state,
             on_registered=self._device_registered,
@@ -58,10 +58,10 @@ class Votequorum(Service):
         self._has_announced = False
         self._is_announcing = False
         """Whether a nodeinfo sent outside synchronisation is in flight."""
-        self._told_quorate = False
-        self._told_shortage = ""
-        self._told_expected = self.state.expected_votes
-        self._stored = context.highest_expected
+        self._published_quorate = False
+        self._logged_shortage = ""
+        self._published_expected = self.state.expected_votes
+        self._stored_expected = context.highest_expected
         if self.has_phase:
             self.messages = {
                 wire.NODEINFO: self.on_nodeinfo,
@@ -74,18 +74,18 @@ class Votequorum(Service):
 
     def _requests(self) -> dict[int, Handler]:
         """Build the request table. Anything that affects quorum requires the ADMIN role."""
-        orders, trackers = self.orders, self.trackers
+        commands, trackers = self.commands, self.trackers
         return {
             Request.GETINFO: Handler(self._on_getinfo),
             Request.TRACKSTART: Handler(trackers.start),
             Request.TRACKSTOP: Handler(trackers.stop),
-            Request.SETEXPECTED: Handler(orders.set_expected, Role.ADMIN),
-            Request.SETVOTES: Handler(orders.set_votes, Role.ADMIN),
-            Request.QDEVICE_REGISTER: Handler(orders.register, Role.ADMIN),
-            Request.QDEVICE_UNREGISTER: Handler(orders.unregister, Role.ADMIN),
-            Request.QDEVICE_UPDATE: Handler(orders.rename, Role.ADMIN),
-            Request.QDEVICE_POLL: Handler(orders.poll, Role.ADMIN),
-            Request.QDEVICE_MASTER_WINS: Handler(orders.master_wins, Role.ADMIN),
+            Request.SETEXPECTED: Handler(commands.set_expected, Role.ADMIN),
+            Request.SETVOTES: Handler(commands.set_votes, Role.ADMIN),
+            Request.QDEVICE_REGISTER: Handler(commands.register, Role.ADMIN),
+            Request.QDEVICE_UNREGISTER: Handler(commands.unregister, Role.ADMIN),
+            Request.QDEVICE_UPDATE: Handler(commands.rename, Role.ADMIN),
+            Request.QDEVICE_POLL: Handler(commands.poll, Role.ADMIN),
+            Request.QDEVICE_MASTER_WINS: Handler(commands.master_wins, Role.ADMIN),
         }
 
     # -- local clients -----------------------------------------------------------------------------
@@ -94,16 +94,16 @@ class Votequorum(Service):
         """Register a new connection."""
         self.trackers.clients[connection.client] = connection
 
-    def gone(self, connection: VotequorumClient) -> None:
+    def disconnected(self, connection: VotequorumClient) -> None:
         """Clean up after a client. If it was the quorum device, its vote is left to time out."""
         del self.trackers.clients[connection.client]
-        self.orders.gone(connection)
+        self.commands.disconnected(connection)
 
-    def refuse(self, connection: Connection, ident: int) -> Buffer:
+    def reject(self, connection: Connection, handler_id: int) -> Buffer:
         """Reject a request, with NOT_SUPPORTED if votequorum is not configured."""
         if not self.has_phase:
             return encode_status(Response.STATUS, CsError.NOT_SUPPORTED)
-        return super().refuse(connection, ident)
+        return super().reject(connection, handler_id)
 
     def _on_getinfo(self, _client: VotequorumClient, message: memoryview) -> bytes:
         state, device = self.state, self.state.device
@@ -132,7 +132,7 @@ class Votequorum(Service):
             InfoFlag.TWO_NODE * options.two_node
             | InfoFlag.QUORATE * self.context.is_quorate
             | InfoFlag.WAIT_FOR_ALL * options.wait_for_all
-            | InfoFlag.LAST_MAN_STANDING * self.state.shrinks
+            | InfoFlag.LAST_MAN_STANDING * self.state.uses_last_man_standing
             | InfoFlag.AUTO_TIE_BREAKER * options.auto_tie_breaker
             | InfoFlag.ALLOW_DOWNSCALE * options.allow_downscale
         )
@@ -163,7 +163,7 @@ class Votequorum(Service):
             "quorum_shortage": "" if state.verdict.quorate and not is_lost else reason,
         }
         if state.options.device_model:
-            status["quorum_device"] = state.device.standing
+            status["quorum_device"] = state.device.status_label
         return status
 
     def _reason(self) -> str:
@@ -197,25 +197,25 @@ class Votequorum(Service):
 
     def cancel_wait_for_all(self) -> None:
         """Make all members stop waiting for absent nodes (quorum.cancel_wait_for_all)."""
-        self.orders.change(Parameter.CANCEL_WAIT_FOR_ALL, 0, self.state.node_id)
+        self.commands.change(Parameter.CANCEL_WAIT_FOR_ALL, 0, self.state.node_id)
 
     def reconfigure(self) -> None:
         """Apply new settings, announce this node's votes and publish the result."""
         if self.has_phase:
             self.state.reconfigure(self.context.settings)
             self.announce()
-            self._tell_changes()
+            self._publish_changes()
 
     def _on_leave(self, leave: Leave) -> None:
         """Leave the ring, first announcing it if allow_downscale lets peers expect fewer votes."""
         context = self.context
-        if self.state.options.allow_downscale and context.is_agreed and not self.state.is_leaving:
+        if self.state.options.allow_downscale and context.is_synced and not self.state.is_leaving:
             self.state.is_leaving = True
-            self._tell_votes()
+            self._multicast_votes()
         else:
             context.effects.append(leave)
 
-    def _leave(self) -> None:
+    def _finish_leave(self) -> None:
         """Complete a leave that was waiting for its announcement, if there is one."""
         if self.state.is_leaving:
             self.state.is_leaving = False
@@ -224,19 +224,19 @@ class Votequorum(Service):
     # -- the quorum device -------------------------------------------------------------------------
 
     def _device_registered(self) -> None:
-        self.tell_device()
+        self.announce_device()
         self.announce()
 
     def device_changed(self) -> None:
         """Announce changed device flags, and end the phase if it was waiting for the device."""
-        told = self.state.voters[self.state.node_id].flags
-        if (told ^ self.state.device.flags) & _DEVICE_FLAGS:
+        announced = self.state.voters[self.state.node_id].flags
+        if (announced ^ self.state.device.flags) & _DEVICE_FLAGS:
             self.announce()
-        if self.holds_phase and not self.state.device.is_awaited:
+        if self.holds_phase and not self.state.device.is_poll_awaited:
             self.holds_phase = False
             self.context.end_phase()
 
-    def tell_device(self) -> None:
+    def announce_device(self) -> None:
         """Multicast the quorum device's votes."""
         info = NodeInfo(wire.QDEVICE_NODE, self.state.device.votes, 0, 0)
         self.context.multicast(wire.encode_nodeinfo(info))
@@ -244,7 +244,7 @@ class Votequorum(Service):
     def deadline(self) -> Nanos | None:
         """Return the earlier of the device timeout and the end of the last_man_standing window."""
         due = (self.state.device.due, self.state.deadline())
-        return min((one for one in due if one is not None), default=None)
+        return min((time for time in due if time is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
         """Handle the device timeout and the end of the last_man_standing window, if due."""
@@ -257,7 +257,7 @@ class Votequorum(Service):
         due = state.deadline()
         if due is not None and due <= now:
             state.expire()
-            self._tell_changes()
+            self._publish_changes()
 
     # -- messages ----------------------------------------------------------------------------------
 
@@ -268,9 +268,9 @@ class Votequorum(Service):
         """
         if not self._is_announcing:
             self._is_announcing = True
-            self._tell_votes()
+            self._multicast_votes()
 
-    def _tell_votes(self) -> None:
+    def _multicast_votes(self) -> None:
         self.context.multicast(wire.encode_nodeinfo(self.state.own_info()))
 
     def on_nodeinfo(self, event: Delivered) -> None:
@@ -281,17 +281,17 @@ class Votequorum(Service):
             if state.options.device_model:
                 state.device.votes = max(state.device.votes, info.votes)
             return
-        if info.node_id != origin or not state.hear(origin, info):
+        if info.node_id != origin or not state.record_votes(origin, info):
             self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, origin, info.node_id)
             return
         if origin == state.node_id:
             if info.flags & wire.NodeFlag.LEAVING:
-                self._leave()
+                self._finish_leave()
             self._is_announcing = False
             own = state.own_info()
             if (info.votes, info.flags & _DEVICE_FLAGS) != (own.votes, own.flags & _DEVICE_FLAGS):
                 self.announce()
-        self._tell_changes()
+        self._publish_changes()
 
     def on_reconfigure(self, event: Delivered) -> None:
         """Apply a vote change that an administrator made on any node."""
@@ -308,16 +308,16 @@ class Votequorum(Service):
                 is_known = False
         if not is_known:
             self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin, change.parameter)
-        self._tell_changes()
+        self._publish_changes()
         if event.origin == state.node_id:
-            self.orders.changed()
+            self.commands.changed()
 
     def on_qdevice_reg(self, event: Delivered) -> None:
         """Update the cluster-wide device name when a device registers or unregisters."""
         change, device = wire.decode_qdevice_reg(event.payload), self.state.device
         if change.operation:
             if event.origin == self.state.node_id:
-                self.orders.registered(change.name)
+                self.commands.registered(change.name)
             device.name = device.name or change.name
         elif not any(voter.flags & REGISTERED for voter in self.state.voters.values()):
             device.name = b""
@@ -328,7 +328,7 @@ class Votequorum(Service):
         if change.old_name == device.name:
             device.name = change.new_name
         if event.origin == self.state.node_id:
-            self.orders.renamed()
+            self.commands.renamed()
 
     # -- synchronisation ---------------------------------------------------------------------------
 
@@ -339,28 +339,30 @@ class Votequorum(Service):
         if not self._has_announced:
             # Corosync aborts if it hears of our quorum device before our own votes.
             self._has_announced = True
-            self._tell_votes()
-        self._leave()  # peers that missed the announcement will keep expecting this node
+            self._multicast_votes()
+        self._finish_leave()  # peers that missed the announcement will keep expecting this node
         self.holds_phase = False
         self.state.install(survivors, frozenset(self.context.members))
         self.state.device.ring_changed(self.context.now)
 
     def sync_process(self) -> None:
         """Announce the node's and the device's votes, and hold the phase until the device polls."""
-        self._tell_votes()
-        self.tell_device()
+        self._multicast_votes()
+        self.announce_device()
         device = self.state.device
         if device.name:
             self.context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(1, device.name)))
-        self.trackers.tell_nodes()
-        self.holds_phase = device.is_awaited
+        self.trackers.notify_nodelist()
+        self.holds_phase = device.is_poll_awaited
 
     def sync_activate(self) -> None:
         """Calculate and publish the quorum state of the new configuration."""
         self.holds_phase = False
-        self.state.judge(self.context.now)
-        self._told_quorate = not self.state.verdict.quorate  # force a notification on every ring
-        self._tell_changes()
+        self.state.evaluate(self.context.now)
+        self._published_quorate = (
+            not self.state.verdict.quorate
+        )  # force a notification on every ring
+        self._publish_changes()
 
     def sync_abort(self) -> None:
         """Stop holding the phase open."""
@@ -369,35 +371,35 @@ class Votequorum(Service):
     def quorum_known(self) -> None:
         """Send the quorum state to trackers."""
         if self.has_phase:
-            self.trackers.tell_quorum()
+            self.trackers.notify_quorum()
 
     # -- publishing changes ------------------------------------------------------------------------
 
-    def _tell_changes(self) -> None:
+    def _publish_changes(self) -> None:
         """Publish changed votes and quorum state to the daemon, trackers and other services."""
         state, context = self.state, self.context
-        if state.is_changing:
+        if state.is_collecting:
             return
-        if state.highest_expected > self._stored:
-            self._stored = state.highest_expected
-            context.effects.append(StoreExpectedVotes(self._stored))
-        if state.expected_votes != self._told_expected:
-            self._told_expected = state.expected_votes
-            self.trackers.tell_expected(state.expected_votes)
-        if state.verdict.quorate != self._told_quorate:
-            self._told_quorate = state.verdict.quorate
+        if state.highest_expected > self._stored_expected:
+            self._stored_expected = state.highest_expected
+            context.effects.append(StoreExpectedVotes(self._stored_expected))
+        if state.expected_votes != self._published_expected:
+            self._published_expected = state.expected_votes
+            self.trackers.notify_expected(state.expected_votes)
+        if state.verdict.quorate != self._published_quorate:
+            self._published_quorate = state.verdict.quorate
             context.find(Quorum).set_quorate(state.verdict.quorate)
-        self._tell_shortage()
+        self._log_shortage()
         context.keys_changed(PREFIX)
 
-    def _tell_shortage(self) -> None:
+    def _log_shortage(self) -> None:
         """Log why the partition is not quorate, whenever the reason changes."""
         state = self.state
         shortage = "" if state.verdict.quorate else state.verdict.reason
-        if shortage and shortage != self._told_shortage:
+        if shortage and shortage != self._logged_shortage:
             votes, expected = state.total_votes, state.expected_votes
             if state.waits_for_all and votes < expected:
                 self.context.on_log(LogEvent.QUORUM_WAITS, votes, expected)
             else:
                 self.context.on_log(LogEvent.QUORUM_MISSING, votes, expected, shortage)
-        self._told_shortage = shortage
+        self._logged_shortage = shortage

@@ -18,14 +18,14 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import NODES_MAX
 from unisono._base.wire.ipc.votequorum import NodeState
 from unisono._base.wire.service.votequorum import NodeFlag, NodeInfo
-from unisono._engine.services.votequorum.calculation import Count, Verdict, majority, wins_tie
+from unisono._engine.services.votequorum.calculation import Tally, Verdict, majority, wins_tie
 from unisono._engine.services.votequorum.device import CASTS_VOTE, MASTER_WINS, QuorumDevice
 
 _QUORATE: Final = int(NodeFlag.QUORATE)
 _LEAVING: Final = int(NodeFlag.LEAVING)
 _WAITS: Final = int(NodeFlag.WAIT_FOR_ALL_STATUS)
 _FIRST: Final = int(NodeFlag.FIRST)
-_DEVICE_DECIDES: Final = CASTS_VOTE | MASTER_WINS
+_MASTER_FLAGS: Final = CASTS_VOTE | MASTER_WINS
 _TWO_NODES: Final = 2
 
 
@@ -37,7 +37,7 @@ class Voter:
     expected_votes: int
     flags: int
     state: NodeState
-    has_told: bool = False
+    has_announced: bool = False
     """Whether the node has announced its votes in the current ring."""
 
     @property
@@ -62,23 +62,25 @@ class QuorumState:
         self.expected_votes = 0
         self.voters = {node_id: Voter(self._own_votes(), 0, 0, NodeState.MEMBER)}
         self.members: frozenset[NodeId] = frozenset((node_id,))
-        self.shrinks_at: Nanos | None = None
+        self.last_man_deadline: Nanos | None = None
         """The time at which last_man_standing lowers the expected votes, or None."""
         self._is_first = True
-        self.is_changing = False
+        self.is_collecting = False
         """Whether the votes of a new ring are still being collected."""
         self.is_leaving = False
         """Whether this daemon is shutting down cleanly."""
-        self._had_third = len(settings.nodes) > _TWO_NODES
-        self._before: dict[NodeId, int] = {}
+        self._had_third_node = len(settings.nodes) > _TWO_NODES
+        self._last_quorate_votes: dict[NodeId, int] = {}
         """The votes of each member of this node's last quorate partition."""
-        self._left: frozenset[NodeId] = frozenset()
+        self._survivors: frozenset[NodeId] = frozenset()
         """The members of that partition that have stayed with this node ever since."""
         self._has_tie_breaker = False
         self._is_cancelled = False
         """Whether wait_for_all was cancelled while votes were being collected."""
-        self._expect(max(self.configured_votes, self.highest_expected))
-        self.verdict = self._count(waits=self.options.wait_for_all).judge()._replace(quorate=False)
+        self._update_expected(max(self.configured_votes, self.highest_expected))
+        self.verdict = (
+            self._tally(must_wait=self.options.wait_for_all).evaluate()._replace(quorate=False)
+        )
 
     # -- derived values ----------------------------------------------------------------------------
 
@@ -90,7 +92,9 @@ class QuorumState:
     @property
     def total_votes(self) -> int:
         """The votes present in this partition, including the quorum device's."""
-        votes = sum(one.votes for one in self.voters.values() if one.state is NodeState.MEMBER)
+        votes = sum(
+            voter.votes for voter in self.voters.values() if voter.state is NodeState.MEMBER
+        )
         return min(votes + self.device.votes_cast, U32_MAX)
 
     @property
@@ -99,18 +103,18 @@ class QuorumState:
         return self.options.wait_for_all and not self.verdict.quorate
 
     @property
-    def is_pair(self) -> bool:
+    def is_two_node(self) -> bool:
         """Whether two_node is in effect: it is configured and no third node has been seen."""
-        return self.options.two_node and not self._had_third
+        return self.options.two_node and not self._had_third_node
 
     @property
-    def shrinks(self) -> bool:
-        """Whether last_man_standing is in effect: it is configured and no node has several votes."""
-        has_heavy = any(voter.votes > 1 for voter in self.voters.values())
-        return self.options.last_man_standing and not has_heavy
+    def uses_last_man_standing(self) -> bool:
+        """Whether last_man_standing is configured and no node has more than one vote."""
+        has_multi_vote_node = any(voter.votes > 1 for voter in self.voters.values())
+        return self.options.last_man_standing and not has_multi_vote_node
 
     @property
-    def _counts_all(self) -> bool:
+    def _needs_full_majority(self) -> bool:
         """Whether quorum always needs a majority of all votes, which makes history irrelevant."""
         options = self.options
         is_plain = not (
@@ -121,9 +125,11 @@ class QuorumState:
     def own_info(self) -> NodeInfo:
         """Return the nodeinfo that this node announces."""
         is_quorate = self.verdict.quorate
-        if self.is_changing:
-            goes_on = is_quorate and (self._counts_all or self._could_go_on())
-            is_quorate = goes_on or self._count_anew().judge().quorate
+        if self.is_collecting:
+            stays_quorate = is_quorate and (
+                self._needs_full_majority or self._survivors_are_quorate()
+            )
+            is_quorate = stays_quorate or self._tally_from_scratch().evaluate().quorate
         flags = self.device.flags | _FIRST * self._is_first | _LEAVING * self.is_leaving
         if is_quorate:
             flags |= _QUORATE
@@ -132,111 +138,119 @@ class QuorumState:
         expected = self.expected_votes if is_quorate else self.all_votes
         return NodeInfo(self.node_id, self.voters[self.node_id].votes, expected, flags)
 
-    def _could_go_on(self) -> bool:
+    def _survivors_are_quorate(self) -> bool:
         """Return True if the survivors would be quorate on their own."""
-        votes = sum(self._before[node] for node in self._left)
-        quorum = 1 if self.is_pair else majority(self.expected_votes)
+        votes = sum(self._last_quorate_votes[node] for node in self._survivors)
+        quorum = 1 if self.is_two_node else majority(self.expected_votes)
         return votes >= quorum or self._wins_tie()
 
     def _wins_tie(self) -> bool:
         options = self.options
         return options.auto_tie_breaker and wins_tie(
-            self._before, self._left, self.expected_votes, options.auto_tie_breaker_node
+            self._last_quorate_votes,
+            self._survivors,
+            self.expected_votes,
+            options.auto_tie_breaker_node,
         )
 
     # -- a new ring --------------------------------------------------------------------------------
 
     def install(self, survivors: frozenset[NodeId], members: frozenset[NodeId]) -> None:
         """Start collecting votes for a new ring. `survivors` were also in the previous ring."""
-        self.is_changing = True
+        self.is_collecting = True
         self._is_cancelled = False
         self.members = members
-        self._left &= survivors | {self.node_id}
-        self._had_third = self._had_third or len(members) > _TWO_NODES
+        self._survivors &= survivors | {self.node_id}
+        self._had_third_node = self._had_third_node or len(members) > _TWO_NODES
         for node, voter in self.voters.items():
-            voter.has_told = False
+            voter.has_announced = False
             if node != self.node_id and node not in survivors:
                 voter.state = NodeState.DEAD
 
-    def hear(self, origin: NodeId, info: NodeInfo) -> bool:
+    def record_votes(self, origin: NodeId, info: NodeInfo) -> bool:
         """Record a node's announced votes. Return False if the node table is full."""
         voter = self.voters.get(origin)
         if voter is None:
-            if len(self.voters) >= NODES_MAX and not self._forget_one():
+            if len(self.voters) >= NODES_MAX and not self._evict_one():
                 return False
             voter = self.voters[origin] = Voter(0, self.expected_votes, 0, NodeState.MEMBER)
         voter.votes, voter.flags = info.votes, info.flags
         # Ignore a claim that this node is leaving: it is forged or from a duplicate node id.
         is_leaving = bool(info.flags & _LEAVING) and origin != self.node_id
         voter.state = NodeState.LEAVING if is_leaving else NodeState.MEMBER
-        if self.is_changing:
-            voter.has_told = True
+        if self.is_collecting:
+            voter.has_announced = True
             voter.expected_votes = info.expected_votes
             return True
         if is_leaving and self.options.allow_downscale and self.verdict.quorate:
-            self._expect(max(self.configured_votes, self.expected_votes - info.votes))
-        self._recount()
+            self._update_expected(max(self.configured_votes, self.expected_votes - info.votes))
+        self._recalculate()
         return True
 
-    def judge(self, now: Nanos) -> None:
+    def evaluate(self, now: Nanos) -> None:
         """Calculate the quorum state once all members have announced their votes."""
-        told = [self.voters[node] for node in self.members if self._has_told(node)]
-        quorate = [voter for voter in told if voter.was_quorate]
-        expected = [voter.expected_votes for voter in quorate or told]
-        self._expect(max(expected, default=self.all_votes))
+        announced = [self.voters[node] for node in self.members if self._has_votes_from(node)]
+        quorate = [voter for voter in announced if voter.was_quorate]
+        expected = [voter.expected_votes for voter in quorate or announced]
+        self._update_expected(max(expected, default=self.all_votes))
         # Survivors resolve a tie as this node does; for newcomers, rely on their quorate flag.
-        goes_on = any(
+        stays_quorate = any(
             self.voters[node].was_quorate
-            for node in self.members - self._left
-            if self._has_told(node)
+            for node in self.members - self._survivors
+            if self._has_votes_from(node)
         )
-        is_tie_broken = self.options.auto_tie_breaker and (goes_on or self._wins_tie())
+        is_tie_broken = self.options.auto_tie_breaker and (stays_quorate or self._wins_tie())
         self._has_tie_breaker = is_tie_broken and bool(quorate)
-        self.is_changing = self._is_first = False
-        waits = self.options.wait_for_all and not quorate and not self._is_cancelled
-        self._take(self._count(waits=waits).judge())
-        is_short = len(self.members) < self.expected_votes
-        stands = self.verdict.quorate and bool(quorate) and is_short and self.shrinks
+        self.is_collecting = self._is_first = False
+        must_wait = self.options.wait_for_all and not quorate and not self._is_cancelled
+        self._set_verdict(self._tally(must_wait=must_wait).evaluate())
+        has_absent_nodes = len(self.members) < self.expected_votes
+        starts_window = (
+            self.verdict.quorate
+            and bool(quorate)
+            and has_absent_nodes
+            and self.uses_last_man_standing
+        )
         window = self.options.last_man_standing_window_ns
-        self.shrinks_at = Nanos(now + window) if stands else None
+        self.last_man_deadline = Nanos(now + window) if starts_window else None
 
-    def _has_told(self, node: NodeId) -> bool:
-        return node in self.voters and self.voters[node].has_told
+    def _has_votes_from(self, node: NodeId) -> bool:
+        return node in self.voters and self.voters[node].has_announced
 
     # -- commands and timers -----------------------------------------------------------------------
 
     def set_expected(self, votes: int) -> None:
         """Set the expected votes of the whole cluster."""
-        self._expect(max(votes, self.highest_expected), for_all=True)
-        self._recount()
+        self._update_expected(max(votes, self.highest_expected), for_all=True)
+        self._recalculate()
 
     def set_votes(self, node: NodeId, votes: int) -> bool:
-        """Set the votes of a node, or of the quorum device (0). Return False for an unknown node."""
+        """Set the votes of a node or the quorum device (0). Return False for an unknown node."""
         if node == 0:
             self.device.votes = votes
         elif node in self.voters:
             self.voters[node].votes = votes
         else:
             return False
-        self._recount()
+        self._recalculate()
         return True
 
     def cancel_waiting(self) -> None:
         """Stop waiting for absent nodes (wait_for_all)."""
-        self._is_cancelled = self.is_changing  # if so, `evaluate` applies the cancellation
-        self._recount(waits=False)
+        self._is_cancelled = self.is_collecting  # if so, `evaluate` applies the cancellation
+        self._recalculate(must_wait=False)
 
     def deadline(self) -> Nanos | None:
         """Return the end of the last_man_standing window, or None while votes are collected."""
-        return None if self.is_changing else self.shrinks_at
+        return None if self.is_collecting else self.last_man_deadline
 
     def expire(self) -> None:
         """Stop expecting absent nodes at the end of the last_man_standing window."""
-        self.shrinks_at = None
-        if self.verdict.quorate and self.shrinks:
-            least = self.configured_votes if self.options.allow_downscale else 0
-            self._expect(min(self.expected_votes, max(least, len(self.members))))
-            self._recount()
+        self.last_man_deadline = None
+        if self.verdict.quorate and self.uses_last_man_standing:
+            minimum = self.configured_votes if self.options.allow_downscale else 0
+            self._update_expected(min(self.expected_votes, max(minimum, len(self.members))))
+            self._recalculate()
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings, keeping administrators' overrides of values that have not changed."""
@@ -248,17 +262,19 @@ class QuorumState:
             if node.node_id in self.voters and node.votes != old_votes.get(node.node_id):
                 self.voters[node.node_id].votes = node.votes
         if self.configured_votes != old_expected:
-            self._expect(max(self.configured_votes, self.highest_expected), for_all=True)
+            self._update_expected(max(self.configured_votes, self.highest_expected), for_all=True)
         nodes = {node.node_id for node in settings.nodes} | self.members
-        self._had_third = len(nodes) > _TWO_NODES
-        self._recount()
+        self._had_third_node = len(nodes) > _TWO_NODES
+        self._recalculate()
 
-    def _recount(self, *, waits: bool | None = None) -> None:
+    def _recalculate(self, *, must_wait: bool | None = None) -> None:
         """Recalculate quorum, unless the current ring has yet to be evaluated."""
-        if self.is_changing or self._is_first:
+        if self.is_collecting or self._is_first:
             return
-        self._expect(self.expected_votes)
-        self._take(self._count(waits=self.waits_for_all if waits is None else waits).judge())
+        self._update_expected(self.expected_votes)
+        self._set_verdict(
+            self._tally(must_wait=self.waits_for_all if must_wait is None else must_wait).evaluate()
+        )
 
     # -- arithmetic --------------------------------------------------------------------------------
 
@@ -266,7 +282,7 @@ class QuorumState:
         votes = {node.node_id: node.votes for node in self.settings.nodes}
         return votes.get(self.node_id, self.options.votes)
 
-    def _expect(self, votes: int, *, for_all: bool = False) -> None:
+    def _update_expected(self, votes: int, *, for_all: bool = False) -> None:
         """Set the expected votes, to no less than the votes present."""
         if for_all:
             self.all_votes = 0
@@ -278,37 +294,37 @@ class QuorumState:
             if voter.state is NodeState.MEMBER:
                 voter.expected_votes = self.expected_votes
 
-    def _count(self, *, waits: bool) -> Count:
-        decides = any(
-            voter.flags & _DEVICE_DECIDES == _DEVICE_DECIDES
+    def _tally(self, *, must_wait: bool) -> Tally:
+        has_master_vote = any(
+            voter.flags & _MASTER_FLAGS == _MASTER_FLAGS
             for voter in self.voters.values()
             if voter.state is NodeState.MEMBER
         )
-        return Count(
+        return Tally(
             total=self.total_votes,
             expected=self.expected_votes,
-            is_pair=self.is_pair,
-            waits=waits,
+            is_two_node=self.is_two_node,
+            must_wait=must_wait,
             has_tie_breaker=self._has_tie_breaker,
-            has_master=decides and bool(self.device.flags & MASTER_WINS),
+            has_master=has_master_vote and bool(self.device.flags & MASTER_WINS),
         )
 
-    def _count_anew(self) -> Count:
+    def _tally_from_scratch(self) -> Tally:
         """Return the tally that applies if no member has been quorate before."""
-        waits, expected = self.options.wait_for_all, max(self.all_votes, self.total_votes)
-        return Count(self.total_votes, expected, is_pair=self.is_pair, waits=waits)
+        must_wait, expected = self.options.wait_for_all, max(self.all_votes, self.total_votes)
+        return Tally(self.total_votes, expected, is_two_node=self.is_two_node, must_wait=must_wait)
 
-    def _take(self, verdict: Verdict) -> None:
+    def _set_verdict(self, verdict: Verdict) -> None:
         self.verdict = verdict
         if not verdict.quorate:
             self._has_tie_breaker = False
-            self._before, self._left = {}, frozenset()
+            self._last_quorate_votes, self._survivors = {}, frozenset()
             return
-        members = {node: one for node, one in self.voters.items() if node in self.members}
-        self._before = {node: one.votes for node, one in members.items()}
-        self._left = frozenset(members)
+        members = {node: voter for node, voter in self.voters.items() if node in self.members}
+        self._last_quorate_votes = {node: voter.votes for node, voter in members.items()}
+        self._survivors = frozenset(members)
 
-    def _forget_one(self) -> bool:
+    def _evict_one(self) -> bool:
         """Evict one node that is neither configured nor a member. Return False if there is none."""
         listed = {node.node_id for node in self.settings.nodes}
         for node, voter in self.voters.items():

@@ -18,11 +18,11 @@ from unisono._engine.services.service import Connection, Service, ServiceContext
 class VotequorumClient(Connection):
     """A libvotequorum connection. `context` is an opaque value that is echoed in each event."""
 
-    __slots__ = ("context", "tracks")
+    __slots__ = ("context", "is_tracking")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
-        self.tracks = False
+        self.is_tracking = False
         self.context = 0
 
 
@@ -40,45 +40,45 @@ class Trackers:
 
     def start(self, client: VotequorumClient, message: memoryview) -> bytes:
         """Handle TRACKSTART. The current state is sent before the reply."""
-        number, flags = ipc.decode_trackstart(message)
+        client_context, flags = ipc.decode_trackstart(message)
         if flags & (TRACK_CURRENT | TRACK_CHANGES):
-            self._notify(client, self._nodelist(number))
-            self._notify(client, self._quorum(number))
-        if client.tracks:
+            self._notify(client, self._nodelist(client_context))
+            self._notify(client, self._quorum(client_context))
+        if client.is_tracking:
             return encode_status(Response.STATUS, CsError.EXIST)
         if flags & (TRACK_CHANGES | TRACK_CHANGES_ONLY):
-            client.tracks, client.context = True, number
+            client.is_tracking, client.context = True, client_context
         return encode_status(Response.STATUS, CsError.OK)
 
     def stop(self, client: VotequorumClient, message: memoryview) -> bytes:
         """Handle TRACKSTOP."""
         check_request(message, 16)
-        error = CsError.OK if client.tracks else CsError.NOT_EXIST
-        client.tracks = False
+        error = CsError.OK if client.is_tracking else CsError.NOT_EXIST
+        client.is_tracking = False
         return encode_status(Response.STATUS, error)
 
-    def tell_nodes(self) -> None:
+    def notify_nodelist(self) -> None:
         """Send the new ring's node list to all trackers."""
-        self._tell(self._nodelist)
+        self._notify_all(self._nodelist)
 
-    def tell_quorum(self) -> None:
+    def notify_quorum(self) -> None:
         """Send the quorum state to all trackers."""
-        self._tell(self._quorum)
+        self._notify_all(self._quorum)
 
-    def tell_expected(self, votes: int) -> None:
+    def notify_expected(self, votes: int) -> None:
         """Send the new expected votes to all trackers."""
-        self._tell(lambda number: ipc.encode_expectedvotes(number, votes))
+        self._notify_all(lambda client_context: ipc.encode_expectedvotes(client_context, votes))
 
-    def _tell(self, event: Callable[[int], bytes]) -> None:
+    def _notify_all(self, event: Callable[[int], bytes]) -> None:
         for client in self.clients.values():
-            if client.tracks:
+            if client.is_tracking:
                 self._notify(client, event(client.context))
 
     def _notify(self, client: VotequorumClient, event: bytes) -> None:
         self._context.notify(client.client, event)
 
-    def _nodelist(self, number: int) -> bytes:
-        return ipc.encode_nodelist(number, self._context.ring, self._context.members)
+    def _nodelist(self, client_context: int) -> bytes:
+        return ipc.encode_nodelist(client_context, self._context.ring, self._context.members)
 
-    def _quorum(self, number: int) -> bytes:
-        return ipc.encode_quorum(number, self._context.is_quorate, self._nodes())
+    def _quorum(self, client_context: int) -> bytes:
+        return ipc.encode_quorum(client_context, self._context.is_quorate, self._nodes())
