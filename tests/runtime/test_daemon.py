@@ -37,13 +37,13 @@ def command(tmp_path: Path) -> list[str]:
     """Return the command that starts the daemon in the instance directory `instance`."""
     program = tmp_path / "tiny.py"
     program.write_text(DAEMON)
-    return [sys.executable, str(program), str(tmp_path / "there")]
+    return [sys.executable, str(program), str(tmp_path / "instance")]
 
 
 def test_daemon_detaches_locks_pid_file_and_cleans_up(command: list[str], tmp_path: Path) -> None:
     starter = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
     assert (starter.returncode, starter.stderr) == (0, "")
-    pid_file = tmp_path / "there" / "tiny.pid"
+    pid_file = tmp_path / "instance" / "tiny.pid"
     pid = int(pid_file.read_text())
     watch = pidfd_open(pid)
     try:

@@ -26,6 +26,11 @@ class Kept(DaemonLog):
     """A file log whose lines can be read back at any time."""
 
     path: Path
+    flush_seconds: float = SECONDS_MAX
+    """How long `close` waits. The production limit could expire on a busy machine."""
+
+    def flush(self, seconds: float | None = None) -> bool:
+        return super().flush(self.flush_seconds if seconds is None else seconds)
 
     def lines(self, path: Path | None = None) -> list[str]:
         assert self.flush(SECONDS_MAX)

@@ -1,6 +1,6 @@
-"""A process that records events in a tight loop until test_crash_dumper.py kills it.
+"""A process that records 50,000 events per second until test_crash_dumper.py kills it.
 
-Usage: `python dying_daemon.py DIRECTORY COUNTER_FILE`. It prints its crash dumper's PID once both
+Usage: `python dying_daemon.py DIRECTORY COUNTER_FILE CELLS`. It prints its crash dumper's PID once both
 are running. The counter file always holds the last recorded number.
 """
 
@@ -22,7 +22,7 @@ EVENT = 211
 
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    recorder = Blackbox(3)
+    recorder = Blackbox(3, cells=int(sys.argv[3]))
     dumper = CrashDumper(Path(sys.argv[1]))
     if not (recorder.open() and dumper.start(recorder)):
         sys.exit("no recorder or no crash dumper")

@@ -153,7 +153,7 @@ def test_bb9_forked_child_does_not_write_to_parent_ring() -> None:
 
 CATCHING = """
 import faulthandler, os, resource, signal
-from unisono._base.limits import BLACKBOX_LAST_WORDS_BYTES
+from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
 from unisono._runtime.blackbox.recorder import Blackbox
 
 def last_words():

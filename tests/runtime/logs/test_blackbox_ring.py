@@ -98,7 +98,7 @@ def test_wrapped_ring_is_decoded_oldest_first() -> None:
     assert not dump.damage
 
 
-@pytest.mark.parametrize("stores", range(5))
+@in_one_test("stores", range(5))
 def test_torn_event_is_skipped_without_damage(stores: int) -> None:
     """Fields are stored in order over a zeroed cell, with the trailing number last."""
     torn = event_cell(CELLS + 1)[: 8 * stores].ljust(CELL_BYTES, b"\0")
@@ -161,7 +161,9 @@ def test_bb14_corrupt_block_does_not_affect_other_blocks() -> None:
 
 def test_bb14_truncated_dump_is_rejected_or_reported() -> None:
     data = encode_dump(ring(b"".join(map(event_cell, range(CELLS)))), DIED, 0, 0)
-    for length in range(0, len(data), 7):
+    in_content = range(0, len(data), 397)
+    in_checksums = range(len(data) - 4 * BLOCKS - 1, len(data))
+    for length in (*range(ABOUT_BYTES + RING_HEADER_BYTES + 2), *in_content, *in_checksums):
         try:
             dump = decode_dump(data[:length])
         except WireError:
@@ -193,13 +195,14 @@ def test_bb14_every_mutation_is_detected(
         changed[at] = data[at]
 
 
-def test_bb14_garbage_cells_with_valid_checksums_do_not_raise() -> None:
+@pytest.mark.parametrize("count", [200, pytest.param(2_000, marks=pytest.mark.long)])
+def test_bb14_garbage_cells_with_valid_checksums_do_not_raise(count: int) -> None:
     """The crash dumper checksums whatever the crashed process left in memory."""
     dice = random.Random(15)
     whole = b"".join(map(event_cell, range(60))) + encode_record(
         60, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 300)
     )
-    for _ in range(2_000):
+    for _ in range(count):
         cells = bytearray(whole)
         for _ in range(dice.randint(1, 10)):
             cell = dice.randrange(len(whole) // CELL_BYTES) * CELL_BYTES

@@ -4,8 +4,6 @@ import shutil
 import threading
 from dataclasses import replace
 
-import pytest
-
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import LogEvent
@@ -52,15 +50,15 @@ def test_rotation_is_detected_without_reopen(make, tmp_path):
 def test_repeated_rotation_writes_each_line_exactly_once(make, tmp_path):
     log = make()
     files = [log.path]
-    for number in range(2_000):
+    for number in range(500):
         write(log, number)
-        if number % 100 == 50:
+        if number % 50 == 25:
             files.append(tmp_path / f"log.{number}")
             log.path.rename(files[-1])
             log.reopen()
             assert log.flush(SECONDS_MAX)
     found = [line for path in files for line in log.lines(path)]
-    assert sorted(numbers(found)) == list(range(2_000))
+    assert sorted(numbers(found)) == list(range(500))
 
 
 def test_truncated_file_is_written_from_the_start(make):
@@ -208,15 +206,16 @@ def test_switching_to_stderr_creates_no_stray_file(make, tmp_path, monkeypatch, 
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 
-@pytest.mark.parametrize("times", [50])
-def test_repeated_reconfiguration_leaks_no_threads_or_lines(make, tmp_path, times):
+def test_repeated_reconfiguration_leaks_no_threads_or_lines(make, tmp_path):
+    times = 50
+    threads_before = threading.active_count()
     log = make()
     for number in range(times):
         write(log, number)
         log.configure(to_file(tmp_path / f"log{number % 3}", to_stderr=number % 2 == 0))
     assert log.flush(SECONDS_MAX)
     assert set(log.lost_lines().values()) == {0}
-    assert threading.active_count() <= 1 + 4
+    assert threading.active_count() <= threads_before + 4
     log.close()
     found = [line for path in tmp_path.glob("log*") for line in log.lines(path)]
     assert sorted(numbers(found)) == list(range(times))

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.runtime.logs import dying_daemon
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.syscalls import pidfd_open
@@ -25,10 +24,9 @@ from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, DIED, REQUESTED, RING_HEADER_BYTES
 from unisono._runtime.blackbox.wire.libqb import decode_libqb
+from unisono._runtime.limits import BLACKBOX_CELLS
 
-CAUGHT = ["SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
-FATAL = ["SIGKILL", *CAUGHT]
-RECORDS_BEFORE = 5_000
+FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
 SECONDS_MAX = 30
 CELLS = 2_000
 
@@ -81,13 +79,14 @@ def await_end(pid: int) -> None:
 class Dying:
     """A running dying_daemon.py process."""
 
-    def __init__(self, directory: Path, counter: Path) -> None:
+    def __init__(self, directory: Path, counter: Path, cells: int = BLACKBOX_CELLS) -> None:
+        self.records_min = min(5_000, cells // 2)
         counter.write_bytes(bytes(8))
         with counter.open("r+b") as file:
             self._counter = mmap.mmap(file.fileno(), 8)
         environment = {**os.environ, "PYTHONPATH": str(Path(unisono.__file__).parents[1])}
         self.process = subprocess.Popen(
-            [sys.executable, dying_daemon_path(), directory, counter],
+            [sys.executable, dying_daemon_path(), directory, counter, str(cells)],
             stdout=subprocess.PIPE,
             env=environment,
             text=True,
@@ -101,9 +100,9 @@ class Dying:
 
     def await_records(self) -> None:
         end = time.monotonic() + SECONDS_MAX
-        while self.recorded < RECORDS_BEFORE:
+        while self.recorded < self.records_min:
             assert time.monotonic() < end
-            time.sleep(0.01)
+            time.sleep(0.002)
 
     def kill(self, number: int) -> None:
         self.await_records()
@@ -112,8 +111,17 @@ class Dying:
         self.close()
 
     def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
         assert self.process.stdout is not None
         self.process.stdout.close()
+
+
+@pytest.fixture
+def dying(tmp_path: Path) -> Iterator[Dying]:
+    process = Dying(tmp_path, tmp_path / "counter", cells=400)
+    yield process
+    process.close()
 
 
 def only_dump(directory: Path) -> Dump:
@@ -125,62 +133,42 @@ def dying_daemon_path() -> str:
     return str(Path(__file__).with_name("dying_daemon.py"))
 
 
-@pytest.mark.parametrize("name", FATAL)
-def test_bb7_bb8_crash_dump_holds_last_record_and_cause(name: str, tmp_path: Path) -> None:
-    directory = tmp_path / "state"
-    directory.mkdir()
-    dying = Dying(directory, tmp_path / "counter")
+@pytest.mark.parametrize("name", FATAL_SIGNALS)
+def test_bb7_bb8_crash_dump_holds_last_record_and_cause(
+    name: str, dying: Dying, tmp_path: Path
+) -> None:
     dying.kill(signal.Signals[name])
     await_end(dying.dumper)
-    (path,) = directory.glob("*.dump")
-    dump = decode_dump(path.read_bytes())
+
+    dump = only_dump(tmp_path)
     # The counter is updated after the record is written, so it may lag by one.
     assert dump.records[-1].b in {dying.recorded, dying.recorded + 1}
     numbers = [record.b for record in dump.records]
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
-    assert len(numbers) >= RECORDS_BEFORE
+    assert len(numbers) >= dying.records_min
     assert not dump.damage
     assert (dump.why, dump.header.pid, dump.header.node_id) == (DIED, dying.process.pid, 3)
     assert dump.records[-1].monotonic_ns <= dump.monotonic_ns <= time.monotonic_ns()
 
-
-@pytest.mark.parametrize("name", CAUGHT)
-def test_bb8_merged(name: str, tmp_path: Path) -> None:
-    dying = Dying(tmp_path, tmp_path / "counter")
-    dying.kill(signal.Signals[name])
-    await_end(dying.dumper)
-    dump = only_dump(tmp_path)
-    assert dump.signal == name
-    *_, thread, innermost = dump.last_words[:3]
-    assert "most recent call first" in thread
-    assert any(name in innermost for name in ("dying_daemon.py", "blackbox.py", "ring.py"))
-    last = format_records(dump)[-len(dump.last_words) :]
-    assert {(entry.priority, entry.function) for entry in last} == {(2, "fatal_signal")}
-    assert [entry.text for entry in last] == dump.last_words
-    assert last[0].when_ns >= dump.when_ns(dump.records[-1])
-
-
-def test_bb8_merged_sigkill(
-    tmp_path: Path,
-) -> None:
-    dying = Dying(tmp_path, tmp_path / "counter")
-    dying.kill(signal.SIGKILL)
-    await_end(dying.dumper)
-    dump = only_dump(tmp_path)
-    assert (dump.signal, dump.last_words) == ("", [])
-    last = format_records(dump)[-1]
-    assert (last.priority, last.text) == (
-        2,
-        "Process died without a recorded signal (probably SIGKILL or out of memory)",
-    )
-    assert last.when_ns == dump.realtime_ns
+    trailer = format_records(dump)[len(dump.records) :]
+    assert {(entry.priority, entry.when_ns) for entry in trailer} == {(2, dump.realtime_ns)}
+    if name == "SIGKILL":
+        assert (dump.signal, dump.last_words) == ("", [])
+        assert [entry.text for entry in trailer] == [
+            "Process died without a recorded signal (probably SIGKILL or out of memory)"
+        ]
+    else:
+        assert dump.signal == name
+        assert "most recent call first" in dump.last_words[1]
+        assert any("dying_daemon.py" in frame for frame in dump.last_words[2:])
+        assert {entry.function for entry in trailer} == {"fatal_signal"}
+        assert [entry.text for entry in trailer] == dump.last_words
 
 
 def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
-    tmp_path: Path,
+    dying: Dying, tmp_path: Path
 ) -> None:
     """Both signals are pending while the process is stopped, so their handlers are nested."""
-    dying = Dying(tmp_path, tmp_path / "counter")
     dying.await_records()
     dying.process.send_signal(signal.SIGSTOP)
     os.waitid(os.P_PID, dying.process.pid, os.WSTOPPED)
@@ -242,17 +230,17 @@ def test_libqb_copy_has_the_same_entries(recorder: Blackbox, dumper: CrashDumper
 
 
 def test_finish_kills_running_conversion(recorder: Blackbox, dumper: CrashDumper) -> None:
-    for number in range(50_000):
+    for number in range(CELLS):
         recorder.on_log(201, 1, number)
     assert dumper.request()
-    assert len(answers(dumper)) == 1
+    assert isinstance(answers(dumper)[0], DumpMade)
     children = Path(f"/proc/{dumper.pid}/task/{dumper.pid}/children")
     end = time.monotonic() + SECONDS_MAX
     while not (pids := children.read_text().split()):
         assert time.monotonic() < end
     renderer = pidfd_open(int(pids[0]))
     try:
-        assert not select.select([renderer], [], [], 0)[0]
+        os.kill(int(pids[0]), signal.SIGSTOP)  # keep it from finishing by itself
         dumper.finish()
         assert select.select([renderer], [], [], 0)[0]
     finally:
@@ -263,12 +251,13 @@ def test_bb11_dump_under_load_has_no_torn_records_or_gaps(
     recorder: Blackbox, dumper: CrashDumper
 ) -> None:
     number = 0
+    recorder.record(201, 7, number)
     assert dumper.request()
     while not select.select([dumper.descriptor], [], [], 0)[0]:
         for _ in range(100):
             number += 1
             recorder.record(201, 7, number, "text" * 20 if number % 7 == 0 else "")
-    (answer,) = dumper.receive()
+    answer = dumper.receive()[0]
     assert isinstance(answer, DumpMade)
     dump = decode_dump(answer.path.read_bytes())
     assert not dump.damage
@@ -286,8 +275,14 @@ def test_bb10_dump_requests_are_rate_limited(tmp_path: Path, recorder: Blackbox)
     assert not dumper.request()
     clock.now = 1.5
     assert dumper.request()
+    written = 0
+    while written < 2:
+        received = answers(dumper)
+        assert received
+        written += sum(isinstance(answer, DumpMade) for answer in received)
     dumper.finish()
-    assert len(list(tmp_path.iterdir())) == 2
+
+    assert len(list(tmp_path.glob("*.dump"))) == 2
 
 
 def test_missing_directory_fails_the_request(tmp_path: Path, recorder: Blackbox) -> None:
@@ -411,7 +406,3 @@ def test_bb11_cells_that_change_during_read_are_zeroed(
     monkeypatch.setattr(crash_dumper_process, "_read", lambda _size: next(readings))
     steady = crash_dumper_process._read_steady(len(still))
     assert steady == header + cell * 3 + bytes(CELL_BYTES) + cell * 4
-
-
-def test_busy_merged() -> None:
-    assert dying_daemon.BURST / dying_daemon.BURST_SECONDS == 50_000

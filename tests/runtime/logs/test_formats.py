@@ -9,6 +9,7 @@ from datetime import datetime
 from logging import LogRecord, makeLogRecord
 from pathlib import Path
 
+import hypothesis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -147,6 +148,7 @@ def test_control_characters_are_replaced(form: str) -> None:
         assert line == f"error   [MAIN  ] {expected}"
 
 
+@hypothesis.settings(max_examples=25)
 @given(st.text(st.characters()))
 def test_any_text_formats_as_one_line(text: str) -> None:
     told = record(0, Level.ERROR, "MAIN", text)

@@ -20,6 +20,7 @@ LEVELS = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug
 def test_stderr_line_has_corosync_format(capfd):
     log = DaemonLog(LoggingSettings(to_syslog=False))
     log.write(Level.NOTICE, "TOTEM", "A new membership (1.c) was formed. Members joined: 2 3")
+    assert log.flush(30)
     log.close()
     assert re.fullmatch(
         r"[A-Z][a-z]{2} \d\d \d\d:\d\d:\d\d\.\d{3} notice  \[TOTEM \] A new membership \(1\.c\) "
@@ -174,7 +175,7 @@ def test_fileline_shows_caller_location(make):
     log.write(Level.NOTICE, "MAIN", "plain")
     wrapper()
     log.failure("MAIN", ValueError("x"))
-    name = "test_fileline_when_on_then_a_sentence_shows_who_wrote_it"
+    name = "test_fileline_shows_caller_location"
     for line in log.lines():
         assert re.search(rf"\[MAIN  \] test_logs\.py:{name}:\d+ ", line)
 

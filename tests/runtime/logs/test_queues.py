@@ -142,12 +142,12 @@ def test_commands_beyond_queue_limit_are_dropped(write_to):
 
 
 def test_close_stops_writer_threads(make):
-    before = threading.active_count()
+    before = set(threading.enumerate())
     log = make(to_stderr=True)
     log.write(Level.NOTICE, "MAIN", "text")
-    assert threading.active_count() == before + 2
+    assert len(set(threading.enumerate()) - before) == 2
     log.close()
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_failed_thread_start_is_retried_on_next_line(make, monkeypatch):

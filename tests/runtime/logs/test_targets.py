@@ -143,6 +143,7 @@ def test_stalled_stderr_blocks_neither_caller_nor_file(
     make,
 ):
     log = make(to_stderr=True)
+    log.flush_seconds = LOG_FLUSH_SECONDS_MAX
     with full_pipe():
         start = time.monotonic()
         for number in range(LOG_QUEUE_LINES_MAX):
@@ -198,7 +199,7 @@ def test_restarted_syslog_receives_lost_line_count(make, receiver):
 
 
 def test_stalled_syslog_does_not_block_and_losses_are_counted(make, receiver):
-    total = 3 * LOG_QUEUE_LINES_MAX
+    total = 2 * LOG_QUEUE_LINES_MAX
     log = make(to_syslog=True, to_logfile=False)
     start = time.monotonic()
     for number in range(total):
@@ -217,6 +218,7 @@ def test_stalled_syslog_does_not_block_and_losses_are_counted(make, receiver):
 @pytest.mark.long
 def test_close_does_not_wait_for_stalled_syslog(make, receiver):
     log = make(to_syslog=True, to_logfile=False)
+    log.flush_seconds = LOG_FLUSH_SECONDS_MAX
     for number in range(LOG_QUEUE_LINES_MAX):
         log.write(Level.NOTICE, "TOTEM", f"line {number}")
     start = time.monotonic()

@@ -29,5 +29,5 @@ class Counters:
         return time.monotonic() - self._started
 
     def snapshot(self) -> dict[str, int]:
-        """Return the non-zero counts, keyed by lower-case event name and ordered by event number."""
+        """Return the non-zero counts by lower-case event name, ordered by event number."""
         return {event.name.lower(): count for event, count in sorted(self.counts.items()) if count}

@@ -59,7 +59,7 @@ class RateLimit:
         return suppressed
 
     def wait_seconds(self, entry: Log) -> float | None:
-        """Return the delay until `overdue` is due if `entry` was the first suppressed, else None."""
+        """Return the time until the window ends if `entry` was its first suppressed event."""
         now = self._clock()
         window = self._window(entry, now)
         return max(0.0, window.until - now) if window.suppressed == 1 else None
