@@ -174,7 +174,7 @@ environment() { # $1: run or dev, the rest: what to install for it
   fi
   say "installing Python packages into $venv"
   # Build tools are pinned like everything else, hence no isolated builds.
-  pip_install hatchling editables setuptools wheel
+  pip_install --upgrade pip hatchling editables setuptools wheel
   pip_install --no-build-isolation "$@"
   origin >"$venv/.unisono-$kind"
 }
@@ -193,7 +193,7 @@ what=${1:?run, dev, daemons, libvirt or browser}
 case $what in
   run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
   run) environment run -e . ;;
-  dev) environment dev -e '.[dev]' ;;
+  dev) environment dev -e . --group dev ;;
   daemons) install_packages "${daemons[@]}" ;;
   libvirt) libvirt ;;
   browser) install_packages chromium ;;
