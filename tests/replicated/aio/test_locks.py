@@ -260,7 +260,7 @@ def test_stalled_holder_is_cancelled_before_next_step(
 
     async def main() -> None:
         async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-            node.hang_seconds_max = hang_seconds_max
+            node._hang_seconds_max = hang_seconds_max
             with pytest.raises(LockLost, match=reason):
                 await work(node.lock("report", ttl=ttl))
 

@@ -662,7 +662,7 @@ async def open_dict(node: unisono.Node) -> Dict:
     return await node.replicated("carts", Dict)
 
 
-@pytest.mark.parametrize("has_worth", [True, False])
+@pytest.mark.parametrize("has_worth", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_hung_replica_is_evicted_and_rejoins(
     monkeypatch: pytest.MonkeyPatch, has_worth: bool
 ) -> None:

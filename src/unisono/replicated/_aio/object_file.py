@@ -128,11 +128,11 @@ class ObjectFile:
             ],
         )
 
-    def _check(self, what: str, stored: str, expected: str) -> None:
+    def _check(self, subject: str, stored: str, expected: str) -> None:
         if stored != expected:
             raise UsageError(
-                f"{self._path} belongs to {what} {stored!r}, expected {expected!r}: open it as that "
-                f"{what} or use another file"
+                f"{self._path} belongs to {subject} {stored!r}, expected {expected!r}: open it as "
+                f"that {subject} or use another file"
             )
 
     def write(
@@ -278,10 +278,10 @@ class LogWriter:
             self._core.is_replaced = True  # so that the initial state gets a snapshot
             return
         machine = self._machine
-        if stored.log and (what := machine.find_difference(stored.program, machine.program)):
+        if stored.log and (change := machine.find_difference(stored.program, machine.program)):
             raise UsageError(
                 "cannot replay the object file's log, which other code wrote "
-                f"({what.partition(':')[0]}): run the old code once more and shut it down cleanly"
+                f"({change.partition(':')[0]}): run the old code once more and shut it down cleanly"
             )
         machine.load(iter(stored.records))
         self._core.resume(stored.saved, stored.log)
@@ -289,7 +289,7 @@ class LogWriter:
         self._has_log = bool(stored.log)
 
     async def run(self, changed: asyncio.Event, on_stored: Callable[[], None]) -> None:
-        """Persist operations whenever `changed` is set, and call `on_stored` once they are durable."""
+        """Persist operations when `changed` is set, and call `on_stored` once they are durable."""
         while True:
             await changed.wait()
             changed.clear()
@@ -353,7 +353,7 @@ class LogWriter:
         self._snapshot = self._file.begin_snapshot(saved, program, new_lineage=new_lineage)
 
     async def finish(self) -> None:
-        """Write a final snapshot on clean shutdown, so that later versions need not replay the log."""
+        """Write a final snapshot, so that later versions need not replay the log."""
         await self._run_in_thread(self._file.prune)  # also waits for the worker's queued calls
         has_unwritten = self._core.log or self._core.is_replaced or self._snapshot is not None
         if has_unwritten or self._has_log:

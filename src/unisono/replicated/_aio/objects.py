@@ -106,8 +106,8 @@ class ObjectDriver(Generic[S]):
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
-    async def run(self, opened: asyncio.Future[S], nodes: int | None, watch: Watch | None) -> None:
-        """Run the replica until `stop` is called. Resolve `opened` once the object is in sync."""
+    async def run(self, ready: asyncio.Future[S], nodes: int | None, watch: Watch | None) -> None:
+        """Run the replica until `stop` is called. Resolve `ready` once the object is in sync."""
 
         def on_event(event: Any) -> None:
             if watch is not None:
@@ -116,19 +116,19 @@ class ObjectDriver(Generic[S]):
                 self._nodes_missing = event.nodes
             elif isinstance(event, Synced):
                 self._nodes_missing = 0
-                if not opened.done():
-                    opened.set_result(self._machine.object)
+                if not ready.done():
+                    ready.set_result(self._machine.object)
             self._on_applied()  # conditions may also depend on events
             self._schedule_flush()
 
         nodes = await count_nodes(self._node) if nodes is None else nodes
-        warning_task = asyncio.create_task(self._warn_if_stalled(opened))
+        warning_task = asyncio.create_task(self._warn_if_stalled(ready))
         try:
-            await self._replicate(opened, nodes, on_event)
+            await self._replicate(ready, nodes, on_event)
         finally:
             warning_task.cancel()
 
-    async def _warn_if_stalled(self, opened: asyncio.Future[S]) -> None:
+    async def _warn_if_stalled(self, ready: asyncio.Future[S]) -> None:
         """Log why opening or committing is stalled, once per distinct reason."""
         logged_reason, finished_before = "", -1
         is_lock_table = self._name == GROUP.encode()  # the lock table is opened implicitly
@@ -136,7 +136,7 @@ class ObjectDriver(Generic[S]):
         while True:
             await asyncio.sleep(STALL_WARNING_SECONDS)
             text = ""
-            if not opened.done():
+            if not ready.done():
                 text = "" if is_lock_table else self._stall_reason()
             elif self._in_flight:
                 text = self._stall_reason() if finished_before == self._finished else ""
@@ -157,7 +157,7 @@ class ObjectDriver(Generic[S]):
         return "another replica is not responding"
 
     async def _replicate(
-        self, opened: asyncio.Future[S], nodes: int, on_event: Callable[[Any], None]
+        self, ready: asyncio.Future[S], nodes: int, on_event: Callable[[Any], None]
     ) -> None:
         async with self._node.group(self._name, rings=True) as group:
             name = random_bytes(NAME_BYTES)
@@ -189,14 +189,14 @@ class ObjectDriver(Generic[S]):
             machine.doubted = self._replica.verify
             group._on_lost = self._replica.on_daemon_lost
             async with self._persist(core, self._replica), self._replica.run():
-                waits = [
+                waiters = [
                     asyncio.ensure_future(each.wait())
                     for each in (self._stop, self._replica.stopped)
                 ]
                 try:
-                    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
                 finally:
-                    for each in waits:
+                    for each in waiters:
                         each.cancel()
                 with suppress(ClusterError):  # leave first: peers must not wait for our disk
                     await group.leave()
@@ -240,11 +240,14 @@ class ObjectDriver(Generic[S]):
     def end(self, error: BaseException) -> None:
         """Fail all pending and future calls with `error`."""
         self._error = error
-        waiting = [*self._barriers, *(done for batch in self._batches for done in batch.waiting)]
-        waiting += [done for _, done in self._conditions]
+        waiting = [
+            *self._barriers,
+            *(future for batch in self._batches for future in batch.waiting),
+        ]
+        waiting += [future for _, future in self._conditions]
         self._batches.clear()
-        for done in waiting:
-            _fail(done, error)
+        for future in waiting:
+            _fail(future, error)
         for reader in self._readers:
             reader.end(error)
 
@@ -280,8 +283,8 @@ class ObjectDriver(Generic[S]):
         if batch.size > BATCH_BYTES or len(batch.waiting) >= COMMANDS_PER_BATCH_MAX:
             batch = CommandBatch()
         batch.add(name, arguments)
-        done: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
-        batch.waiting.append(done)
+        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+        batch.waiting.append(future)
         if len(batch.waiting) == 1:
             batches.append(batch)
         self._count += 1
@@ -290,7 +293,7 @@ class ObjectDriver(Generic[S]):
                 self._flush()  # send now; later commands in this iteration are batched
             else:
                 self._schedule_flush()
-        return done
+        return future
 
     def _schedule_flush(self) -> None:
         if not self._flush_scheduled:
@@ -318,15 +321,15 @@ class ObjectDriver(Generic[S]):
                     self._send_individually(batch, replica)
                     self._barriers += barriers
                     continue
-                for done in barriers:
-                    _fail(done, error)
+                for future in barriers:
+                    _fail(future, error)
 
     def _send_individually(self, batch: CommandBatch, replica: ReplicaDriver) -> None:
-        for runs, done in batch.divide():
+        for runs, future in batch.divide():
             try:
-                self._send(replica, runs, [done], [])
+                self._send(replica, runs, [future], [])
             except (ClusterError, UsageError) as error:
-                _fail(done, error)
+                _fail(future, error)
 
     def _send(
         self,
@@ -364,15 +367,15 @@ class ObjectDriver(Generic[S]):
             except CommitUnknown as expired:
                 unknown = expired
         if unknown is not None:
-            for done in (*barriers, *waiting):
-                _fail(done, unknown)
+            for future in (*barriers, *waiting):
+                _fail(future, unknown)
             return
         self._received = number or self._received
-        for done in barriers if results is not None else (*barriers, *waiting):
-            if not done.done():
-                done.set_result(None)
-        for done, result in zip(waiting, results or (), strict=False):
-            _finish(done, result)
+        for future in barriers if results is not None else (*barriers, *waiting):
+            if not future.done():
+                future.set_result(None)
+        for future, result in zip(waiting, results or (), strict=False):
+            _finish(future, result)
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -394,25 +397,25 @@ class ObjectDriver(Generic[S]):
         self._raise_if_stopped()
         if found := condition():
             return found
-        done = self._loop.create_future()
-        entry = condition, done
+        future = self._loop.create_future()
+        entry = condition, future
         self._conditions.append(entry)
         self._machine.applied = self._on_applied
         try:
-            return await done
+            return await future
         finally:
             with suppress(ValueError):
                 self._conditions.remove(entry)
 
     def _on_applied(self) -> None:
-        for condition, done in self._conditions:
-            if done.done():
+        for condition, future in self._conditions:
+            if future.done():
                 continue
             try:
                 if found := condition():
-                    done.set_result(found)
+                    future.set_result(found)
             except Exception as error:  # noqa: BLE001  # re-raised in the waiter
-                _raise(done, error)
+                _raise(future, error)
         if not self._conditions:
             self._machine.applied = None
 
@@ -431,26 +434,26 @@ class ObjectDriver(Generic[S]):
             self._machine.changed = None
 
 
-def _finish(done: asyncio.Future[Any], result: Any) -> None:
-    if not done.done():
+def _finish(future: asyncio.Future[Any], result: Any) -> None:
+    if not future.done():
         if type(result) is Failure:
-            _raise(done, result.error)
+            _raise(future, result.error)
         else:  # copy it: the state machine keeps the original for state transfers
-            done.set_result(result if type(result) in ATOMS else copy_plain(result))
+            future.set_result(result if type(result) in ATOMS else copy_plain(result))
 
 
-def _raise(done: asyncio.Future[Any], error: Exception) -> None:
-    """Fail `done` with an exception raised by user code."""
+def _raise(future: asyncio.Future[Any], error: Exception) -> None:
+    """Fail `future` with an exception raised by user code."""
     if isinstance(error, StopIteration):  # coroutines cannot raise it (PEP 479)
         error = RuntimeError(f"user code raised {error!r}")
-    done.set_exception(error)
+    future.set_exception(error)
 
 
-def _fail(done: asyncio.Future[Any], error: BaseException) -> None:
-    """Fail `done` with a replication error, without a warning if it is never awaited."""
-    if not done.done():
-        done.set_exception(error)
-        done.exception()
+def _fail(future: asyncio.Future[Any], error: BaseException) -> None:
+    """Fail `future` with a replication error, without a warning if it is never awaited."""
+    if not future.done():
+        future.set_exception(error)
+        future.exception()
 
 
 class ChangeStream:
@@ -562,24 +565,24 @@ class ReplicatedContextManager(Generic[S]):
             raise UsageError(
                 f"object {name!r} is already open on this node: reuse the existing object"
             )
-        opened: asyncio.Future[S] = asyncio.get_running_loop().create_future()
-        self._task = asyncio.create_task(self._run(opened))
+        ready: asyncio.Future[S] = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._run(ready))
         forks.watch(self)
         self._node._objects.add(self)
         try:
-            return await opened
+            return await ready
         except asyncio.CancelledError:
             await self.close()
             raise
 
-    async def _run(self, opened: asyncio.Future[S]) -> None:
+    async def _run(self, ready: asyncio.Future[S]) -> None:
         error: BaseException = UsageError("the object or its node was closed")
         try:
-            await self._driver.run(opened, *self._options)
+            await self._driver.run(ready, *self._options)
         except Exception as reason:  # noqa: BLE001  # re-raised in the object's callers
             error = reason
         finally:
-            _fail(opened, error)
+            _fail(ready, error)
             self._driver.end(error)
             self._node._objects.discard(self)
             self.on_end()

@@ -146,7 +146,7 @@ class Replica:
 
     @property
     def is_full(self) -> bool:
-        """Whether the buffer of pending operations is full, so that `commit` would wait for space."""
+        """Whether the buffer of pending operations is full, so that `commit` would wait."""
         return self._core.is_full
 
     def write(self, *operations: bytes) -> asyncio.Future[None]:
@@ -163,9 +163,9 @@ class Replica:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             UsageError: If the replica has stopped.
         """
-        done = asyncio.get_running_loop().create_future()
-        self._driver.submit_operations(operations or (b"",), partial(_finish, done))
-        return done
+        future = asyncio.get_running_loop().create_future()
+        self._driver.submit_operations(operations or (b"",), partial(_finish, future))
+        return future
 
     async def commit(self, *operations: bytes) -> None:
         """Apply operations in all replicas and wait until they are committed.
@@ -249,7 +249,7 @@ class ReplicaDriver:
         self._changed.set()
 
     def on_daemon_lost(self) -> None:
-        """Report an empty view when the daemon is lost, since the Gap arrives only on reconnection."""
+        """Report an empty view now, because the Gap arrives only after reconnecting."""
         self.core.view((), quorate=False)
         self._watch(View((), {}, {}, quorate=False))
         self.poll()
@@ -373,11 +373,11 @@ class ReplicaDriver:
             )
 
 
-def _finish(done: asyncio.Future[None], unknown: CommitUnknown | None) -> None:
-    if done.done():
+def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None:
+    if future.done():
         return
     if unknown is None:
-        done.set_result(None)
+        future.set_result(None)
     else:
-        done.set_exception(unknown)
-        done.exception()
+        future.set_exception(unknown)
+        future.exception()

@@ -347,7 +347,7 @@ class Counter(Replicated, version=1):
         return sum(total for _, total in self._by_node.values())
 
     def merge(self, other: Self) -> None:
-        """Adopt the newer per-node totals from `other`. Called automatically when partitions merge."""
+        """Adopt the newer totals from `other`. Called automatically when partitions merge."""
         for node, added in other._by_node.items():
             if added > self._by_node.get(node, [0, 0]):
                 self._by_node[node] = added
