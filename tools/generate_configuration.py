@@ -1,4 +1,4 @@
-"""docs/reference/configuration.md and those of the other daemons from the tables of their keys.
+"""Generate the configuration reference pages of the three daemons from their schemas.
 
 Usage: python -m tools.generate_configuration [--check]
 """
@@ -7,12 +7,12 @@ import sys
 from collections.abc import Iterable, Iterator
 
 from tools.pages import REFERENCE, finish
-from unisono._base.config.directive import SectionRow, Status
+from unisono._base.config.directive import SectionSchema, Status
 from unisono._base.config.schema import SECTIONS
 from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
 from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
 
-AIS_HEAD = """\
+AIS_HEADER = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->
 # Configuration of the AIS daemon
 
@@ -32,22 +32,21 @@ namespace {
 }
 ```
 
-* Who is meant is said with `uid=USER`, `gid=GROUP`, `node=ID`, `realm=N` and `label=TEXT`, of which
-  all must be true; or with `owner` (the user who made the object), `same` (that user and his group)
-  or `everybody`. With `not` in front nobody of these may. Where a section `node` says that names
-  count, write `user=NAME` and `group=NAME`.
-* Rights are `open`, `read`, `write`, `send`, `receive`, `lock`, `status`, `manage`, `see_pid`, or
-  `all`.
-* The section `logging` has [the same keys](configuration.md#logging) as `unisonod`'s. The audit log
-  is its subsystem `AUDIT`.
-* `unisono-aisd -t` checks a file. SIGHUP, or `systemctl reload unisono-aisd`, applies it as a whole
-  or not at all; only `key_file`, `allow_insecure_ring`, `instance`, `group`, `nodes` and the
-  sections `node` need a restart.
-
+* A principal is selected with `uid=USER`, `gid=GROUP`, `node=ID`, `realm=N` and `label=TEXT`, all
+  of which must match. The shorthands are `owner` (the user that created the object), `same` (that
+  user and group) and `everybody`. A leading `not` denies access to the matching principals. If a
+  `node` section specifies that principals are identified by name, use `user=NAME` and `group=NAME`.
+* The permissions are `open`, `read`, `write`, `send`, `receive`, `lock`, `status`, `manage`,
+  `see_pid` and `all`.
+* The `logging` section has [the same keys](configuration.md#logging) as for `unisonod`. The audit
+  log is the subsystem `AUDIT`.
+* `unisono-aisd -t` validates a file. SIGHUP or `systemctl reload unisono-aisd` reloads it
+  atomically. Only changes to `key_file`, `allow_insecure_ring`, `instance`, `group`, `nodes` and
+  the `node` sections require a restart.
 """
-FENCED_HEAD = """\
+FENCING_HEADER = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->
-# Configuration of the host daemon for fencing
+# Configuration of the fencing host daemon
 
 `unisono-fenced` reads `/etc/fence_virt.conf` in the format of fence_virtd:
 
@@ -67,42 +66,45 @@ backends {
 }
 ```
 
-* Values are in double quotes. `#` begins a comment. Names can be written in any case.
-* Of sections with the same name only the last one counts, and so with keys in a section. To have
-  several listeners or backends of a kind, give each a label, `tcp = "storage" { ... }`, and name
-  that in `listener`.
-* The section `logging` has [the same keys](configuration.md#logging) as `unisonod`'s.
-* `unisono-fenced -t` checks a file. SIGHUP, or `systemctl reload unisono-fenced`, applies it as a
-  whole or not at all; only `state_dir` and `foreground` need a restart.
+* Values are enclosed in double quotes, `#` starts a comment, and names are case-insensitive.
+* If a section or key is repeated, the last occurrence wins. To use several listeners or backends of
+  the same type, give each a label, as in `tcp = "storage" { ... }`, and refer to it by that label,
+  for example in `listener`.
+* The `logging` section has [the same keys](configuration.md#logging) as for `unisonod`.
+* `unisono-fenced -t` validates a file. SIGHUP or `systemctl reload unisono-fenced` reloads it
+  atomically. Only changes to `state_dir` and `foreground` require a restart.
 
-## Keys while they are changed
+## Key rotation
 
-A listener accepts the keys of `key_file` and `second_key_file`. So machines and hosts can change
-theirs one by one: give all hosts the new key as the second one, copy it to the machines, then make
-it the first one and remove the second.
+A listener accepts the keys in both `key_file` and `second_key_file`, so VMs and hosts can switch
+keys one at a time. Install the new key as the second key on all hosts, and copy it to the VMs. Then
+make it the first key and remove the second.
 
-A machine can have a key of its own, in a section `keys.key` with the name of the machine as its
-label. What that key signs is this machine's request, whatever address it comes from, and a group
-can name it with `key`.
+A VM can also have its own key, in a `keys.key` section that is labelled with the VM's name. A
+request signed with that key is attributed to the VM regardless of its source address, and a group
+can refer to the VM with `key`.
 
 """
-HEAD = """\
+DAEMON_HEADER = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->
 # Configuration
 
 `unisonod` reads `corosync.conf` in the format of corosync.conf(5). This page lists every key with
-its default and its allowed values. `status` says whether a key already has an effect. Keys with
-`yes` under `reload` can be changed [while the daemon
-runs](../how-to/change-the-configuration.md), those with `knet` if that is the transport; the others
-need a restart.
+its default and its allowed values. The `status` column shows whether this version supports the key.
+Keys with `yes` in the `reload` column can be changed [while the daemon is
+running](../how-to/change-the-configuration.md), and keys with `knet` can if the transport is knet.
+All other keys require a restart.
 
 """
 
 
-def fenced_lines(section: SectionRow) -> Iterator[str]:
-    """The same without columns that say nothing there: every key has an effect, and can change."""
-    again = " May be repeated." if section.repeated else ""
-    yield f"## {section.path}\n\n{section.meaning}{again}\n"
+def short_section_lines(section: SectionSchema) -> Iterator[str]:
+    """Yield a section's heading and table without the status and reload columns.
+
+    This format is used for the fencing and AIS daemons.
+    """
+    repeat_note = " May be repeated." if section.repeated else ""
+    yield f"## {section.path}\n\n{section.description}{repeat_note}\n"
     keys = [key for key in section.keys.values() if key.status is not Status.OBSOLETE]
     if not section.keys:
         return
@@ -110,16 +112,16 @@ def fenced_lines(section: SectionRow) -> Iterator[str]:
         yield "| key | default | allowed | meaning |"
         yield "| --- | --- | --- | --- |"
     for key in keys:
-        yield f"| `{key.name}` | {key.default_text} | {key.allowed} | {key.meaning} |"
+        yield f"| `{key.name}` | {key.default_text} | {key.allowed} | {key.description} |"
     if obsolete := [f"`{key.name}`" for key in section.keys.values() if key not in keys]:
-        yield f"\nAccepted, without effect: {', '.join(obsolete)}."
+        yield f"\nAccepted but ignored: {', '.join(obsolete)}."
     yield ""
 
 
-def section_lines(section: SectionRow) -> Iterator[str]:
-    """A heading and a table."""
-    again = " May be repeated." if section.repeated else ""
-    yield f"## {section.path}\n\n{section.meaning}{again}\n"
+def section_lines(section: SectionSchema) -> Iterator[str]:
+    """Yield the heading and table for a section of corosync.conf."""
+    repeat_note = " May be repeated." if section.repeated else ""
+    yield f"## {section.path}\n\n{section.description}{repeat_note}\n"
     if section.keys:
         yield "| key | default | allowed | status | reload | meaning |"
         yield "| --- | --- | --- | --- | --- | --- |"
@@ -127,29 +129,31 @@ def section_lines(section: SectionRow) -> Iterator[str]:
         cells = (
             f"`{key.name}`",
             key.default_text,
-            key.allowed + ("; 0 is the default" if key.zero_is_default else ""),
+            key.allowed + ("; 0 selects the default" if key.zero_is_default else ""),
             key.status.value,
             "yes" if key.reload else "knet" if key.knet_reload else "",
-            key.meaning,
+            key.description,
         )
         yield f"| {' | '.join(cell.replace('|', '/') for cell in cells)} |"
     yield ""
 
 
-def page(head: str, lines: Iterable[str]) -> str:
-    """A whole page."""
-    return head + "\n".join(lines).rstrip() + "\n"
+def render_page(header: str, lines: Iterable[str]) -> str:
+    """Join a page header and its body lines."""
+    return header + "\n".join(lines).rstrip() + "\n"
 
 
 def main() -> int:
-    own = (line for section in SECTIONS.values() for line in section_lines(section))
-    fencing = (line for section in FENCING_SECTIONS.values() for line in fenced_lines(section))
-    services = (line for section in AIS_SECTIONS.values() for line in fenced_lines(section))
+    daemon = (line for section in SECTIONS.values() for line in section_lines(section))
+    fencing = (
+        line for section in FENCING_SECTIONS.values() for line in short_section_lines(section)
+    )
+    services = (line for section in AIS_SECTIONS.values() for line in short_section_lines(section))
     return finish(
         {
-            REFERENCE / "configuration.md": page(HEAD, own),
-            REFERENCE / "fencing-configuration.md": page(FENCED_HEAD, fencing),
-            REFERENCE / "ais-configuration.md": page(AIS_HEAD, services),
+            REFERENCE / "configuration.md": render_page(DAEMON_HEADER, daemon),
+            REFERENCE / "fencing-configuration.md": render_page(FENCING_HEADER, fencing),
+            REFERENCE / "ais-configuration.md": render_page(AIS_HEADER, services),
         }
     )
 

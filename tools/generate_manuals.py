@@ -14,7 +14,7 @@ from typing import Final
 import shtab
 
 from tools.pages import ROOT, finish
-from unisono._base.config.directive import SectionRow, Status
+from unisono._base.config.directive import SectionSchema, Status
 from unisono._base.config.schema import SECTIONS
 from unisono._cli.main import COMMANDS, TOOLS
 from unisono._engine.daemon import main as daemon
@@ -308,7 +308,7 @@ def overview(all_programs: Sequence[Program]) -> str:
 
 
 def configuration(
-    name: str, file: str, description: str, sections: Mapping[str, SectionRow], see_also: str
+    name: str, file: str, description: str, sections: Mapping[str, SectionSchema], see_also: str
 ) -> str:
     """Return the section 5 page of a daemon, which lists all keys except obsolete ones."""
     page, daemon_name = escape(f"{name}.conf"), escape(name)
@@ -321,7 +321,7 @@ def configuration(
     for section in sections.values():
         keys = [key for key in section.keys.values() if key.status is not Status.OBSOLETE]
         if keys or not section.keys:
-            parts.append(f".SH {section.path}\n{escape(section.meaning)}")
+            parts.append(f".SH {section.path}\n{escape(section.description)}")
         for key in keys:
             details = [f"Allowed: {key.allowed}."]
             if key.default_text:
@@ -330,9 +330,9 @@ def configuration(
                 details.append("Reloadable.")
             elif key.knet_reload:
                 details.append("Reloadable with the knet transport.")
-            if key.status is not Status.EFFECT:
+            if key.status is not Status.SUPPORTED:
                 details.append(f"Status: {key.status.value}.")
-            text = escape(f"{key.meaning}\n{' '.join(details)}")
+            text = escape(f"{key.description}\n{' '.join(details)}")
             parts.append(f".TP\n.B {escape(key.name)}\n{text}")
     return "\n".join([*parts, see_also])
 

@@ -104,5 +104,5 @@ def test_two_node_when_left_over_with_three_then_one_alone_has_no_quorum(
     lab.network.host(3).ip("link set eth0 down\n")
     lost = "This node is within the non-primary component and will NOT provide any services."
     for n in lab.nodes:
-        assert "quorum.two_node: is switched off" in lab.log(n).read_text()
+        assert "quorum.two_node: disabled because" in lab.log(n).read_text()
         lab.wait("the loss", has_said(lab, n, lost))

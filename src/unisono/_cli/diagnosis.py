@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from unisono._base.config.quorum import STOCK_CLUSTER_NAMES
+from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus, RejectionStatus, Status, TransportStatus
@@ -190,7 +190,7 @@ def _check_quorum_device(status: Status) -> Iterator[Finding]:
             "Check its connection to the arbiter with `corosync-qdevice-tool -s`",
         )
     name = daemon.get("cluster_name")
-    if daemon.get("quorum_device") and name in STOCK_CLUSTER_NAMES:
+    if daemon.get("quorum_device") and name in DEFAULT_CLUSTER_NAMES:
         yield Finding(
             f"The cluster uses a quorum device and still has the default name {name}: if the "
             "arbiter serves another cluster with that name, a node may be denied the device's "

@@ -11,7 +11,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.environment import PathSetting, choose
+from unisono._base.config.environment import PathSetting, resolve_path
 from unisono._base.config.key_map import KeyMap
 from unisono._base.config.security import encode_public_key
 from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
@@ -110,7 +110,9 @@ def run(arguments: Sequence[str]) -> int:
 
 def _run_cluster(options: argparse.Namespace, config: Path) -> int:
     path = Path(
-        choose(PathSetting.KEY_FILE, os.environ, argument=_optional_str(options.key_file)).path
+        resolve_path(
+            PathSetting.KEY_FILE, os.environ, argument=_optional_str(options.key_file)
+        ).path
     )
     size = options.size or KEY_BYTES_DEFAULT
     try:

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.environment import PathSetting, choose
+from unisono._base.config.environment import PathSetting, resolve_path
 from unisono._base.config.grammar import parse
 from unisono._base.config.key_map import KeyMap, read_key_map
 from unisono._base.limits import CONFIG_BYTES_MAX
@@ -16,7 +16,7 @@ from unisono._base.limits import CONFIG_BYTES_MAX
 def configuration_file(argument: Path | None = None) -> Path:
     """Return the path of the configuration file that `unisonod` would use."""
     override = None if argument is None else str(argument)
-    return Path(choose(PathSetting.MAIN_FILE, os.environ, argument=override).path)
+    return Path(resolve_path(PathSetting.MAIN_FILE, os.environ, argument=override).path)
 
 
 def read_keys(file: Path) -> KeyMap | None:
@@ -32,5 +32,5 @@ def read_keys(file: Path) -> KeyMap | None:
 def state_directory() -> Path:
     """Return the state directory of the local daemon."""
     keys = read_keys(configuration_file())
-    override = keys.section("system").text_given("state_dir") if keys else None
-    return Path(choose(PathSetting.STATE_DIR, os.environ, configured=override).path)
+    override = keys.section("system").explicit_text("state_dir") if keys else None
+    return Path(resolve_path(PathSetting.STATE_DIR, os.environ, configured=override).path)

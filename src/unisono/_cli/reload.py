@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.config.changes import RESTART_TOGETHER, must_agree
+from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
@@ -91,7 +91,7 @@ def describe(outcome: Outcome) -> Iterator[str]:
         change[0] for report in outcome["nodes"].values() for change in report["refused"]
     }
     yield from (
-        f"{directive} {RESTART_TOGETHER}"
+        f"{directive} {FULL_RESTART_ADVICE}"
         for directive in sorted(filter(must_agree, restart_directives))
     )
     if outcome["is_applied"] and outcome["text"]:

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import Settings
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
@@ -25,7 +25,7 @@ from unisono._runtime.readiness import STARTER_SECONDS_MAX
 PAUSE_SECONDS: Final = 1.0
 ADDRESS_ATTEMPTS_MAX: Final = 10
 ADDRESS_PAUSE_SECONDS: Final = 0.1
-Read = Callable[[], tuple[Loaded, str]]
+Read = Callable[[], tuple[LoadedConfig, str]]
 
 
 def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
@@ -39,7 +39,7 @@ def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
 
 def await_configuration(
     name: str, read: Read, text: str, ready: ReadyPipe | None
-) -> tuple[Loaded, str]:
+) -> tuple[LoadedConfig, str]:
     """Retry `read` until it succeeds, and return the configuration and its path.
 
     Args:

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import LogEvent
@@ -207,7 +207,7 @@ class Daemon:
         finally:
             self._unlock()
 
-    def read(self, read: config_wait.Read) -> tuple[Loaded, str]:
+    def read(self, read: config_wait.Read) -> tuple[LoadedConfig, str]:
         """Return the configuration and its path, waiting for temporary errors to clear.
 
         An error is temporary if the host is not ready yet, for example if an address is missing.

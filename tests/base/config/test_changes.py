@@ -1,4 +1,4 @@
-"""What a running daemon does with each directive of a configuration that was read again."""
+"""Tests for which changes a reload applies and which require a restart."""
 
 from dataclasses import fields, replace
 
@@ -35,40 +35,40 @@ SECURE = RUNNING.transport.secure
 assert SECURE is not None
 
 
-def with_secure(**what: object) -> Settings:
+def with_secure(**overrides: object) -> Settings:
     assert SECURE is not None
-    secure = replace(SECURE, **what)
+    secure = replace(SECURE, **overrides)
     return replace(RUNNING, transport=replace(RUNNING.transport, secure=secure))
 
 
-def with_node(number: int, **what: object) -> Settings:
-    nodes = (replace(n, **what) if n.node_id == number else n for n in RUNNING.nodes)
+def with_node(number: int, **overrides: object) -> Settings:
+    nodes = (replace(n, **overrides) if n.node_id == number else n for n in RUNNING.nodes)
     return replace(RUNNING, nodes=tuple(nodes))
 
 
-FOLLOW = {
+FIELDS_WITHOUT_DIRECTIVE = {
     "start_delay_ns", "forming_retransmit_ns", "links", "nodes", "transport", "secure", "knet",
     "reason", "keys", "texts", "subsystem", "port", "accepts_unlisted",
 }  # fmt: skip
-"""Fields that no directive sets: parts, what follows from others, and those of embedded members."""
+"""Fields without a directive: nested settings, derived values and options of embedded members."""
 
 
 @in_one_test(
-    "kind",
+    "settings_class",
     [
         AccessSettings, KnetSettings, LinkSettings, LoggingSettings, NodeSettings, QuorumSettings,
         RingSettings, SecureSettings, Settings, SubsystemLogging, TransportSettings,
     ],
 )  # fmt: skip
-def test_field_of_the_settings_when_any_then_it_has_a_directive(kind: type) -> None:
-    plain = {field.name for field in fields(kind) if "directive" not in field.metadata}
+def test_every_settings_field_names_its_directive(settings_class: type) -> None:
+    plain = {field.name for field in fields(settings_class) if "directive" not in field.metadata}
     parts = {"ring", "quorum", "access", "logging", "watchdog"}
-    assert plain <= FOLLOW | parts
+    assert plain <= FIELDS_WITHOUT_DIRECTIVE | parts
 
 
-def test_configuration_when_the_same_then_nothing_changes() -> None:
-    found = compare(RUNNING, replace(RUNNING))
-    assert (found.settings, found.applied, found.refused) == (RUNNING, (), ())
+def test_identical_configuration_has_no_changes() -> None:
+    result = compare(RUNNING, replace(RUNNING))
+    assert (result.settings, result.applied, result.refused) == (RUNNING, (), ())
 
 
 APPLIED = {
@@ -117,12 +117,12 @@ APPLIED = {
 
 
 @in_one_test("name", APPLIED)
-def test_directive_when_it_can_change_then_the_new_value_holds(name: str) -> None:
-    read, change = APPLIED[name]
-    found = compare(RUNNING, read)
-    assert found.applied == (change,)
-    assert found.refused == ()
-    assert found.settings == read
+def test_reloadable_change_is_applied(name: str) -> None:
+    reloaded, change = APPLIED[name]
+    result = compare(RUNNING, reloaded)
+    assert result.applied == (change,)
+    assert result.refused == ()
+    assert result.settings == reloaded
 
 
 REFUSED = {
@@ -159,15 +159,15 @@ REFUSED = {
 
 
 @in_one_test("name", REFUSED)
-def test_directive_when_it_cannot_change_then_it_is_named_and_the_former_value_holds(
+def test_non_reloadable_change_is_refused(
     name: str,
 ) -> None:
-    read, directive = REFUSED[name]
-    found = compare(RUNNING, read)
-    assert [change.directive for change in found.refused] == [directive]
-    assert found.applied == ()
-    assert set(found.settings.nodes) == set(RUNNING.nodes)
-    assert replace(found.settings, nodes=()) == replace(RUNNING, nodes=())
+    reloaded, directive = REFUSED[name]
+    result = compare(RUNNING, reloaded)
+    assert [change.directive for change in result.refused] == [directive]
+    assert result.applied == ()
+    assert set(result.settings.nodes) == set(RUNNING.nodes)
+    assert replace(result.settings, nodes=()) == replace(RUNNING, nodes=())
 
 
 KNET_RUNNING = replace(
@@ -175,14 +175,14 @@ KNET_RUNNING = replace(
 )
 
 
-def with_knet(**what: object) -> Settings:
+def with_knet(**overrides: object) -> Settings:
     assert KNET_RUNNING.transport.knet is not None
-    knet = replace(KNET_RUNNING.transport.knet, **what)
+    knet = replace(KNET_RUNNING.transport.knet, **overrides)
     return replace(KNET_RUNNING, transport=replace(KNET_RUNNING.transport, knet=knet))
 
 
 @pytest.mark.parametrize(
-    ("read", "changes"),
+    ("reloaded", "changes"),
     [
         (
             with_knet(cipher="aes256", hash="sha256", secret=b"key"),
@@ -213,39 +213,37 @@ def with_knet(**what: object) -> Settings:
     ],
     ids=["crypto", "mtu", "new link", "no link", "own addresses"],
 )
-def test_directive_when_the_transport_is_knet_then_a_reload_changes_links_and_crypto(
-    read: Settings, changes: set[Change]
-) -> None:
-    found = compare(KNET_RUNNING, read)
-    assert set(found.applied) == changes
-    assert found.refused == ()
-    assert found.settings == read
+def test_knet_reloads_links_and_crypto(reloaded: Settings, changes: set[Change]) -> None:
+    result = compare(KNET_RUNNING, reloaded)
+    assert set(result.applied) == changes
+    assert result.refused == ()
+    assert result.settings == reloaded
 
 
-def test_changes_when_some_can_and_some_cannot_then_each_as_it_is() -> None:
-    read = replace(
+def test_mixed_changes_are_applied_partially() -> None:
+    reloaded = replace(
         RUNNING, cluster_name="other", ring=replace(RUNNING.ring, token_timeout_ns=9 * MS)
     )
-    found = compare(RUNNING, read)
-    assert [change.directive for change in found.applied] == ["totem.token"]
-    assert [change.directive for change in found.refused] == ["totem.cluster_name"]
-    assert found.settings == replace(RUNNING, ring=read.ring)
+    result = compare(RUNNING, reloaded)
+    assert [change.directive for change in result.applied] == ["totem.token"]
+    assert [change.directive for change in result.refused] == ["totem.cluster_name"]
+    assert result.settings == replace(RUNNING, ring=reloaded.ring)
 
 
-def test_key_when_it_is_another_then_no_byte_of_it_is_shown() -> None:
-    found = compare(RUNNING, with_secure(key="another secret"))
-    assert found.refused == (Change("totem.key", "", ""),)
+def test_changed_key_is_not_revealed() -> None:
+    result = compare(RUNNING, with_secure(key="another secret"))
+    assert result.refused == (Change("totem.key", "", ""),)
 
 
-def test_directives_when_listed_then_the_schema_says_which_can_change() -> None:
-    found = {
+def test_schema_marks_reloadable_directives() -> None:
+    result = {
         f"{path}.{name}"
         for path, row in SECTIONS.items()
         for name in row.keys
         if row.keys[name].reload
     }
-    assert {"totem.token", "nodelist.node.ringN_addr", "logging.debug"} <= found
-    assert "logging.blackbox" not in found
+    assert {"totem.token", "nodelist.node.ringN_addr", "logging.debug"} <= result
+    assert "logging.blackbox" not in result
 
 
 @in_one_test(
@@ -259,7 +257,5 @@ def test_directives_when_listed_then_the_schema_says_which_can_change() -> None:
         ("", False),
     ],
 )
-def test_must_agree_when_nodes_with_different_values_cannot_talk_then_true(
-    directive: str, expected: bool
-) -> None:
+def test_must_agree_identifies_cluster_wide_directives(directive: str, expected: bool) -> None:
     assert must_agree(directive) is expected

@@ -1,11 +1,11 @@
-"""Which paths are used: argument, configuration, environment, default."""
+"""Tests for path precedence: argument, configuration, environment, default."""
 
 import pytest
 
-from tests.base.config.texts import HOST, NAMES, conf
+from tests.base.config.texts import HOST, RESOLVER, conf
 from tests.support.cases import in_one_test
 from unisono._base.config import load
-from unisono._base.config.environment import PathSetting, ResolvedPath, choose
+from unisono._base.config.environment import PathSetting, ResolvedPath, resolve_path
 
 ENVIRON = {
     "COROSYNC_MAIN_CONFIG_FILE": "/e/main",
@@ -31,7 +31,7 @@ ENVIRON = {
         (PathSetting.STATE_DIR, "*", None, None, "/var/lib/corosync", "default"),
     ],
 )
-def test_choose_when_several_say_then_the_nearest_wins(
+def test_highest_precedence_source_wins(
     subject: PathSetting,
     drop: str,
     argument: str | None,
@@ -40,14 +40,14 @@ def test_choose_when_several_say_then_the_nearest_wins(
     source: str,
 ) -> None:
     environ = {name: value for name, value in ENVIRON.items() if drop not in ("*", name)}
-    found = choose(subject, environ, argument=argument, configured=configured)
+    found = resolve_path(subject, environ, argument=argument, configured=configured)
     assert found == ResolvedPath(subject, path, source)
     assert str(found) == f"{subject.value}: {path} ({source})"
 
 
-def test_choose_when_a_variable_is_empty_then_it_is_as_if_unset() -> None:
+def test_empty_variable_counts_as_unset() -> None:
     environ = {"COROSYNC_MAIN_CONFIG_FILE": ""}
-    assert choose(PathSetting.MAIN_FILE, environ).source == "default"
+    assert resolve_path(PathSetting.MAIN_FILE, environ).source == "default"
 
 
 @pytest.mark.parametrize(
@@ -58,9 +58,9 @@ def test_choose_when_a_variable_is_empty_then_it_is_as_if_unset() -> None:
         ("system {\nstate_dir: /c\n}", ENVIRON, "/c"),
     ],
 )
-def test_load_when_state_dir_is_given_then_settings_and_choices_agree(
+def test_load_reports_selected_state_dir(
     more: str, environ: dict[str, str], state_dir: str
 ) -> None:
-    loaded = load(conf(more=more), "f", [], NAMES, HOST, environ=environ)
+    loaded = load(conf(more=more), "f", [], RESOLVER, HOST, environ=environ)
     assert loaded.settings.state_dir == state_dir
-    assert state_dir in [choice.path for choice in loaded.choices]
+    assert state_dir in [choice.path for choice in loaded.paths]

@@ -1,14 +1,14 @@
-"""Whatever the bytes: settings or ConfigErrors, and messages of one printable line."""
+"""Fuzz tests: `load` raises only ConfigErrors, and each message is one printable line."""
 
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.base.config.texts import HOST, NAMES
+from tests.base.config.texts import HOST, RESOLVER
 from unisono._base.config import ConfigErrors, load
 from unisono._base.config.schema import SECTIONS
 
-NAMES_KNOWN = sorted({name for path in SECTIONS for name in path.split(".")})
-KEYS_KNOWN = [
+SECTION_NAMES = sorted({name for path in SECTIONS for name in path.split(".")})
+KEY_NAMES = [
     *sorted({key for row in SECTIONS.values() for key in row.keys}),
     "ring0_addr",
     "ring1_addr",
@@ -35,10 +35,10 @@ VALUES = [
 ]
 
 lines = st.one_of(
-    st.sampled_from(NAMES_KNOWN).map("{} {{".format),
+    st.sampled_from(SECTION_NAMES).map("{} {{".format),
     st.just("}"),
-    st.builds("{}: {}".format, st.sampled_from(KEYS_KNOWN), st.sampled_from(VALUES)),
-    st.builds("{}: {}".format, st.sampled_from(KEYS_KNOWN), st.text(max_size=12)),
+    st.builds("{}: {}".format, st.sampled_from(KEY_NAMES), st.sampled_from(VALUES)),
+    st.builds("{}: {}".format, st.sampled_from(KEY_NAMES), st.text(max_size=12)),
     st.text(max_size=12),
 )
 
@@ -46,9 +46,9 @@ lines = st.one_of(
 def check(text: str | bytes) -> None:
     lines: list[str] = []
     try:
-        lines = load(text, "f", [("d/x", text)], NAMES, HOST).warnings
-    except ConfigErrors as refusal:
-        lines = refusal.errors or [""]
+        lines = load(text, "f", [("d/x", text)], RESOLVER, HOST).warnings
+    except ConfigErrors as caught_error:
+        lines = caught_error.errors or [""]
     for line in lines:
         assert line
         assert line.isprintable()
@@ -56,18 +56,18 @@ def check(text: str | bytes) -> None:
 
 
 @given(st.binary(max_size=400))
-def test_load_when_bytes_are_random_then_only_config_errors_escape(data: bytes) -> None:
+def test_random_bytes_raise_only_config_errors(data: bytes) -> None:
     check(data)
 
 
 @given(st.text(max_size=200))
 @example("\ud800")
-def test_load_when_text_is_random_then_only_config_errors_escape(text: str) -> None:
+def test_random_text_raises_only_config_errors(text: str) -> None:
     check(text)
 
 
 @given(st.lists(lines, max_size=40).map("\n".join))
-def test_load_when_lines_are_shuffled_then_only_config_errors_escape(text: str) -> None:
+def test_random_lines_raise_only_config_errors(text: str) -> None:
     check(text)
 
 
@@ -77,7 +77,7 @@ def test_load_when_lines_are_shuffled_then_only_config_errors_escape(text: str) 
     st.lists(lines, max_size=10),
     st.lists(lines, max_size=10),
 )
-def test_load_when_a_good_file_is_spoiled_then_only_config_errors_escape(
+def test_corrupted_file_raises_only_config_errors(
     transport: str, totem: list[str], node: list[str], more: list[str]
 ) -> None:
     parts = [

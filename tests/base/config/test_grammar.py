@@ -1,16 +1,16 @@
-"""The grammar: which bytes are sections and entries, and where faults are found."""
+"""Tests for the corosync.conf parser and its syntax errors."""
 
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._base.config.grammar import parse, shown
+from unisono._base.config.grammar import parse, printable
 from unisono._base.limits import CONFIG_BYTES_MAX, CONFIG_ERRORS_MAX
 
 
-def pairs(text: str | bytes) -> list[tuple[str, str, str, int]]:
+def parse_entries(text: str | bytes) -> list[tuple[str, str, str, int]]:
     parsed = parse(text, "f")
     assert parsed.errors == []
-    return [(e.path, e.key, e.value, e.place.line) for e in parsed.entries]
+    return [(e.path, e.key, e.value, e.location.line) for e in parsed.entries]
 
 
 @in_one_test(
@@ -34,65 +34,63 @@ def pairs(text: str | bytes) -> list[tuple[str, str, str, int]]:
         ("totem {\n a: " + "y" * 506 + "\n}", [("totem", "a", "y" * 506, 2)]),
     ],
 )
-def test_parse_when_text_is_legal_then_entries_keep_path_and_line(
+def test_entries_keep_path_and_line_number(
     text: str | bytes, expected: list[tuple[str, str, str, int]]
 ) -> None:
-    assert pairs(text) == expected
+    assert parse_entries(text) == expected
 
 
 @in_one_test(
-    ("text", "line", "words"),
+    ("text", "line", "fragment"),
     [
         ("totem {\n a: {\n}", 1, "never closed"),
-        ("totem {\n a: b{c\n}\n}", 2, "found c after"),
+        ("totem {\n a: b{c\n}\n}", 2, "after `{`: c"),
         ("foo { bar: 1 }", 1, "after `{`"),
-        ("{\n}", 1, "no section name"),
+        ("{\n}", 1, "missing section name"),
         ("totem {", 1, "never closed"),
         ("totem {\n a {\n}", 1, "never closed"),
         ("}", 1, "no section is open"),
-        ("totem {\n} x", 2, "found } x"),
-        ("totem {\n a = 1\n}", 2, "found a = 1"),
-        ("totem {\n : 1\n}", 2, "no key"),
-        ("totem {\n a b: 1\n}", 2, "other characters"),
-        ("totem {\n\xa0a: 1\n}", 2, "other characters"),
-        ("a: 1", 1, "path of 1 bytes"),
-        ("totem {\n" + "k" * 249 + ": 1\n}", 2, "path of 255 bytes"),
-        ("s" * 255 + " {\n}", 1, "path too long"),
-        ("totem {\n a: " + "y" * 507 + "\n}", 2, "line of 511 bytes"),
-        ("a: " + "y" * 508, 1, "line of 511 bytes"),
+        ("totem {\n} x", 2, "syntax error at } x"),
+        ("totem {\n a = 1\n}", 2, "syntax error at a = 1"),
+        ("totem {\n : 1\n}", 2, "missing key"),
+        ("totem {\n a b: 1\n}", 2, "invalid character"),
+        ("totem {\n\xa0a: 1\n}", 2, "invalid character"),
+        ("a: 1", 1, "invalid path length 1:"),
+        ("totem {\n" + "k" * 249 + ": 1\n}", 2, "invalid path length 255:"),
+        ("s" * 255 + " {\n}", 1, "path is too long"),
+        ("totem {\n a: " + "y" * 507 + "\n}", 2, "too long: 511 bytes"),
+        ("a: " + "y" * 508, 1, "too long: 511 bytes"),
         ("totem {\n a: 1\0\n}", 2, "NUL"),
         ("\0", 1, "NUL"),
         ("abc: \ud800", 1, "surrogate"),
-        ("#" * (CONFIG_BYTES_MAX + 1), 1, "allowed: up to"),
+        ("#" * (CONFIG_BYTES_MAX + 1), 1, "file is too large"),
     ],
 )
-def test_parse_when_line_is_wrong_then_place_and_reason_are_told(
-    text: str, line: int, words: str
-) -> None:
+def test_syntax_error_reports_line_and_reason(text: str, line: int, fragment: str) -> None:
     errors = parse(text, "f").errors
-    assert any(error.startswith(f"f:{line}: ") and words in error for error in errors), errors
+    assert any(error.startswith(f"f:{line}: ") and fragment in error for error in errors), errors
 
 
-def test_parse_when_several_lines_are_wrong_then_all_are_told() -> None:
+def test_all_syntax_errors_are_reported() -> None:
     parsed = parse("totem {\n a = 1\n b: 2\n c\n}\n}\n", "f")
     assert [error.partition(": ")[0] for error in parsed.errors] == ["f:2", "f:4", "f:6"]
     assert [entry.key for entry in parsed.entries] == ["b"]
 
 
-def test_parse_when_section_is_on_one_line_then_no_second_error_follows() -> None:
+def test_one_line_section_causes_single_error() -> None:
     assert len(parse("foo { bar: 1 }\ntotem {\n}\n", "f").errors) == 1
 
 
-def test_parse_when_faults_abound_then_they_are_bounded() -> None:
+def test_error_count_is_limited() -> None:
     assert len(parse("x\n" * 10_000, "f").errors) == CONFIG_ERRORS_MAX
 
 
 @pytest.mark.parametrize("text", ["totem {", "}", "totem { x", "{\n}", "totem {\n}}"])
-def test_parse_when_braces_are_wrong_then_it_is_unbalanced(text: str) -> None:
+def test_malformed_braces_mark_file_unbalanced(text: str) -> None:
     assert parse(text, "f").unbalanced
 
 
-def test_parse_when_only_a_value_line_is_wrong_then_it_is_balanced() -> None:
+def test_malformed_entry_leaves_file_balanced() -> None:
     assert not parse("totem {\n a = 1\n}", "f").unbalanced
 
 
@@ -100,10 +98,10 @@ def test_parse_when_only_a_value_line_is_wrong_then_it_is_balanced() -> None:
     ("text", "expected"),
     [("a", "a"), ("", '""'), (" a", '" a"'), ("a\nb", "a\\nb"), ("\udce9", "\\udce9")],
 )
-def test_shown_when_text_is_odd_then_it_is_printable(text: str, expected: str) -> None:
-    assert shown(text) == expected
-    shown(text).encode("utf-8")
+def test_printable_escapes_and_quotes_text(text: str, expected: str) -> None:
+    assert printable(text) == expected
+    printable(text).encode("utf-8")
 
 
-def test_shown_when_text_is_long_then_it_is_cut() -> None:
-    assert len(shown("x" * 500)) == 63
+def test_printable_truncates_long_text() -> None:
+    assert len(printable("x" * 500)) == 63

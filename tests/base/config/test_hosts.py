@@ -1,4 +1,4 @@
-"""Addresses: what is local, what a network means, what a resolver may do."""
+"""Tests for address resolution, comparison and matching against local interfaces."""
 
 import pytest
 
@@ -11,11 +11,11 @@ from unisono._base.config.hosts import (
     same_address,
 )
 
-NOBODY = StaticResolver()
+EMPTY_RESOLVER = StaticResolver()
 
 
 @in_one_test(
-    ("address", "own", "expected"),
+    ("address", "local_addresses", "expected"),
     [
         ("192.0.2.1", ("192.0.2.1/24",), True),
         ("192.0.2.1", ("192.0.2.1",), True),
@@ -30,14 +30,14 @@ NOBODY = StaticResolver()
         ("192.0.2.1", ("damaged", "192.0.2.1/24"), True),
     ],
 )
-def test_is_local_when_asked_then_interfaces_and_the_loopback_network_decide(
-    address: str, own: tuple[str, ...], expected: bool
+def test_interface_and_loopback_addresses_are_local(
+    address: str, local_addresses: tuple[str, ...], expected: bool
 ) -> None:
-    assert is_local(address, StaticHost(addresses=own)) is expected
+    assert is_local(address, StaticHost(addresses=local_addresses)) is expected
 
 
 @in_one_test(
-    ("network", "own", "expected"),
+    ("network", "local_addresses", "expected"),
     [
         ("10.1.0.0", ("192.0.2.1/24", "10.1.2.3/16"), "10.1.2.3"),
         ("10.1.2.3", ("10.1.2.4/16", "10.1.2.3/16"), "10.1.2.3"),
@@ -49,17 +49,17 @@ def test_is_local_when_asked_then_interfaces_and_the_loopback_network_decide(
         ("a name", ("10.1.2.3/16",), None),
     ],
 )
-def test_match_network_when_asked_then_ipv4_matches_by_subnet_and_ipv6_exactly(
-    network: str, own: tuple[str, ...], expected: str | None
+def test_network_matches_ipv4_by_subnet_and_ipv6_exactly(
+    network: str, local_addresses: tuple[str, ...], expected: str | None
 ) -> None:
-    assert match_network(network, StaticHost(addresses=own)) == expected
+    assert match_network(network, StaticHost(addresses=local_addresses)) == expected
 
 
-def test_resolve_address_when_spelled_oddly_then_the_form_is_the_shortest() -> None:
-    assert resolve_address("2001:DB8:0:0::1", "ipv6-4", NOBODY) == "2001:db8::1"
+def test_resolved_address_is_normalised() -> None:
+    assert resolve_address("2001:DB8:0:0::1", "ipv6-4", EMPTY_RESOLVER) == "2001:db8::1"
 
 
-def test_resolve_address_when_the_resolver_talks_nonsense_then_it_is_left_aside() -> None:
+def test_invalid_resolver_results_are_skipped() -> None:
     resolver = StaticResolver(hosts={"x": ("nonsense", "192.0.2.9")})
     assert resolve_address("x", "ipv6-4", resolver) == "192.0.2.9"
 
@@ -68,7 +68,7 @@ def test_resolve_address_when_the_resolver_talks_nonsense_then_it_is_left_aside(
     ("first", "second", "expected"),
     [("::1", "0:0::1", True), ("fe80::1%a", "fe80::1%b", True), ("x", "x", False)],
 )
-def test_same_address_when_compared_then_spelling_and_zone_do_not_count(
+def test_address_comparison_ignores_spelling_and_zone(
     first: str, second: str, expected: bool
 ) -> None:
     assert same_address(first, second) is expected

@@ -1,4 +1,4 @@
-"""Links of the secure transport: addresses, ports, heartbeats, and what binds two nodes."""
+"""Tests for ust links: addresses, ports, heartbeats and connectivity between nodes."""
 
 import pytest
 
@@ -14,7 +14,9 @@ from unisono._base.config.settings import (
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 
-WIDE = StaticHost(("x",), ("127.0.0.1/8", "192.0.2.1/24", "198.51.100.1/24", "2001:db8::1/64"))
+MULTIHOMED_HOST = StaticHost(
+    ("x",), ("127.0.0.1/8", "192.0.2.1/24", "198.51.100.1/24", "2001:db8::1/64")
+)
 
 
 def pair(first: str = "ring1_addr: 198.51.100.1", second: str = "ring1_addr: 198.51.100.2") -> str:
@@ -25,46 +27,46 @@ def link(*lines: str) -> str:
     return "interface {\n" + "\n".join(lines) + "\n}"
 
 
-def secured(
-    totem: str = "", nodes: str = "", host: StaticHost = WIDE
+def load_ust(
+    totem: str = "", nodes: str = "", host: StaticHost = MULTIHOMED_HOST
 ) -> tuple[TransportSettings, SecureSettings]:
     transport = read(conf(totem, nodes or pair(), transport="ust"), host).settings.transport
     assert transport.secure is not None
     return transport, transport.secure
 
 
-def refused(totem: str = "", nodes: str = "") -> list[str]:
-    return errors_of(conf(totem, nodes or pair(), transport="ust"), WIDE)
+def ust_errors(totem: str = "", nodes: str = "") -> list[str]:
+    return errors_of(conf(totem, nodes or pair(), transport="ust"), MULTIHOMED_HOST)
 
 
-def test_links_when_nodes_have_several_then_addresses_and_names_are_by_number() -> None:
+def test_addresses_and_names_are_indexed_by_link() -> None:
     nodes = node("two", 2, "ring3_addr: 2001:db8::2") + node(
         "192.0.2.1", 1, "ring1_addr: 198.51.100.1\nring3_addr: 2001:DB8:0::1"
     )
-    settings = read(conf("", nodes, transport="ust"), WIDE).settings
+    settings = read(conf("", nodes, transport="ust"), MULTIHOMED_HOST).settings
     two, one = settings.nodes
     assert two.addresses == ("192.0.2.2", "", "", "2001:db8::2")
     assert two.names == ("two", "", "", "2001:db8::2")
     assert one.addresses == ("192.0.2.1", "198.51.100.1", "", "2001:db8::1")
     assert one.names == ("192.0.2.1", "198.51.100.1", "", "2001:DB8:0::1")
     assert settings.transport.secure is not None
-    assert [each.number for each in settings.transport.secure.links] == [0, 1, 3]
+    assert [item.number for item in settings.transport.secure.links] == [0, 1, 3]
 
 
-def test_links_when_nothing_is_set_then_each_has_its_own_port_and_a_quick_heartbeat() -> None:
-    transport, secure = secured()
+def test_links_have_default_ports_and_heartbeats() -> None:
+    transport, secure = load_ust()
     assert secure == SecureSettings(links=(LinkSettings(0, 5405), LinkSettings(1, 5406)))
     assert (transport.bind_address, transport.port) == ("192.0.2.1", 5405)
 
 
-def test_links_when_the_local_node_starts_at_a_higher_one_then_it_binds_there() -> None:
+def test_local_node_binds_to_its_lowest_link() -> None:
     nodes = "".join(node("", n, f"ring2_addr: 192.0.2.{n}") for n in (1, 2))
-    transport, secure = secured(nodes=nodes)
+    transport, secure = load_ust(nodes=nodes)
     assert (transport.bind_address, transport.port) == ("192.0.2.1", 5407)
-    assert [each.number for each in secure.links] == [2]
+    assert [item.number for item in secure.links] == [2]
 
 
-def test_links_when_interface_sections_are_given_then_they_hold_for_their_number() -> None:
+def test_interface_section_applies_to_its_link() -> None:
     totem = "\n".join(
         (
             link("linknumber: 1", "mcastport: 7000", "knet_link_priority: 9"),
@@ -73,7 +75,7 @@ def test_links_when_interface_sections_are_given_then_they_hold_for_their_number
             "link_mode: rr\nknet_mtu: 1400\nknet_pmtud_interval: 7",
         )
     )
-    _, secure = secured(totem)
+    _, secure = load_ust(totem)
     assert secure.links == (
         LinkSettings(0, 5405, 1, 50 * MS, 150 * MS, 5, 150 * MS),
         LinkSettings(1, 7000, 8),
@@ -86,7 +88,7 @@ def test_links_when_interface_sections_are_given_then_they_hold_for_their_number
     ("totem", "lines", "expected"),
     [
         ("", (), (100, 400)),
-        ("token: 1000", (), (100, 400)),  # 250 and 500 by Corosync's rule
+        ("token: 1000", (), (100, 400)),  # Corosync would use 250 and 500
         ("token: 300", (), (75, 150)),
         ("token: 300", ("knet_pong_count: 3",), (50, 100)),
         ("", ("knet_ping_interval: 0", "knet_ping_timeout: 0"), (100, 400)),
@@ -97,17 +99,17 @@ def test_links_when_interface_sections_are_given_then_they_hold_for_their_number
         ("token: 126", ("knet_pong_count: 255",), (1, 2)),
     ],
 )
-def test_heartbeat_when_partly_given_then_the_rest_follows(
+def test_unset_heartbeat_values_are_derived(
     totem: str, lines: tuple[str, ...], expected: tuple[int, int]
 ) -> None:
-    _, secure = secured(totem + "\n" + link(*lines))
+    _, secure = load_ust(totem + "\n" + link(*lines))
     found = secure.links[0]
     assert (found.ping_interval_ns // MS, found.ping_timeout_ns // MS) == expected
 
 
-def test_heartbeat_when_the_token_is_scaled_then_the_time_in_force_counts() -> None:
+def test_heartbeat_uses_scaled_token_timeout() -> None:
     nodes = "".join(node(f"192.0.2.{n}", n) for n in range(1, 5))
-    _, secure = secured("token: 130\ntoken_coefficient: 100", nodes)  # 330 ms
+    _, secure = load_ust("token: 130\ntoken_coefficient: 100", nodes)  # 330 ms
     assert secure.links[0].ping_interval_ns == 82 * MS
     assert secure.links[0].ping_timeout_ns == 165 * MS
 
@@ -118,8 +120,8 @@ def test_heartbeat_when_the_token_is_scaled_then_the_time_in_force_counts() -> N
         (
             link("knet_ping_interval: 100", "knet_ping_timeout: 100"),
             (
-                "f:6: totem.interface.knet_ping_timeout: found 100 ms; "
-                "allowed: more than knet_ping_interval, 100 ms"
+                "f:6: totem.interface.knet_ping_timeout: 100 ms "
+                "must be greater than knet_ping_interval (100 ms)"
             ),
         ),
         (
@@ -136,35 +138,35 @@ def test_heartbeat_when_the_token_is_scaled_then_the_time_in_force_counts() -> N
         ("knet_mtu: 65536", "f:4: totem.knet_mtu: found 65536; allowed with transport ust: 0 or"),
     ],
 )
-def test_link_when_it_cannot_be_then_the_place_is_told(totem: str, error: str) -> None:
-    [line] = refused(totem)
+def test_invalid_link_option_reports_location(totem: str, error: str) -> None:
+    [line] = ust_errors(totem)
     assert line.startswith(error)
 
 
 @pytest.mark.parametrize(
     ("totem", "warning"),
     [
-        (link("mcastaddr: 239.1.1.1"), "f:5: totem.interface.mcastaddr: is ignored by"),
-        (link("broadcast: yes"), "f:5: totem.interface.broadcast: is ignored by"),
-        (link("bindnetaddr: 10.0.0.0"), "f:5: totem.interface.bindnetaddr: is ignored by"),
+        (link("mcastaddr: 239.1.1.1"), "f:5: totem.interface.mcastaddr: ignored by"),
+        (link("broadcast: yes"), "f:5: totem.interface.broadcast: ignored by"),
+        (link("bindnetaddr: 10.0.0.0"), "f:5: totem.interface.bindnetaddr: ignored by"),
         (
             link("linknumber: 5", "mcastport: 9"),
-            "f:5: totem.interface: link 5 is without effect: no node has a ring5_addr",
+            "f:5: totem.interface: link 5 is unused because no node has a ring5_addr",
         ),
-        ("netmtu: 1400", "f:4: totem.netmtu: is ignored by transport ust"),
+        ("netmtu: 1400", "f:4: totem.netmtu: ignored by transport ust"),
     ],
 )
-def test_link_when_a_key_is_of_no_use_then_it_warns(totem: str, warning: str) -> None:
-    [line] = read(conf(totem, pair(), transport="ust"), WIDE).warnings
+def test_ignored_link_option_warns(totem: str, warning: str) -> None:
+    [line] = read(conf(totem, pair(), transport="ust"), MULTIHOMED_HOST).warnings
     assert line.startswith(warning)
 
 
 @pytest.mark.parametrize("text", [link("linknumber: 5"), link("knet_ping_precision: 9"), ""])
-def test_link_when_it_asks_for_nothing_then_nothing_is_said(text: str) -> None:
-    assert read(conf(text, pair(), transport="ust"), WIDE).warnings == []
+def test_harmless_interface_section_does_not_warn(text: str) -> None:
+    assert read(conf(text, pair(), transport="ust"), MULTIHOMED_HOST).warnings == []
 
 
-# -- the node list ---------------------------------------------------------------------------------
+# -- node list -------------------------------------------------------------------------------------
 
 
 @in_one_test(
@@ -173,15 +175,15 @@ def test_link_when_it_asks_for_nothing_then_nothing_is_said(text: str) -> None:
         (
             pair(second="ring1_addr: 2001:db8::2"),
             (
-                "f:15: nodelist.node.ring1_addr: found 2001:db8::2; allowed: the family of "
-                "198.51.100.1 (f:10)"
+                "f:15: nodelist.node.ring1_addr: 2001:db8::2 is not in the same address family "
+                "as 198.51.100.1 (f:10)"
             ),
         ),
         (
             pair() + node("", 3, "ring2_addr: 192.0.2.3"),
             (
                 "f:17: nodelist.node: node 192.0.2.3 has no link in common with node 192.0.2.1 "
-                "(f:7); allowed: ringN_addr of one N"
+                "(f:7); give both a ringN_addr with the same N"
             ),
         ),
         (
@@ -190,9 +192,9 @@ def test_link_when_it_asks_for_nothing_then_nothing_is_said(text: str) -> None:
         ),
         (
             pair(second="ring1_addr: nowhere"),
-            "f:15: nodelist.node.ring1_addr: found nowhere; allowed: an address, or a name that",
+            "f:15: nodelist.node.ring1_addr: cannot resolve nowhere with ip_version ipv6-4",
         ),
-        (pair(second="ring1_addr:"), 'f:15: nodelist.node.ring1_addr: found ""; allowed: an addre'),
+        (pair(second="ring1_addr:"), 'f:15: nodelist.node.ring1_addr: cannot resolve ""'),
         (
             pair("ring1_addr: 203.0.113.1"),
             (
@@ -200,40 +202,43 @@ def test_link_when_it_asks_for_nothing_then_nothing_is_said(text: str) -> None:
                 "203.0.113.1 is not local"
             ),
         ),
-        (pair() + node("", 3), "f:17: nodelist.node.ring0_addr: not set; allowed: an address or a"),
+        (pair() + node("", 3), "f:17: nodelist.node.ring0_addr: required key is missing"),
     ],
 )
-def test_nodes_when_a_link_is_wrong_then_the_place_is_told(nodes: str, error: str) -> None:
-    [line] = refused(nodes=nodes)
+def test_invalid_node_address_reports_location(nodes: str, error: str) -> None:
+    [line] = ust_errors(nodes=nodes)
     assert line.startswith(error)
 
 
-def test_nodes_when_two_others_share_no_link_then_it_is_refused_on_every_node() -> None:
+def test_remote_nodes_without_common_link_are_rejected() -> None:
     nodes = (
         node("192.0.2.1", 1, "ring1_addr: 198.51.100.1")
         + node("192.0.2.2", 2)
         + node("", 3, "ring1_addr: 198.51.100.3")
     )
-    [error] = refused(nodes=nodes)
+    [error] = ust_errors(nodes=nodes)
     assert "node 198.51.100.3 has no link in common with node 192.0.2.2" in error
 
 
 @pytest.mark.parametrize(
-    ("nodes", "place"),
+    ("nodes", "location"),
     [
-        (node("192.0.2.1", 1) + node("192.0.2.1", 2), "ring0_addr: found 192.0.2.1 with port 5405"),
-        (pair("ring1_addr: 192.0.2.1"), "ring1_addr: found 192.0.2.1 with port 5405"),
-        (pair(second="ring1_addr: 192.0.2.1"), "ring1_addr: found 192.0.2.1 with port 5405"),
+        (
+            node("192.0.2.1", 1) + node("192.0.2.1", 2),
+            "ring0_addr: address 192.0.2.1 and port 5405",
+        ),
+        (pair("ring1_addr: 192.0.2.1"), "ring1_addr: address 192.0.2.1 and port 5405"),
+        (pair(second="ring1_addr: 192.0.2.1"), "ring1_addr: address 192.0.2.1 and port 5405"),
     ],
 )
-def test_nodes_when_two_have_one_socket_then_it_is_refused(nodes: str, place: str) -> None:
-    [error] = refused(link("linknumber: 1", "mcastport: 5405"), nodes)
-    assert place in error
-    assert "which f:" in error
+def test_duplicate_address_and_port_is_rejected(nodes: str, location: str) -> None:
+    [error] = ust_errors(link("linknumber: 1", "mcastport: 5405"), nodes)
+    assert location in error
+    assert "already used at f:" in error
 
 
-def test_nodes_when_two_links_have_one_address_and_two_ports_then_it_is_accepted() -> None:
-    transport, _ = secured(nodes=pair("ring1_addr: 192.0.2.1", "ring1_addr: 192.0.2.2"))
+def test_links_may_share_address_on_different_ports() -> None:
+    transport, _ = load_ust(nodes=pair("ring1_addr: 192.0.2.1", "ring1_addr: 192.0.2.2"))
     assert transport.bind_address == "192.0.2.1"
 
 
@@ -246,28 +251,26 @@ def test_nodes_when_two_links_have_one_address_and_two_ports_then_it_is_accepted
         (StaticHost(("x",), ("192.0.2.1",)), node("", 1, "ring4_addr: own-alias")),
     ],
 )
-def test_local_node_when_it_is_known_by_any_link_then_it_is_found(
-    host: StaticHost, nodes: str
-) -> None:
+def test_local_node_is_found_on_any_link(host: StaticHost, nodes: str) -> None:
     text = conf("", nodes, transport="ust").replace("ring0_addr: 192.0.2.2\n", "")
     assert read(text, host).settings.node_id == 1
 
 
-def test_local_node_when_a_later_link_bears_the_host_name_then_it_goes_before_addresses() -> None:
+def test_host_name_on_any_link_takes_precedence_over_address() -> None:
     host = StaticHost(("own-alias",), ("127.0.0.1/8", "192.0.2.1"))
     nodes = node("127.0.0.1", 1) + node("127.0.0.2", 2, "ring1_addr: own-alias")
     assert read(conf("", nodes, transport="ust"), host).settings.node_id == 2
 
 
-def test_local_node_when_none_is_local_then_every_link_was_sought() -> None:
+def test_no_local_node_error_lists_all_links() -> None:
     [error] = errors_of(conf("", pair(), transport="ust"), StaticHost(("x",), ("127.0.0.1",)))
-    assert "sought 192.0.2.1, 198.51.100.1, 192.0.2.2, 198.51.100.2; this host has" in error
+    assert "nodelist: 192.0.2.1, 198.51.100.1, 192.0.2.2, 198.51.100.2; local addresses" in error
 
 
-# -- the ring --------------------------------------------------------------------------------------
+# -- ring settings ---------------------------------------------------------------------------------
 
 
-def test_ring_when_the_transport_is_secure_then_frames_are_large_and_windows_small() -> None:
+def test_ust_uses_large_frames_and_small_window() -> None:
     ring = read(conf("netmtu: 1400", transport="ust"), HOST).settings.ring
     assert ring == RingSettings(
         all_unisono_window_size=50,
@@ -278,6 +281,6 @@ def test_ring_when_the_transport_is_secure_then_frames_are_large_and_windows_sma
     )
 
 
-def test_ring_when_windows_are_given_then_they_hold_with_the_secure_transport_too() -> None:
+def test_explicit_window_applies_to_ust() -> None:
     ring = read(conf("window_size: 80\nmax_messages: 9", transport="ust"), HOST).settings.ring
     assert (ring.all_unisono_window_size, ring.all_unisono_max_messages) == (80, 9)

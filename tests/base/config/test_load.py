@@ -1,11 +1,12 @@
-"""Whole files: Debian's own, warnings, quorum, access, logging, system."""
+"""Tests that load complete files: diagnostics, quorum, access control and system options."""
 
+import re
 import time
 from pathlib import Path
 
 import pytest
 
-from tests.base.config.texts import HOST, NAMES, conf, errors_of, node, read
+from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
 from unisono._base.config import ConfigErrors, load
 from unisono._base.config.settings import (
@@ -21,19 +22,19 @@ from unisono._base.ids import MS, NodeId
 
 DEBIAN = (Path(__file__).parent / "data" / "debian-corosync.conf").read_text()
 
-HOSTILE_SECONDS_MAX = 10
+CPU_SECONDS_MAX = 10
 
 
 def warnings_of(text: str) -> list[str]:
     return [w for w in read(text).warnings if "has no authentication" not in w]
 
 
-def test_load_when_it_is_debians_file_then_secure_although_it_asks_for_no_crypto() -> None:
+def test_debian_default_selects_ust_despite_crypto_none() -> None:
     loaded = read(DEBIAN)
     settings = loaded.settings
     assert loaded.warnings == [
-        "f:15: totem.crypto_cipher: is ignored by transport ust: it always encrypts",
-        "f:16: totem.crypto_hash: is ignored by transport ust: it always encrypts",
+        "f:15: totem.crypto_cipher: ignored by transport ust: encryption is always enabled",
+        "f:16: totem.crypto_hash: ignored by transport ust: encryption is always enabled",
     ]
     assert settings.transport == TransportSettings(
         UST, "127.0.0.1", 5405, secure=SecureSettings(links=(LinkSettings(0, 5405),))
@@ -41,7 +42,7 @@ def test_load_when_it_is_debians_file_then_secure_although_it_asks_for_no_crypto
     assert settings.nodes == (NodeSettings(1, "node1", ("127.0.0.1",), names=("127.0.0.1",)),)
 
 
-def test_load_when_debians_file_says_udpu_then_it_loads() -> None:
+def test_debian_default_loads_with_udpu() -> None:
     loaded = read(DEBIAN.replace("totem {", "totem {\n\ttransport: udpu", 1))
     settings = loaded.settings
     assert settings.node_id == 1
@@ -59,7 +60,7 @@ def test_load_when_debians_file_says_udpu_then_it_loads() -> None:
         (conf("tokens: 1"), "f:4: totem.tokens: unknown key is ignored; did you mean token?"),
         (
             conf("two_node: 1"),
-            "f:4: totem.two_node: unknown key is ignored; it belongs into section quorum",
+            "f:4: totem.two_node: unknown key is ignored; it belongs in section quorum",
         ),
         (conf("zzzzzz: 1"), "f:4: totem.zzzzzz: unknown key is ignored"),
         (
@@ -78,15 +79,15 @@ def test_load_when_debians_file_says_udpu_then_it_loads() -> None:
         (conf(more="token: 5"), "f:12: token: key outside of any section is ignored"),
         (
             conf(more="logging {\nto_logfile: on\n}"),
-            "f:13: logging.to_logfile: is without effect, because logging.logfile names no file",
+            "f:13: logging.to_logfile: has no effect because logging.logfile is not set",
         ),
     ],
 )
-def test_load_when_a_name_is_unknown_then_one_warning_helps(text: str, warning: str) -> None:
+def test_ignored_key_or_section_produces_one_warning(text: str, warning: str) -> None:
     assert warnings_of(text) == [warning]
 
 
-def test_load_when_keys_come_later_then_one_warning_names_them_together() -> None:
+def test_unimplemented_keys_share_one_warning() -> None:
     more = (
         "quorum {\nprovider: corosync_votequorum\nlast_man_standing: 1\n"
         "wait_for_all: 1\n}\n"
@@ -94,7 +95,7 @@ def test_load_when_keys_come_later_then_one_warning_names_them_together() -> Non
         "pload {\ncount: 5\n}\n"
     )
     [warning] = warnings_of(conf("downcheck: 50", more=more))
-    head, _, names = warning.partition(": accepted, without effect in this version: ")
+    head, _, names = warning.partition(": ignoring keys that are not implemented in this version: ")
     assert head == "f"
     assert names.split(", ") == [
         "totem.downcheck (f:4)",
@@ -102,19 +103,19 @@ def test_load_when_keys_come_later_then_one_warning_names_them_together() -> Non
     ]
 
 
-def test_load_when_keys_are_obsolete_then_one_warning_names_them_together() -> None:
+def test_obsolete_keys_share_one_warning() -> None:
     [warning] = warnings_of(conf("nodeid: 5\nrrp_mode: none\nthreads: 0"))
     assert warning == (
-        "f: obsolete and ignored: totem.nodeid (f:4), totem.rrp_mode (f:5), totem.threads (f:6)"
+        "f: ignoring obsolete keys: totem.nodeid (f:4), totem.rrp_mode (f:5), totem.threads (f:6)"
     )
 
 
-def test_load_when_keys_belong_to_knet_then_nothing_is_said() -> None:
+def test_knet_keys_do_not_warn_with_udpu() -> None:
     totem = "link_mode: rr\nknet_mtu: 1300\nkeyfile: /x\ninterface {\nknet_pong_count: 3\n}"
     assert warnings_of(conf(totem)) == []
 
 
-def test_load_when_a_comment_follows_a_text_then_it_is_kept_and_warned_of() -> None:
+def test_trailing_comment_becomes_part_of_value_with_warning() -> None:
     text = conf("cluster_name: demo   # production\nkey: secret # mine")
     loaded = read(text)
     assert loaded.settings.cluster_name == "demo   # production"
@@ -126,15 +127,18 @@ def test_load_when_a_comment_follows_a_text_then_it_is_kept_and_warned_of() -> N
     assert error.endswith("a comment must be on a line of its own")
 
 
-def test_load_when_pcs_wrote_the_file_then_its_uuid_is_known() -> None:
+def test_pcs_cluster_uuid_is_accepted() -> None:
     assert warnings_of(conf("cluster_uuid: 0123456789abcdef0123456789abcdef")) == []
 
 
-def test_load_when_many_things_are_wrong_then_all_are_told() -> None:
+def test_all_errors_are_reported_together() -> None:
     text = conf(
         "token: x\nnetmtu = 5\nlink_mode: fast", node("192.0.2.1", 0), "system {\nsched_rr: on\n}"
     )
-    assert [error.partition(": found")[0] for error in errors_of(text.replace("2", "3", 1))] == [
+    assert [
+        re.split(r": (?:found|syntax error)", error)[0]
+        for error in errors_of(text.replace("2", "3", 1))
+    ] == [
         "f:5",
         "f:2: totem.version",
         "f:4: totem.token",
@@ -144,49 +148,47 @@ def test_load_when_many_things_are_wrong_then_all_are_told() -> None:
     ]
 
 
-def test_load_when_braces_are_wrong_then_nothing_is_called_absent() -> None:
-    assert errors_of(conf(more="}")) == [
-        "f:12: found `}` where no section is open; allowed: one per `{`"
-    ]
+def test_unbalanced_braces_suppress_missing_key_errors() -> None:
+    assert errors_of(conf(more="}")) == ["f:12: unexpected `}`: no section is open"]
     assert len(errors_of("totem {\nversion: 2\n")) == 1
 
 
-def test_load_when_errors_abound_then_the_rest_is_counted() -> None:
+def test_excess_errors_are_counted() -> None:
     errors = errors_of(conf("token: x\n" * 150))
     assert len(errors) == 101
     assert errors[-1] == "f: 50 more errors are not shown"
 
 
-def test_load_when_warnings_abound_then_the_rest_is_counted() -> None:
+def test_excess_warnings_are_counted() -> None:
     warnings = read(conf(more="".join(f"abc{n} {{\n}}\n" for n in range(150)))).warnings
     assert len(warnings) == 101
-    assert warnings[-1] == "f: 51 more warnings are not shown"  # the transport's is one of them
+    assert warnings[-1] == "f: 51 more warnings are not shown"  # includes the transport warning
 
 
-def test_load_when_names_of_one_warning_abound_then_the_rest_is_counted() -> None:
+def test_long_key_list_in_warning_is_truncated() -> None:
     members = "member {\nmemberaddr: 192.0.2.9\n}\n" * 60
     [warning] = warnings_of(conf(f"interface {{\n{members}}}"))
     assert warning.endswith(", 10 more")
 
 
-def test_load_when_a_file_is_as_hostile_as_it_can_be_then_it_ends_soon() -> None:
+def test_pathological_files_load_in_bounded_time() -> None:
     start = time.process_time()
     subsystems = "logging {\nlogger_subsys {\n}\n}\n#%d\n"
     members = "totem {\ninterface {\nmember {\nmemberaddr: %d\n}\n}\n}\n"
     nodes = "nodelist {\nnode {\nring0_addr: %d\n}\nnode {\n}\n}\n"
     for text in ("a%d {\n}\n", "tokens%d: 1\n", "totem {\n#%d\n", subsystems, members, nodes):
         errors_of("totem {\n}\n" + "".join(text % n for n in range(5_000)))
-    assert time.process_time() - start < HOSTILE_SECONDS_MAX
+    assert time.process_time() - start < CPU_SECONDS_MAX
 
 
-def test_config_errors_when_printed_then_every_line_is_there() -> None:
+def test_config_errors_str_contains_every_error() -> None:
     with pytest.raises(ConfigErrors) as caught:
         read(conf("token: x\nhold: y"))
     assert str(caught.value).splitlines() == caught.value.errors
     assert len(caught.value.errors) == 2
 
 
-def test_load_when_a_section_is_repeated_then_it_is_merged_and_the_last_key_wins() -> None:
+def test_repeated_section_is_merged_and_last_value_wins() -> None:
     text = conf("token: 1000\nconfig_version: 3", more="totem {\ntoken: 2000\n}")
     settings = read(text).settings
     assert settings.ring.token_timeout_ns == 2_000_000_000
@@ -195,8 +197,8 @@ def test_load_when_a_section_is_repeated_then_it_is_merged_and_the_last_key_wins
 
 # -- quorum ----------------------------------------------------------------------------------------
 
-TRIO = "".join(node(f"192.0.2.{n}", n, f"quorum_votes: {n}") for n in (1, 2, 3))
-EQUAL = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
+WEIGHTED_NODES = "".join(node(f"192.0.2.{n}", n, f"quorum_votes: {n}") for n in (1, 2, 3))
+EQUAL_NODES = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
 PAIR = node("192.0.2.1", 1) + node("192.0.2.2", 2)
 
 
@@ -234,30 +236,28 @@ PAIR = node("192.0.2.1", 1) + node("192.0.2.2", 2)
         ("device {\nvotes: 1\n}", QuorumSettings(False, 6, 1)),
     ],
 )
-def test_quorum_when_read_then_votes_come_from_the_list_and_options_from_each_other(
+def test_quorum_settings_are_derived_from_nodes_and_options(
     quorum: str, expected: QuorumSettings
 ) -> None:
-    assert read(conf("", TRIO, f"quorum {{\n{quorum}\n}}")).settings.quorum == expected
+    assert read(conf("", WEIGHTED_NODES, f"quorum {{\n{quorum}\n}}")).settings.quorum == expected
 
 
-def test_device_when_its_votes_are_not_set_then_it_has_one_less_than_there_are_nodes() -> None:
-    settings = read(conf("", EQUAL, "quorum {\ndevice {\nmodel: net\n}\n}")).settings.quorum
+def test_device_votes_default_to_node_count_minus_one() -> None:
+    settings = read(conf("", EQUAL_NODES, "quorum {\ndevice {\nmodel: net\n}\n}")).settings.quorum
     assert (settings.device_votes, settings.expected_votes) == (2, 5)
 
 
 @pytest.mark.parametrize(
-    ("name", "is_stock"), [("debian", True), ("hacluster", True), ("a", False)]
+    ("name", "is_default"), [("debian", True), ("hacluster", True), ("a", False)]
 )
-def test_device_when_the_cluster_has_a_stock_name_then_a_warning_says_so(
-    name: str, is_stock: bool
-) -> None:
-    """An arbiter that serves two clusters of one name takes them for one."""
+def test_default_cluster_name_with_device_warns(name: str, is_default: bool) -> None:
+    """An arbiter cannot distinguish two clusters that have the same name."""
     device = "quorum {\ndevice {\nmodel: net\n}\n}"
-    warnings = warnings_of(conf(f"cluster_name: {name}", EQUAL, device))
-    assert [each.partition(", beside")[0] for each in warnings] == (
-        [f"f:4: totem.cluster_name: is still {name}"] if is_stock else []
+    warnings = warnings_of(conf(f"cluster_name: {name}", EQUAL_NODES, device))
+    assert [item.partition(", but")[0] for item in warnings] == (
+        [f"f:4: totem.cluster_name: {name} is a default name"] if is_default else []
     )
-    assert warnings_of(conf(f"cluster_name: {name}", EQUAL)) == []
+    assert warnings_of(conf(f"cluster_name: {name}", EQUAL_NODES)) == []
 
 
 @pytest.mark.parametrize(
@@ -266,42 +266,42 @@ def test_device_when_the_cluster_has_a_stock_name_then_a_warning_says_so(
         (
             "auto_tie_breaker: 1",
             (
-                "auto_tie_breaker: is switched off, because the nodes have 3 votes, an odd number; "
+                "auto_tie_breaker: disabled because the total number of votes is odd (3); "
                 "set quorum.wait_for_all: 1"
             ),
         ),
         (
             "auto_tie_breaker_node: highest",
-            "auto_tie_breaker_node: is without effect, because quorum.auto_tie_breaker is off",
+            "auto_tie_breaker_node: has no effect because quorum.auto_tie_breaker is disabled",
         ),
         (
             "auto_tie_breaker_node: 9 1\nauto_tie_breaker: 1\nwait_for_all: 1",
-            "auto_tie_breaker_node: names nodes that are not in the nodelist: 9",
+            "auto_tie_breaker_node: refers to nodes that are not in the nodelist: 9",
         ),
         (
             "last_man_standing: 1",
             (
-                "last_man_standing: is on without wait_for_all: two parts of the cluster can be "
-                "quorate at once; set quorum.wait_for_all: 1"
+                "last_man_standing: without wait_for_all, two partitions can be "
+                "quorate at the same time; set quorum.wait_for_all: 1"
             ),
         ),
     ],
 )
-def test_quorum_when_an_option_is_not_what_it_seems_then_a_warning_says_so(
-    quorum: str, warning: str
-) -> None:
-    assert warnings_of(conf("", EQUAL, f"quorum {{\n{quorum}\n}}")) == [f"f:21: quorum.{warning}"]
+def test_ineffective_or_unsafe_quorum_option_warns(quorum: str, warning: str) -> None:
+    assert warnings_of(conf("", EQUAL_NODES, f"quorum {{\n{quorum}\n}}")) == [
+        f"f:21: quorum.{warning}"
+    ]
 
 
-def test_last_man_standing_when_a_node_has_more_votes_then_a_warning_says_that_it_is_off() -> None:
-    [warning] = warnings_of(conf("", TRIO, "quorum {\nlast_man_standing: 1\n}"))
-    assert warning.endswith("off, because node 2 has 2 votes; each may have 1 at most")
+def test_weighted_votes_disable_last_man_standing() -> None:
+    [warning] = warnings_of(conf("", WEIGHTED_NODES, "quorum {\nlast_man_standing: 1\n}"))
+    assert warning.endswith("disabled because node 2 has 2 votes (maximum 1 per node)")
 
 
-def test_votes_when_more_than_the_ring_can_count_then_refused() -> None:
+def test_vote_total_overflow_is_rejected() -> None:
     nodes = "".join(node(f"192.0.2.{n}", n, "quorum_votes: 2147483648") for n in (1, 2))
     (error,) = errors_of(conf("", nodes))
-    assert "found 4294967296 votes of all nodes together; allowed: at most 4294967295" in error
+    assert "too many votes in total: 4294967296 (maximum 4294967295)" in error
 
 
 @pytest.mark.parametrize(
@@ -311,23 +311,23 @@ def test_votes_when_more_than_the_ring_can_count_then_refused() -> None:
         ("two_node: 1\nwait_for_all: 0", QuorumSettings(False, 2, 1, two_node=True)),
     ],
 )
-def test_two_node_when_there_are_two_then_it_holds(quorum: str, expected: QuorumSettings) -> None:
+def test_two_node_is_enabled_with_two_nodes(quorum: str, expected: QuorumSettings) -> None:
     text = conf("", PAIR, f"quorum {{\n{quorum}\n}}")
     assert read(text).settings.quorum == expected
     assert warnings_of(text) == []
 
 
-def test_two_node_when_there_are_three_then_a_warning_says_that_it_is_off() -> None:
-    [warning] = warnings_of(conf("", TRIO, "quorum {\ntwo_node: 1\n}"))
+def test_two_node_is_disabled_with_three_nodes() -> None:
+    [warning] = warnings_of(conf("", WEIGHTED_NODES, "quorum {\ntwo_node: 1\n}"))
     assert warning == (
-        "f:24: quorum.two_node: is switched off, because the nodelist has 3 nodes; remove the "
-        "line, and set wait_for_all: 1 if you want to keep that"
+        "f:24: quorum.two_node: disabled because the nodelist has 3 nodes; remove the "
+        "line, and set wait_for_all: 1 to keep waiting for all nodes"
     )
 
 
-def test_device_when_nodes_have_other_votes_then_its_own_must_be_set() -> None:
-    [error] = errors_of(conf("", TRIO, "quorum {\ndevice {\nmodel: net\n}\n}"))
-    reason = "not set; it must be when a node has other than 1 vote"
+def test_weighted_votes_require_explicit_device_votes() -> None:
+    [error] = errors_of(conf("", WEIGHTED_NODES, "quorum {\ndevice {\nmodel: net\n}\n}"))
+    reason = "required unless every node has exactly 1 vote"
     assert error == f"f:24: quorum.device.votes: {reason}"
 
 
@@ -338,24 +338,24 @@ def test_device_when_nodes_have_other_votes_then_its_own_must_be_set() -> None:
         ("two_node: 256", "found 256; allowed: 0..255"),
         (
             "two_node: 1\ndevice {\nmodel: net\n}",
-            "f:13: quorum.two_node: found 1 beside a quorum device",
+            "f:13: quorum.two_node: found 1, but this option cannot be used with a quorum",
         ),
         ("device {\nvotes: x\n}", "f:14: quorum.device.votes: found x"),
         (
             "last_man_standing: 1\ndevice {\nmodel: net\n}",
-            "f:13: quorum.last_man_standing: found 1 beside a quorum device",
+            "f:13: quorum.last_man_standing: found 1, but this option cannot be used with a quorum",
         ),
         (
             "auto_tie_breaker: 1\ndevice {\nmodel: net\n}",
-            "f:13: quorum.auto_tie_breaker: found 1 beside a quorum device",
+            "f:13: quorum.auto_tie_breaker: found 1, but this option cannot be used with a quorum",
         ),
         (
             "allow_downscale: 1\ndevice {\nmodel: net\n}",
-            "f:13: quorum.allow_downscale: found 1 beside a quorum device",
+            "f:13: quorum.allow_downscale: found 1, but this option cannot be used with a quorum",
         ),
         (
             "expected_votes: 3\ndevice {\nmodel: net\n}",
-            "f:14: quorum.device.votes: not set; it must be when quorum.expected_votes is",
+            "f:14: quorum.device.votes: required if quorum.expected_votes is set",
         ),
         (
             "expected_votes: 3\ndevice {\nmodel: net\nvotes: 2\n}",
@@ -367,23 +367,26 @@ def test_device_when_nodes_have_other_votes_then_its_own_must_be_set() -> None:
         ),
         (
             "auto_tie_breaker: 1\nlast_man_standing: 1",
-            "f:13: quorum.auto_tie_breaker: found 1 beside last_man_standing, and the nodes have 1",
+            (
+                "f:13: quorum.auto_tie_breaker: cannot be combined with last_man_standing when "
+                "the total"
+            ),
         ),
         (
             "auto_tie_breaker_node: 1 x",
-            "f:13: quorum.auto_tie_breaker_node: found 1 x; allowed: lowest, highest, or node",
+            "f:13: quorum.auto_tie_breaker_node: found 1 x; allowed: lowest, highest, or a space",
         ),
         ("auto_tie_breaker_node: 0", "auto_tie_breaker_node: found 0; allowed: lowest"),
     ],
 )
-def test_quorum_when_it_cannot_be_then_it_is_refused(quorum: str, error: str) -> None:
+def test_invalid_quorum_options_are_rejected(quorum: str, error: str) -> None:
     assert any(error in line for line in errors_of(conf(more=f"quorum {{\n{quorum}\n}}")))
 
 
-# -- who may connect -------------------------------------------------------------------------------
+# -- access control --------------------------------------------------------------------------------
 
 
-def test_access_when_granted_in_several_places_then_all_count() -> None:
+def test_uidgid_entries_accumulate_across_files() -> None:
     more = "uidgid {\nuid: alice\nuid: 7\ngid: +9\n}\nuidgid {\ngid: haclient\n}"
     extra = [("d/a", "uidgid {\nuid: 8\n}\n"), ("d/b", ""), ("d/c", "# none\n")]
     assert read(conf(more=more), extra=extra).settings.access == AccessSettings(
@@ -400,16 +403,15 @@ def test_access_when_granted_in_several_places_then_all_count() -> None:
         ("", 13, "uid", '""'),
     ],
 )
-def test_access_when_a_user_is_unknown_then_it_is_refused(
-    name: str, line: int, key: str, value: str
-) -> None:
+def test_unknown_user_is_rejected(name: str, line: int, key: str, value: str) -> None:
     [error] = errors_of(conf(more=f"uidgid {{\nuid: {name}\n}}"))
     assert (
-        error == f"f:{line}: uidgid.{key}: found {value}; allowed: a user of this host, or a number"
+        error == f"f:{line}: uidgid.{key}: unknown user {value}; "
+        "expected a local user name or a numeric ID"
     )
 
 
-def test_access_when_another_key_is_given_then_it_is_refused() -> None:
+def test_unknown_uidgid_key_is_rejected() -> None:
     [error] = errors_of(conf(more="uidgid {\nuser: alice\n}"))
     assert error == "f:13: uidgid.user: unknown key; allowed: uid, gid"
 
@@ -417,20 +419,20 @@ def test_access_when_another_key_is_given_then_it_is_refused() -> None:
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("totem {\ntoken: 5\n}", "d/x:1: totem: found in a file of uidgid.d"),
-        ("uid: 5", "d/x:1: uid: found in a file of uidgid.d"),
-        ("uidgid {\nuid: nobody-here\n}", "d/x:2: uidgid.uid: found nobody-here"),
+        ("totem {\ntoken: 5\n}", "d/x:1: totem: not allowed in uidgid.d"),
+        ("uid: 5", "d/x:1: uid: not allowed in uidgid.d"),
+        ("uidgid {\nuid: nobody-here\n}", "d/x:2: uidgid.uid: unknown user nobody-here"),
         ("uidgid {", "d/x:1: uidgid: section is never closed"),
     ],
 )
-def test_access_when_an_extra_file_is_wrong_then_it_fails_the_load(text: str, error: str) -> None:
+def test_invalid_uidgid_file_fails_load(text: str, error: str) -> None:
     with pytest.raises(ConfigErrors) as caught:
         read(conf(), extra=[("d/x", text)])
     assert caught.value.errors[0].startswith(error)
 
 
-def test_access_when_the_systems_lookup_raises_then_the_name_is_unknown() -> None:
-    class Raising:
+def test_resolver_exceptions_become_config_errors() -> None:
+    class RaisingResolver:
         def resolve(self, name: str, ip_version: str) -> list[str]:
             raise OSError(name)
 
@@ -442,7 +444,7 @@ def test_access_when_the_systems_lookup_raises_then_the_name_is_unknown() -> Non
 
     nodes = node("192.0.2.1", 1) + node("some.host", 2)
     with pytest.raises(ConfigErrors) as caught:
-        load(conf("", nodes, "uidgid {\nuid: a\ngid: b\n}"), "f", [], Raising(), HOST)
+        load(conf("", nodes, "uidgid {\nuid: a\ngid: b\n}"), "f", [], RaisingResolver(), HOST)
     assert len(caught.value.errors) == 3
 
 
@@ -458,18 +460,18 @@ def test_access_when_the_systems_lookup_raises_then_the_name_is_unknown() -> Non
         ("qb_ipc_type: socket\nsched_rr: yes", "socket", True),
     ],
 )
-def test_system_when_read_then_real_time_is_only_on_demand(
+def test_system_options_default_to_shm_without_real_time(
     system: str, ipc_type: str, sched_rr: bool
 ) -> None:
     settings = read(conf(more=f"system {{\n{system}\n}}")).settings
     assert (settings.ipc_type, settings.sched_rr) == (ipc_type, sched_rr)
 
 
-def test_load_when_only_numeric_addresses_are_used_then_nothing_is_resolved() -> None:
-    class Forbidden:
+def test_numeric_addresses_skip_resolver() -> None:
+    class UnusedResolver:
         def resolve(self, name: str, ip_version: str) -> list[str]:
             raise AssertionError(name)
 
-        user = group = NAMES.user
+        user = group = RESOLVER.user
 
-    load(conf(), "f", [], Forbidden(), HOST)
+    load(conf(), "f", [], UnusedResolver(), HOST)

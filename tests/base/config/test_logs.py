@@ -1,4 +1,4 @@
-"""The logging section: every key, what subsystems take over from it, and what is refused."""
+"""Tests for the logging section and its inheritance by subsystems."""
 
 from pathlib import Path
 
@@ -47,9 +47,7 @@ def warnings_of(text: str) -> list[str]:
         ("logging_daemon {\nname: other\nsubsys: CPG\ndebug: on\n}", LoggingSettings()),
     ],
 )
-def test_logging_when_a_key_is_given_then_it_becomes_a_setting(
-    text: str, expected: LoggingSettings
-) -> None:
+def test_logging_keys_reach_settings(text: str, expected: LoggingSettings) -> None:
     assert logging_of(text) == expected
     assert not warnings_of(text) or "blackbox" in text
 
@@ -85,14 +83,12 @@ def test_logging_when_a_key_is_given_then_it_becomes_a_setting(
         ("logging_daemon {\nsubsys: A\n}", 'f:13: logging.logging_daemon.name: found ""'),
     ],
 )
-def test_logging_when_a_value_is_wrong_then_file_line_key_and_choices_are_named(
-    text: str, error: str
-) -> None:
+def test_invalid_logging_value_reports_location_and_choices(text: str, error: str) -> None:
     [line] = errors_of(section(text))
     assert line.startswith(error)
 
 
-def test_subsystem_when_a_key_is_absent_then_the_sections_value_holds() -> None:
+def test_subsystem_inherits_unset_keys() -> None:
     settings = logging_of(
         "to_stderr: no\nto_logfile: yes\nlogfile: /l\nlogfile_priority: warning\n"
         "logger_subsys {\nsubsys: CPG\ndebug: trace\n}\n"
@@ -107,19 +103,17 @@ def test_subsystem_when_a_key_is_absent_then_the_sections_value_holds() -> None:
     )
 
 
-def test_subsystem_when_debug_is_off_in_a_section_that_debugs_then_it_is_off() -> None:
+def test_subsystem_can_disable_debug() -> None:
     [cpg] = logging_of("debug: on\nlogger_subsys {\nsubsys: CPG\ndebug: off\n}").subsystems
     assert cpg.debug == "off"
 
 
-def test_subsystem_when_its_section_stands_before_the_shared_keys_then_they_hold_all_the_same() -> (
-    None
-):
+def test_subsystem_inherits_keys_set_after_its_section() -> None:
     [cpg] = logging_of("logger_subsys {\nsubsys: CPG\ndebug: on\n}\nto_syslog: no").subsystems
     assert not cpg.to_syslog
 
 
-def test_subsystem_when_named_twice_then_the_sections_are_merged_and_the_last_key_wins() -> None:
+def test_repeated_subsystem_is_merged() -> None:
     [cpg] = logging_of(
         "logger_subsys {\nsubsys: CPG\ndebug: on\nto_syslog: no\n}\n"
         "logging_daemon {\nname: corosync\nsubsys: CPG\ndebug: trace\n}"
@@ -127,7 +121,7 @@ def test_subsystem_when_named_twice_then_the_sections_are_merged_and_the_last_ke
     assert (cpg.debug, cpg.to_syslog) == ("trace", False)
 
 
-def test_subsystem_when_unknown_then_it_is_accepted_as_corosync_does() -> None:
+def test_unknown_subsystem_is_accepted() -> None:
     [nope] = logging_of("logger_subsys {\nsubsys: NOPE\ndebug: on\n}").subsystems
     assert nope.subsystem == "NOPE"
 
@@ -136,20 +130,20 @@ def test_subsystem_when_unknown_then_it_is_accepted_as_corosync_does() -> None:
     ("count", "errors"),
     [(LOG_SUBSYSTEMS_MAX, 0), (LOG_SUBSYSTEMS_MAX + 1, 1), (LOG_SUBSYSTEMS_MAX + 9, 1)],
 )
-def test_subsystems_when_there_are_too_many_then_one_error_says_so(count: int, errors: int) -> None:
+def test_too_many_subsystems_produce_one_error(count: int, errors: int) -> None:
     text = "".join(f"logger_subsys {{\nsubsys: S{n}\n}}\n" for n in range(count))
     assert len(errors_of(section(text))) == errors
 
 
-def test_facility_when_a_subsystem_sets_it_then_it_is_everybodys_and_a_warning_says_so() -> None:
+def test_subsystem_facility_applies_globally_with_warning() -> None:
     text = "logger_subsys {\nsubsys: CPG\nsyslog_facility: local1\n}"
     assert logging_of(text).syslog_facility == "local1"
     [warning] = warnings_of(text)
-    assert warning.startswith("f:15: logging.logger_subsys.syslog_facility: local1 is the facility")
+    assert warning.startswith("f:15: logging.logger_subsys.syslog_facility: local1 applies to all")
 
 
 @pytest.mark.parametrize(
-    ("text", "place"),
+    ("text", "location"),
     [
         ("to_logfile: yes", "f:13: logging.to_logfile"),
         (
@@ -159,14 +153,12 @@ def test_facility_when_a_subsystem_sets_it_then_it_is_everybodys_and_a_warning_s
         ("to_logfile: yes\nlogger_subsys {\nsubsys: CPG\n}", "f:13: logging.to_logfile"),
     ],
 )
-def test_logfile_when_it_is_asked_for_without_a_path_then_one_warning_says_so(
-    text: str, place: str
-) -> None:
+def test_to_logfile_without_path_warns_once(text: str, location: str) -> None:
     [warning] = warnings_of(text)
-    assert warning.startswith(f"{place}: is without effect")
+    assert warning.startswith(f"{location}: has no effect")
 
 
-def test_logging_when_debians_file_is_read_then_it_warns_of_nothing_in_it() -> None:
+def test_debian_logging_section_does_not_warn() -> None:
     text = DEBIAN.read_text().replace("127.0.0.1", "192.0.2.1")
     loaded = read(text)
     assert not [line for line in loaded.warnings if "logging" in line]

@@ -1,4 +1,4 @@
-"""Transport, crypto, links, ports and multicast addresses."""
+"""Tests for transport selection and the options of udp and udpu."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.cases import in_one_test
 from unisono._base.config.network import cluster_address
 from unisono._base.config.settings import UST, TransportSettings
 
-SIX = node("::1", 1)
+IPV6_NODE = node("::1", 1)
 
 
 def link(*lines: str) -> str:
@@ -15,7 +15,7 @@ def link(*lines: str) -> str:
 
 
 @pytest.mark.parametrize("kind", ["udpu", "udp"])
-def test_transport_when_unauthenticated_then_exactly_one_warning_says_so(kind: str) -> None:
+def test_unauthenticated_transport_warns_once(kind: str) -> None:
     [warning] = read(conf("cluster_name: x", transport=kind)).warnings
     assert warning.startswith(f"f:3: totem.transport: {kind} has no authentication")
 
@@ -30,14 +30,12 @@ def test_transport_when_unauthenticated_then_exactly_one_warning_says_so(kind: s
         (conf(transport=""), 'found ""; allowed: ust, knet, udpu, udp'),
     ],
 )
-def test_transport_when_it_is_unknown_then_one_refusal_names_the_others(
-    text: str, error: str
-) -> None:
+def test_unknown_transport_error_lists_choices(text: str, error: str) -> None:
     assert errors_of(text) == [f"f:3: totem.transport: {error}"]
 
 
 @pytest.mark.parametrize("line", ["", "transport: ust"])
-def test_transport_when_absent_then_it_is_the_secure_one_and_nothing_is_warned(line: str) -> None:
+def test_transport_defaults_to_ust_without_warning(line: str) -> None:
     loaded = read(conf().replace("transport: udpu", line))
     assert loaded.warnings == []
     assert loaded.settings.transport.kind == UST
@@ -46,7 +44,7 @@ def test_transport_when_absent_then_it_is_the_secure_one_and_nothing_is_warned(l
 
 @pytest.mark.parametrize("kind", ["udpu", "udp"])
 @pytest.mark.parametrize(
-    ("totem", "culprits"),
+    ("totem", "offending_keys"),
     [
         (
             "crypto_cipher: aes256\ncrypto_hash: sha1",
@@ -61,11 +59,11 @@ def test_transport_when_absent_then_it_is_the_secure_one_and_nothing_is_warned(l
         ("crypto_cipher: chacha20", ["f:5: totem.crypto_cipher"]),
     ],
 )
-def test_crypto_when_the_transport_cannot_then_it_is_refused(
-    kind: str, totem: str, culprits: list[str]
+def test_crypto_is_rejected_with_udp_and_udpu(
+    kind: str, totem: str, offending_keys: list[str]
 ) -> None:
     errors = errors_of(conf("cluster_name: x\n" + totem, transport=kind))
-    assert [error.partition(": found")[0] for error in errors] == culprits
+    assert [error.partition(": found")[0] for error in errors] == offending_keys
 
 
 @in_one_test(
@@ -74,7 +72,7 @@ def test_crypto_when_the_transport_cannot_then_it_is_refused(
         ("udpu", "", "", TransportSettings("udpu", "192.0.2.1")),
         ("udpu", link("mcastport: 6000"), "", TransportSettings("udpu", "192.0.2.1", 6000)),
         ("udpu", link("mcastport: 0"), "", TransportSettings("udpu", "192.0.2.1", 5405)),
-        ("udpu", "", SIX, TransportSettings("udpu", "::1")),
+        ("udpu", "", IPV6_NODE, TransportSettings("udpu", "::1")),
         (
             "udpu",
             "block_unlisted_ips: no",
@@ -90,7 +88,7 @@ def test_crypto_when_the_transport_cannot_then_it_is_refused(
         (
             "udp",
             "cluster_name: totlab\nip_version: ipv6",
-            SIX,
+            IPV6_NODE,
             TransportSettings("udp", "::1", multicast_address="ff15::1be4"),
         ),
         (
@@ -109,7 +107,7 @@ def test_crypto_when_the_transport_cannot_then_it_is_refused(
         ),
     ],
 )
-def test_transport_settings_when_read_then_they_are_corosyncs(
+def test_transport_settings_match_corosync(
     kind: str, totem: str, nodes: str, expected: TransportSettings
 ) -> None:
     assert read(conf(totem, nodes, transport=kind)).settings.transport == expected
@@ -118,30 +116,33 @@ def test_transport_settings_when_read_then_they_are_corosyncs(
 @pytest.mark.parametrize(
     ("name", "four", "six"),
     [
-        ("totlab", "239.192.27.0", "ff15::1be4"),  # seen on a running ring
+        ("totlab", "239.192.27.0", "ff15::1be4"),  # observed on a Corosync cluster
         ("", "239.192.0.0", "ff15::"),
         ("a" * 100, "239.192.255.159", "ff15::ff9f"),
         ("é", "239.192.255.47", "ff15::ff2f"),
     ],
 )
-def test_cluster_address_when_made_from_a_name_then_it_is_corosyncs(
-    name: str, four: str, six: str
-) -> None:
+def test_derived_multicast_address_matches_corosync(name: str, four: str, six: str) -> None:
     assert (cluster_address(name, 4), cluster_address(name, 6)) == (four, six)
 
 
 @in_one_test(
     ("kind", "totem", "nodes", "error"),
     [
-        ("udp", "", "", "f: totem.interface.mcastaddr: not set, and no totem.cluster_name"),
+        ("udp", "", "", "f: totem.interface.mcastaddr: required with transport udp unless"),
         ("udp", link("mcastaddr: 10.0.0.1"), "", "f:5: totem.interface.mcastaddr: found 10.0.0.1"),
         ("udp", link("mcastaddr: ff15::1"), "", "allowed: an IPv4 multicast address"),
         ("udp", link("mcastaddr: nowhere"), "", "found nowhere; allowed: an IPv4 multicast"),
-        ("udp", "ip_version: ipv6-4\n" + link("mcastaddr: 239.1.1.1"), SIX, "an IPv6 multicast"),
+        (
+            "udp",
+            "ip_version: ipv6-4\n" + link("mcastaddr: 239.1.1.1"),
+            IPV6_NODE,
+            "an IPv6 multicast",
+        ),
         (
             "udp",
             "ip_version: ipv6\n" + link("broadcast: yes"),
-            SIX,
+            IPV6_NODE,
             "f:6: totem.interface.broadcast",
         ),
         ("udp", "cluster_name: x\n" + link("mcastport: 1"), "", "f:6: totem.interface.mcastport"),
@@ -158,44 +159,40 @@ def test_cluster_address_when_made_from_a_name_then_it_is_corosyncs(
         ("udpu", link("broadcast: maybe"), "", "found maybe; allowed: yes, no"),
     ],
 )
-def test_link_when_a_rule_is_broken_then_the_place_is_told(
+def test_invalid_interface_option_reports_location(
     kind: str, totem: str, nodes: str, error: str
 ) -> None:
     [line] = errors_of(conf(totem, nodes, transport=kind))
     assert error in line
 
 
-def test_link_when_given_twice_then_the_last_value_of_each_key_holds() -> None:
+def test_repeated_interface_section_is_merged() -> None:
     totem = link("mcastport: 6000") + "\n" + link("mcastport: 6001") + "\n" + link("ttl: 1")
     assert read(conf(totem)).settings.transport.port == 6001
 
 
-def test_link_when_it_holds_nothing_but_another_number_then_it_is_left_aside() -> None:
+def test_empty_interface_section_is_ignored() -> None:
     assert read(conf(link("linknumber: 3"))).settings.transport.port == 5405
 
 
 @pytest.mark.parametrize("line", ["mcastaddr: 239.1.1.1", "broadcast: yes"])
-def test_link_when_a_key_is_for_udp_only_then_udpu_warns(line: str) -> None:
+def test_udpu_warns_about_multicast_options(line: str) -> None:
     loaded = read(conf(link(line)))
     assert loaded.settings.transport.multicast_address == ""
-    assert any("is ignored by transport udpu" in warning for warning in loaded.warnings)
+    assert any("ignored by transport udpu" in warning for warning in loaded.warnings)
 
 
-def test_bindnetaddr_when_the_node_list_has_the_address_then_it_warns() -> None:
+def test_nodelist_overrides_bindnetaddr_with_warning() -> None:
     loaded = read(conf(link("bindnetaddr: 10.0.0.0")))
     assert loaded.settings.transport.bind_address == "192.0.2.1"
-    assert any(
-        w.startswith("f:5: totem.interface.bindnetaddr: is ignored") for w in loaded.warnings
-    )
+    assert any(w.startswith("f:5: totem.interface.bindnetaddr: ignored") for w in loaded.warnings)
 
 
 @pytest.mark.parametrize(
     ("network", "address"),
     [("192.0.2.0", "192.0.2.1"), ("192.0.2.1", "192.0.2.1"), ("127.0.0.0", "127.0.0.0")],
 )
-def test_bindnetaddr_when_the_local_node_has_no_address_then_its_network_gives_it(
-    network: str, address: str
-) -> None:
+def test_bindnetaddr_supplies_missing_local_address(network: str, address: str) -> None:
     nodes = node("", 1, "name: host") + node(address[:-1] + "2", 2)
     totem = "cluster_name: x\n" + link(f"bindnetaddr: {network}")
     settings = read(conf(totem, nodes, transport="udp")).settings
@@ -206,12 +203,10 @@ def test_bindnetaddr_when_the_local_node_has_no_address_then_its_network_gives_i
 @pytest.mark.parametrize(
     ("totem", "error"),
     [
-        (link("bindnetaddr: 10.0.0.0"), "found 10.0.0.0; allowed: an own address or its network"),
-        ("", "nor has the local node a ring0_addr"),
+        (link("bindnetaddr: 10.0.0.0"), "10.0.0.0 matches no local address or network"),
+        ("", "required if the local node has no ring0_addr"),
     ],
 )
-def test_bindnetaddr_when_it_fits_no_local_address_then_it_is_refused(
-    totem: str, error: str
-) -> None:
+def test_missing_or_unmatched_bindnetaddr_is_rejected(totem: str, error: str) -> None:
     text = conf("cluster_name: x\n" + totem, node("", 1, "name: host"), transport="udp")
     assert any(error in line for line in errors_of(text))

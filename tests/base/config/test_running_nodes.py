@@ -1,11 +1,11 @@
-"""Node lists that cannot hold while the daemons run."""
+"""Tests for reloaded node lists that conflict with running nodes."""
 
 from dataclasses import replace
 
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._base.config.running_nodes import conflicts
+from unisono._base.config.running_nodes import find_conflicts
 from unisono._base.config.settings import (
     KNET,
     KnetSettings,
@@ -24,8 +24,10 @@ BOTH = frozenset(map(NodeId, (1, 2)))
 ALONE = frozenset(map(NodeId, (1,)))
 
 
-def read(*changes: dict[str, object]) -> Settings:
-    nodes = tuple(replace(one, **what) for one, what in zip(PAIR, changes, strict=False))
+def with_changes(*changes: dict[str, object]) -> Settings:
+    nodes = tuple(
+        replace(node, **overrides) for node, overrides in zip(PAIR, changes, strict=False)
+    )
     return replace(RUNNING, node_id=nodes[0].node_id, nodes=nodes)
 
 
@@ -36,45 +38,49 @@ def moved(*addresses: str) -> dict[str, object]:
 @in_one_test(
     ("settings", "members"),
     [
-        (read({}, {}), BOTH),
-        (read({}), BOTH),  # taken out of the list
-        (read({}, moved("192.0.2.2", "198.51.100.9")), BOTH),  # one link stays
-        (read({}, {"addresses": ("192.0.2.9", "198.51.100.9")}), BOTH),  # the name is followed
-        (read({}, {"node_id": NodeId(7)}), ALONE),  # another machine takes the place of a dead one
-        (read({}, moved("192.0.2.9", "198.51.100.9")), ALONE),
-        (read(moved("192.0.2.8", "198.51.100.8"), {}), ALONE),
+        (with_changes({}, {}), BOTH),
+        (with_changes({}), BOTH),  # removed from the list
+        (with_changes({}, moved("192.0.2.2", "198.51.100.9")), BOTH),  # one link is unchanged
+        (with_changes({}, {"addresses": ("192.0.2.9", "198.51.100.9")}), BOTH),  # same host name
+        (with_changes({}, {"node_id": NodeId(7)}), ALONE),  # a new host replaces a dead one
+        (with_changes({}, moved("192.0.2.9", "198.51.100.9")), ALONE),
+        (with_changes(moved("192.0.2.8", "198.51.100.8"), {}), ALONE),
     ],
 )
-def test_list_when_running_nodes_keep_id_and_address_then_it_may_hold(
+def test_compatible_node_list_has_no_conflicts(
     settings: Settings, members: frozenset[NodeId]
 ) -> None:
-    assert conflicts(RUNNING, settings, members) == ()
+    assert find_conflicts(RUNNING, settings, members) == ()
 
 
-def test_list_when_it_renames_running_nodes_then_each_is_named_with_the_remedy() -> None:
-    found = conflicts(RUNNING, read({"node_id": NodeId(7)}, {"node_id": NodeId(8)}), BOTH)
-    assert len(found) == 2
-    assert found[1] == (
+def test_renumbering_reports_each_running_node() -> None:
+    errors = find_conflicts(
+        RUNNING, with_changes({"node_id": NodeId(7)}, {"node_id": NodeId(8)}), BOTH
+    )
+    assert len(errors) == 2
+    assert errors[1] == (
         "nodelist.node.nodeid: node 2 (192.0.2.2 198.51.100.2) is running and would become node 8; "
-        "write `nodeid: 2` for it, or stop unisonod on all nodes and then start it with this file"
+        "set `nodeid: 2` for it, or stop unisonod on all nodes and then start it with this file"
     )
 
 
-def test_list_when_it_exchanges_two_ids_then_both_are_named() -> None:
-    found = conflicts(RUNNING, read({"node_id": NodeId(2)}, {"node_id": NodeId(1)}), BOTH)
-    assert [line.partition(" is running and would become ")[2][:6] for line in found] == [
+def test_swapped_ids_report_both_nodes() -> None:
+    errors = find_conflicts(
+        RUNNING, with_changes({"node_id": NodeId(2)}, {"node_id": NodeId(1)}), BOTH
+    )
+    assert [line.partition(" is running and would become ")[2][:6] for line in errors] == [
         "node 2",
         "node 1",
     ]
 
 
-def test_list_when_this_node_alone_has_another_id_then_it_cannot_hold_either() -> None:
-    assert conflicts(RUNNING, read({"node_id": NodeId(7)}, {}), ALONE) != ()
+def test_renumbering_single_running_node_conflicts() -> None:
+    assert find_conflicts(RUNNING, with_changes({"node_id": NodeId(7)}, {}), ALONE) != ()
 
 
-def test_list_when_it_moves_a_running_node_then_the_way_is_told() -> None:
+def test_moving_running_node_reports_remedy() -> None:
     for changes in (({}, moved("192.0.2.9", "")), (moved("192.0.2.9", ""), {})):
-        [line] = conflicts(RUNNING, read(*changes), BOTH)
+        [line] = find_conflicts(RUNNING, with_changes(*changes), BOTH)
         assert "would move to 192.0.2.9; stop unisonod on node" in line
 
 
@@ -82,14 +88,12 @@ def test_list_when_it_moves_a_running_node_then_the_way_is_told() -> None:
     ("change", "lines"),
     [
         (moved("192.0.2.2", "198.51.100.9"), 1),
-        (moved("192.0.2.2", ""), 0),  # first the link goes
-        ({"addresses": ("192.0.2.9", "198.51.100.2")}, 0),  # the name is followed
+        (moved("192.0.2.2", ""), 0),  # removing the link is allowed
+        ({"addresses": ("192.0.2.9", "198.51.100.2")}, 0),  # same host name
     ],
 )
-def test_list_when_it_moves_a_node_on_one_link_of_knet_then_that_link_has_to_go_first(
-    change: dict[str, object], lines: int
-) -> None:
+def test_knet_rejects_address_change_on_any_link(change: dict[str, object], lines: int) -> None:
     running = replace(RUNNING, transport=TransportSettings(KNET, "192.0.2.1", knet=KnetSettings()))
-    found = conflicts(running, read({}, change), BOTH)
-    assert len(found) == lines
-    assert all("node 2 would move on link 1" in line for line in found)
+    errors = find_conflicts(running, with_changes({}, change), BOTH)
+    assert len(errors) == lines
+    assert all("address of running node 2 on link 1" in line for line in errors)

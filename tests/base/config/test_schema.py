@@ -1,4 +1,4 @@
-"""The schema: its rows are sound, and the man page's keys are in it."""
+"""Tests for the consistency of the schema and its coverage of Corosync's man pages."""
 
 import pytest
 
@@ -11,20 +11,20 @@ ROWS = [(path, key) for path, row in SECTIONS.items() for key in row.keys.values
 
 
 @in_one_test("path, key", ROWS)
-def test_row_when_it_has_a_default_then_the_default_is_allowed(path: str, key: Directive) -> None:
+def test_defaults_are_valid_values(path: str, key: Directive) -> None:
     match key.default:
         case int() as number:
             assert key.low <= number <= key.high
         case str() as word if key.choices:
             assert word in key.choices
-    assert key.meaning
-    assert key.default or not key.zero_is_default or key.derived
-    assert key.later not in key.choices
+    assert key.description
+    assert key.default or not key.zero_is_default or key.derived_default
+    assert key.unimplemented_choice not in key.choices
     assert key.matches is not None or find(path, key.name) is key
 
 
 @in_one_test("path", SECTIONS)
-def test_section_when_listed_then_its_names_are_unique_and_its_parent_is_known(path: str) -> None:
+def test_sections_have_consistent_keys_and_known_parent(path: str) -> None:
     assert all(name == key.name for name, key in SECTIONS[path].keys.items())
     parent = path.rpartition(".")[0]
     assert not parent or parent in SECTIONS
@@ -59,7 +59,7 @@ uidgid: uid gid
 
 
 @in_one_test("line", MAN_PAGE.split("\n")[1:-1])
-def test_find_when_the_man_page_has_the_key_then_it_is_found(line: str) -> None:
+def test_schema_covers_man_page_keys(line: str) -> None:
     section, _, names = line.partition(": ")
     assert [name for name in names.split() if find(section, name) is None] == []
 
@@ -73,20 +73,20 @@ def test_find_when_the_man_page_has_the_key_then_it_is_found(line: str) -> None:
         ("x", "y"),
     ],
 )
-def test_find_when_unknown_then_none(section: str, name: str) -> None:
+def test_find_returns_none_for_unknown_key(section: str, name: str) -> None:
     assert find(section, name) is None
 
 
-def test_reference_when_rendered_then_every_section_and_key_has_its_row() -> None:
+def test_reference_lists_every_section_and_key() -> None:
     text = "\n".join(line for row in SECTIONS.values() for line in section_lines(row))
     for path, key in ROWS:
         assert f"## {path}\n" in text
         rows = [line for line in text.splitlines() if line.startswith(f"| `{key.name}` |")]
-        assert any(key.meaning in row and key.status.value in row for row in rows), key.name
+        assert any(key.description in row and key.status.value in row for row in rows), key.name
     widths = {line.count(" | ") for line in text.splitlines() if line.startswith("| `")}
     assert widths == {5}
     (token,) = [line for line in text.splitlines() if line.startswith("| `token` |")]
-    assert "| in effect | yes |" in token
+    assert "| supported | yes |" in token
 
 
 @pytest.mark.parametrize(
@@ -99,8 +99,8 @@ def test_reference_when_rendered_then_every_section_and_key_has_its_row() -> Non
         ("nodelist.node", "ringN_addr"),
     ],
 )
-def test_status_when_a_key_works_with_knet_then_the_table_says_so(section: str, names: str) -> None:
+def test_knet_directives_are_documented_as_supported(section: str, names: str) -> None:
     rows = SECTIONS[section].keys
     for name in names.split():
-        assert rows[name].status is Status.EFFECT
-        assert "knet)" in rows[name].meaning or "(knet" in rows[name].meaning
+        assert rows[name].status is Status.SUPPORTED
+        assert "knet)" in rows[name].description or "(knet" in rows[name].description

@@ -1,10 +1,10 @@
-"""Cipher, cluster key and public keys, and that no message shows what must stay secret."""
+"""Tests for ciphers, the cluster key and public keys, and that secrets never leak."""
 
 import base64
 
 import pytest
 
-from tests.base.config.texts import HOST, NAMES, conf, errors_of, node, read
+from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
 from unisono._base.config import ConfigErrors, load
 from unisono._base.config.diagnostics import Diagnostics
@@ -17,14 +17,14 @@ ONE, TWO = bytes(range(32)), bytes(range(1, 33))
 SECRET = "correct-horse-battery-staple" * 6
 
 
-def secured(totem: str = "", nodes: str = "", environ: dict[str, str] | None = None):
+def load_ust(totem: str = "", nodes: str = "", environ: dict[str, str] | None = None):
     text = conf(totem, nodes, transport="ust")
-    secure = load(text, "f", [], NAMES, HOST, environ=environ).settings.transport.secure
+    secure = load(text, "f", [], RESOLVER, HOST, environ=environ).settings.transport.secure
     assert isinstance(secure, SecureSettings)
     return secure
 
 
-def refused(totem: str = "", nodes: str = "") -> list[str]:
+def ust_errors(totem: str = "", nodes: str = "") -> list[str]:
     return errors_of(conf(totem, nodes, transport="ust"))
 
 
@@ -39,12 +39,10 @@ def refused(totem: str = "", nodes: str = "") -> list[str]:
         ("crypto_cipher: chacha20", "chacha20"),
         ("secauth: on", "aes256"),
         ("secauth: on\ncrypto_cipher: chacha20", "chacha20"),
-        ("secauth: off\ncrypto_cipher: aes256", "aes256"),  # crypto_* win over secauth
+        ("secauth: off\ncrypto_cipher: aes256", "aes256"),  # crypto_* overrides secauth
     ],
 )
-def test_crypto_when_ust_can_then_its_cipher_is_used_and_nothing_said(
-    totem: str, cipher: str
-) -> None:
+def test_supported_cipher_is_used_without_warning(totem: str, cipher: str) -> None:
     loaded = read(conf(totem, transport="ust"))
     assert loaded.warnings == []
     assert loaded.settings.transport.secure is not None
@@ -59,7 +57,7 @@ def test_crypto_when_ust_can_then_its_cipher_is_used_and_nothing_said(
             [
                 (
                     "f:4: totem.crypto_cipher: found none, but transport ust is always encrypted; "
-                    "allowed: aes256, chacha20; choose `transport: udpu` to run without"
+                    "allowed: aes256, chacha20; use `transport: udpu` to disable encryption"
                 )
             ],
         ),
@@ -68,7 +66,7 @@ def test_crypto_when_ust_can_then_its_cipher_is_used_and_nothing_said(
             [
                 (
                     "f:4: totem.crypto_hash: found none, but transport ust is always encrypted; "
-                    "allowed: sha256; choose `transport: udpu` to run without"
+                    "allowed: sha256; use `transport: udpu` to disable encryption"
                 )
             ],
         ),
@@ -77,7 +75,7 @@ def test_crypto_when_ust_can_then_its_cipher_is_used_and_nothing_said(
             [
                 (
                     "f:4: totem.secauth: found off, but transport ust is always encrypted; "
-                    "allowed: on; choose `transport: udpu` to run without"
+                    "allowed: on; use `transport: udpu` to disable encryption"
                 )
             ],
         ),
@@ -101,26 +99,26 @@ def test_crypto_when_ust_can_then_its_cipher_is_used_and_nothing_said(
         ),
     ],
 )
-def test_crypto_when_less_is_asked_for_then_it_is_refused_with_the_way_out(
-    totem: str, errors: list[str]
-) -> None:
-    assert refused(totem) == errors
+def test_weaker_crypto_is_rejected_with_remedy(totem: str, errors: list[str]) -> None:
+    assert ust_errors(totem) == errors
 
 
 @pytest.mark.parametrize("line", ["crypto_hash: sha512", "crypto_hash: md5", "crypto_model: nss"])
-def test_crypto_when_a_key_has_no_effect_then_it_warns(line: str) -> None:
+def test_ignored_crypto_option_warns(line: str) -> None:
     [warning] = read(conf(line, transport="ust")).warnings
-    assert warning.startswith(f"f:4: totem.{line.partition(':')[0]}: is ignored by transport ust")
+    assert warning.startswith(f"f:4: totem.{line.partition(':')[0]}: ignored by transport ust")
 
 
-def test_cluster_name_when_it_is_not_utf8_then_the_keys_cannot_be_made_from_it() -> None:
+def test_non_utf8_cluster_name_is_rejected() -> None:
     text = conf("cluster_name: rog\udce9", transport="ust")
     [error] = errors_of(text)
-    assert error == "f:4: totem.cluster_name: found rog\\udce9; allowed with transport ust: UTF-8"
+    assert error == (
+        "f:4: totem.cluster_name: rog\\udce9 is not valid UTF-8, which transport ust requires"
+    )
     assert not errors_of(text.replace("\udce9", "é"))
 
 
-# -- the cluster's key -----------------------------------------------------------------------------
+# -- cluster key -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -133,42 +131,42 @@ def test_cluster_name_when_it_is_not_utf8_then_the_keys_cannot_be_made_from_it()
         (f"key: {SECRET}", {"COROSYNC_TOTEM_AUTHKEY_FILE": "/e"}, "/e", SECRET),
     ],
 )
-def test_key_when_several_say_where_it_is_then_the_nearest_wins(
+def test_key_source_precedence(
     totem: str, environ: dict[str, str], key_file: str, key: str
 ) -> None:
-    secure = secured(totem, environ=environ)
+    secure = load_ust(totem, environ=environ)
     assert (secure.key_file, secure.key) == (key_file, key)
 
 
 @pytest.mark.parametrize(
-    ("totem", "transport", "told"),
+    ("totem", "transport", "is_reported"),
     [
         ("", "ust", True),
         (f"key: {SECRET}", "ust", False),
         ("", "udpu", False),
     ],
 )
-def test_choices_when_a_key_file_is_read_then_the_log_hears_which(
-    totem: str, transport: str, told: bool
+def test_key_file_path_is_reported_only_if_used(
+    totem: str, transport: str, is_reported: bool
 ) -> None:
-    choices = [str(each) for each in read(conf(totem, transport=transport)).choices]
-    assert ("key file: /etc/corosync/authkey (default)" in choices) is told
+    paths = [str(item) for item in read(conf(totem, transport=transport)).paths]
+    assert ("key file: /etc/corosync/authkey (default)" in paths) is is_reported
 
 
 @pytest.mark.parametrize("size", [0, 1, 127])
-def test_key_when_it_is_too_short_then_its_size_is_told(size: int) -> None:
+def test_short_key_error_reports_size(size: int) -> None:
     text = "@" * size
-    assert refused(f"key: {text}") == [f"f:4: totem.key: found {size} bytes; allowed: 128..4096"]
+    assert ust_errors(f"key: {text}") == [f"f:4: totem.key: found {size} bytes; allowed: 128..4096"]
 
 
-def test_key_when_settings_are_printed_then_it_is_not_shown() -> None:
+def test_settings_repr_hides_key() -> None:
     loaded = read(conf(f"key: {SECRET}", transport="ust"))
     assert loaded.settings.transport.secure is not None
     assert loaded.settings.transport.secure.key == SECRET
     assert SECRET[:8] not in repr(loaded)
 
 
-def test_key_when_what_was_parsed_is_printed_then_it_is_not_shown() -> None:
+def test_parsed_file_repr_hides_key() -> None:
     parsed = parse(conf(f"key: {SECRET}"), "f")
     keys = read_key_map(parsed, Diagnostics("f"))
     assert keys.section("totem").text("key") == SECRET
@@ -195,21 +193,21 @@ def test_key_when_what_was_parsed_is_printed_then_it_is_not_shown() -> None:
     ],
 )
 @pytest.mark.parametrize("transport", ["ust", "udpu"])
-def test_key_when_its_line_is_wrong_then_no_message_shows_it(line: str, transport: str) -> None:
+def test_malformed_key_line_is_never_quoted(line: str, transport: str) -> None:
     text = conf(line.format(SECRET[:140]), transport=transport)
     try:
-        told = read(text).warnings
-    except ConfigErrors as refusal:
-        told = [*refusal.errors, str(refusal), repr(refusal)]
-    assert SECRET[:6] not in "\n".join(told)
+        messages = read(text).warnings
+    except ConfigErrors as caught_error:
+        messages = [*caught_error.errors, str(caught_error), repr(caught_error)]
+    assert SECRET[:6] not in "\n".join(messages)
 
 
-def test_key_when_it_is_a_section_then_it_is_one_as_before() -> None:
+def test_section_named_key_is_parsed_as_section() -> None:
     [warning] = read(conf("key {\n}", transport="ust")).warnings
     assert warning.startswith("f:4: totem.key: unknown section is ignored")
 
 
-# -- level 2 ---------------------------------------------------------------------------------------
+# -- per-node key pairs ----------------------------------------------------------------------------
 
 
 def pair(first: str, second: str) -> str:
@@ -217,20 +215,20 @@ def pair(first: str, second: str) -> str:
 
 
 @pytest.mark.parametrize("encode", [bytes.hex, encode_public_key, lambda key: key.hex().upper()])
-def test_public_keys_when_all_nodes_have_one_then_it_is_level_2(encode) -> None:
+def test_public_keys_enable_private_key_file(encode) -> None:
     nodes = pair(f"ust_pubkey: {encode(ONE)}", f"ust_pubkey: {encode(TWO)}")
     settings = read(conf("", nodes, transport="ust")).settings
-    assert [each.public_key for each in settings.nodes] == [ONE, TWO]
+    assert [item.public_key for item in settings.nodes] == [ONE, TWO]
     assert settings.transport.secure is not None
     assert settings.transport.secure.private_key_file == "/etc/corosync/ust_private_key"
-    assert secured("ust_private_key_file: /p", nodes).private_key_file == "/p"
+    assert load_ust("ust_private_key_file: /p", nodes).private_key_file == "/p"
 
 
-def test_public_keys_when_no_node_has_one_then_it_is_level_1() -> None:
-    assert secured().private_key_file == ""
+def test_no_private_key_file_without_public_keys() -> None:
+    assert load_ust().private_key_file == ""
 
 
-GOOD = encode_public_key(TWO)
+VALID_KEY = encode_public_key(TWO)
 
 
 @pytest.mark.parametrize(
@@ -238,31 +236,32 @@ GOOD = encode_public_key(TWO)
     [
         (
             "",
-            pair("", f"ust_pubkey: {GOOD}"),
-            "f:7: nodelist.node.ust_pubkey: not set, but f:14 has one; allowed: for all nodes or",
+            pair("", f"ust_pubkey: {VALID_KEY}"),
+            "f:7: nodelist.node.ust_pubkey: not set for this node, but set at f:14",
         ),
         (
             "",
-            pair(f"ust_pubkey: {GOOD}", f"ust_pubkey: {TWO.hex()}"),
-            "f:15: nodelist.node.ust_pubkey: found the key of f:10; allowed: one for each node",
+            pair(f"ust_pubkey: {VALID_KEY}", f"ust_pubkey: {TWO.hex()}"),
+            "f:15: nodelist.node.ust_pubkey: duplicate public key (first used at f:10)",
         ),
         (
             "ust_private_key_file: /p",
             "",
-            "f:4: totem.ust_private_key_file: given, but no node has a ust_pubkey; allowed: both",
+            "f:4: totem.ust_private_key_file: requires a ust_pubkey for every node",
         ),
         ("", node("192.0.2.1", 1, "ust_pubkey:"), 'f:10: nodelist.node.ust_pubkey: found ""; allo'),
         (
             "",
-            node("192.0.2.1", 1, f"ust_pubkey: {GOOD[:-4]}"),
-            f"f:10: nodelist.node.ust_pubkey: found {GOOD[:-4]}; allowed: 32 bytes in base64 or",
+            node("192.0.2.1", 1, f"ust_pubkey: {VALID_KEY[:-4]}"),
+            (
+                f"f:10: nodelist.node.ust_pubkey: found {VALID_KEY[:-4]}; allowed: 32 bytes in "
+                "base64 or"
+            ),
         ),
     ],
 )
-def test_public_keys_when_they_are_wrong_then_the_place_is_told(
-    totem: str, nodes: str, error: str
-) -> None:
-    [line] = refused(totem, nodes)
+def test_invalid_public_keys_report_location(totem: str, nodes: str, error: str) -> None:
+    [line] = ust_errors(totem, nodes)
     assert line.startswith(error)
 
 
@@ -275,14 +274,14 @@ def test_public_keys_when_they_are_wrong_then_the_place_is_told(
         "0" * 63 + "g",
         "é" * 44,
         "é" * 64,
-        GOOD + "A",
-        GOOD[:20] + "!" + GOOD[21:],
+        VALID_KEY + "A",
+        VALID_KEY[:20] + "!" + VALID_KEY[21:],
         base64.b64encode(bytes(33)).decode(),
     ],
 )
-def test_decode_public_key_when_it_is_none_then_none(text: str) -> None:
+def test_malformed_public_key_decodes_to_none(text: str) -> None:
     assert decode_public_key(text) is None
 
 
-def test_decode_public_key_when_the_padding_is_left_out_then_it_is_read() -> None:
-    assert decode_public_key(GOOD.rstrip("=")) == TWO
+def test_public_key_padding_is_optional() -> None:
+    assert decode_public_key(VALID_KEY.rstrip("=")) == TWO

@@ -1,4 +1,4 @@
-"""Timers: the values that real Corosync nodes had in force, and the bounds."""
+"""Tests for derived timeouts, against values observed on Corosync, and for their bounds."""
 
 import pytest
 
@@ -28,13 +28,13 @@ def milliseconds(settings: RingSettings) -> tuple[float, ...]:
     return tuple(time / MS for time in times)
 
 
-def test_ring_when_nothing_is_set_then_the_defaults_hold() -> None:
+def test_ring_defaults_match_settings_defaults() -> None:
     assert ring() == RingSettings()
 
 
 @pytest.mark.parametrize(("totem", "limit"), [("", 1500), ("netmtu: 1280", 1280)])
 @pytest.mark.parametrize(("address", "headers"), [("192.0.2.1", 28), ("2001:db8::1", 48)])
-def test_full_packet_when_sent_over_either_family_then_it_fits_netmtu(
+def test_full_packet_fits_netmtu_in_both_families(
     totem: str, limit: int, address: str, headers: int
 ) -> None:
     host = StaticHost(names=("x",), addresses=(address,))
@@ -51,7 +51,7 @@ def test_full_packet_when_sent_over_either_family_then_it_fits_netmtu(
     [
         ("", "", (3000, 714, 561, 3600)),
         ("token: 1000", "", (1000, 238, 180, 1200)),
-        ("token: 1000", THREE, (1650, 392, 303, 1980)),  # seen on a running ring
+        ("token: 1000", THREE, (1650, 392, 303, 1980)),  # observed on a Corosync cluster
         ("", THREE, (3650, 869, 685, 4380)),
         ("token: 1000\ntoken_coefficient: 0", THREE, (1000, 238, 180, 1200)),
         ("token: 0", "", (3000, 714, 561, 3600)),
@@ -62,12 +62,10 @@ def test_full_packet_when_sent_over_either_family_then_it_fits_netmtu(
         ("token: 126", "", (126, 30, 14, 151)),
         ("token: 1005", "", (1005, 239, 181, 1206)),
         ("token: 29\ntoken_coefficient: 97", THREE, (126, 30, 14, 151)),
-        ("token: 20000001", "", (20000001, 4761905, 3809514, 24000002)),  # a C float rounds
+        ("token: 20000001", "", (20000001, 4761905, 3809514, 24000002)),  # rounded as a C float
     ],
 )
-def test_ring_when_token_is_set_then_the_others_follow(
-    totem: str, nodes: str, expected: tuple[int, ...]
-) -> None:
+def test_timeouts_are_derived_from_token(totem: str, nodes: str, expected: tuple[int, ...]) -> None:
     assert milliseconds(ring(totem, nodes)) == expected
 
 
@@ -75,14 +73,14 @@ def test_ring_when_token_is_set_then_the_others_follow(
     ("transport", "totem", "expected"),
     [("ust", "", 50), ("ust", "token_retransmit: 40", 40), ("udpu", "", 0), ("knet", "", 0)],
 )
-def test_ring_when_it_forms_then_tokens_are_repeated_soon_where_corosync_never_is(
+def test_only_ust_retransmits_faster_while_forming(
     transport: str, totem: str, expected: int
 ) -> None:
     settings = read(conf(totem, transport=transport)).settings.ring
     assert settings.forming_retransmit_ns == expected * MS
 
 
-def test_ring_when_every_key_is_set_then_it_is_taken() -> None:
+def test_totem_keys_reach_ring_settings() -> None:
     totem = (
         "token_warning: 0\njoin: 60\nsend_join: 80\nmerge: 250\nfail_recv_const: 9\n"
         "seqno_unchanged_const: 8\nmiss_count_const: 7\nwindow_size: 6\nmax_messages: 5\n"
@@ -121,7 +119,7 @@ def test_ring_when_every_key_is_set_then_it_is_taken() -> None:
         "token_retransmit",
     ],
 )
-def test_ring_when_zero_is_written_then_the_default_holds(name: str) -> None:
+def test_zero_selects_default(name: str) -> None:
     assert ring(f"{name}: 0") == RingSettings()
 
 
@@ -129,7 +127,7 @@ def test_ring_when_zero_is_written_then_the_default_holds(name: str) -> None:
     ("totem", "error"),
     [
         ("token: 29", "f:4: totem.token: found 29 ms; allowed: at least 30 ms"),
-        ("token: 125", "f:4: totem.token_retransmit: comes to 29 ms for a token of 125 ms"),
+        ("token: 125", "f:4: totem.token_retransmit: derived value 29 ms (from a token timeout of"),
         ("token_retransmit: 29", "f:4: totem.token_retransmit: found 29 ms"),
         ("hold: 13", "f:4: totem.hold: found 13 ms; allowed: at least 14 ms"),
         ("join: 29", "f:4: totem.join: found 29 ms"),
@@ -137,8 +135,8 @@ def test_ring_when_zero_is_written_then_the_default_holds(name: str) -> None:
         ("downcheck: 29", "f:4: totem.downcheck: found 29 ms"),
         ("max_network_delay: 29", "f:4: totem.max_network_delay: found 29 ms"),
         ("consensus: 29", "f:4: totem.consensus: found 29 ms; allowed: at least 30 ms"),
-        ("consensus: 49", "f:4: totem.consensus: found 49 ms; allowed: at least join, 50 ms"),
-        ("join: 3601", "totem.consensus: found 3600 ms; allowed: at least join, 3601 ms"),
+        ("consensus: 49", "f:4: totem.consensus: 49 ms must not be less than join (50 ms)"),
+        ("join: 3601", "totem.consensus: 3600 ms must not be less than join (3601 ms)"),
         ("token_warning: 101", "f:4: totem.token_warning: found 101; allowed: 0..100 %"),
         ("token: 1000ms", "f:4: totem.token: found 1000ms; allowed: 30..4294967295 ms"),
         ("token: 4294967296", "f:4: totem.token: found 4294967296"),
@@ -148,7 +146,7 @@ def test_ring_when_zero_is_written_then_the_default_holds(name: str) -> None:
         ("netmtu: 255", "f:4: totem.netmtu: found 255; allowed: 256..65536 bytes"),
     ],
 )
-def test_ring_when_a_bound_is_broken_then_key_and_bound_are_told(totem: str, error: str) -> None:
+def test_out_of_range_value_reports_key_and_bound(totem: str, error: str) -> None:
     with pytest.raises(ConfigErrors) as caught:
         ring(totem)
     assert any(error in line for line in caught.value.errors), caught.value.errors

@@ -1,4 +1,4 @@
-"""The resources section: what arms a watchdog, and what lets it reset the node."""
+"""Tests for the resources section: the watchdog device and resource limits."""
 
 import pytest
 
@@ -39,9 +39,7 @@ def section(text: str) -> str:
         ),
     ],
 )
-def test_resources_when_given_then_they_become_settings(
-    text: str, expected: WatchdogSettings
-) -> None:
+def test_resources_reach_watchdog_settings(text: str, expected: WatchdogSettings) -> None:
     loaded = read(section(text))
     assert loaded.settings.watchdog == expected
     assert not [line for line in loaded.warnings if "resources" in line]
@@ -50,25 +48,31 @@ def test_resources_when_given_then_they_become_settings(
 @in_one_test(
     ("text", "error"),
     [
-        ("watchdog_device: watchdog", "found watchdog; allowed: off, or a whole path"),
+        ("watchdog_device: watchdog", "found watchdog; allowed: off or an absolute path"),
         ("watchdog_timeout: 1", "found 1; allowed: 2..120 s"),
         ("system {\nmemory_used {\nmax: 101\n}\n}", "found 101; allowed: a number above 0, up to"),
         ("system {\nload_15min {\nmax: nan\n}\n}", "found nan; allowed: a number above 0, up to"),
         ("system {\nload_15min {\nmax: much\n}\n}", "found much; allowed: a number above 0, up"),
         (
             "system {\nload_15min {\nrecovery: shutdown\n}\n}",
-            "found shutdown; it is not in this version; allowed: none, watchdog, quit, reboot",
+            (
+                "found shutdown (not implemented in this version); allowed: none, watchdog, "
+                "quit, reboot"
+            ),
         ),
     ],
 )
-def test_resources_when_wrong_then_refused_with_the_range(text: str, error: str) -> None:
+def test_invalid_resource_value_is_rejected(text: str, error: str) -> None:
     assert error in str(errors_of(section(text)))
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
-    [("recovery: watchdog", "max is not set"), ("max: 5\nrecovery: reboot", "no watchdog_device")],
+    [
+        ("recovery: watchdog", "max is not set"),
+        ("max: 5\nrecovery: reboot", "watchdog_device is not set"),
+    ],
 )
-def test_recovery_when_it_cannot_work_then_warned(text: str, reason: str) -> None:
+def test_ineffective_recovery_warns(text: str, reason: str) -> None:
     warnings = read(section(f"system {{\nload_15min {{\n{text}\n}}\n}}")).warnings
     assert any("load_15min.recovery" in line and reason in line for line in warnings)

@@ -18,7 +18,7 @@ import unisono._cli.main  # preloaded, so that forked programs need not import i
 import unisono._engine.daemon.main  # noqa: F401  likewise
 from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.load import load as load_configuration
 from unisono._base.config.settings import (
     UDPU,
@@ -59,7 +59,7 @@ LONG_TIMEOUTS = replace(SHORT, token_timeout_ns=60_000 * MS, consensus_ns=72_000
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten delays below what the configuration allows. Forked daemons inherit this."""
 
-    def load_with_short_delays(*arguments: Any, **options: Any) -> Loaded:
+    def load_with_short_delays(*arguments: Any, **options: Any) -> LoadedConfig:
         loaded = load_configuration(*arguments, **options)
         ring = replace(loaded.settings.ring, start_delay_ns=MS, join_ns=5 * MS)
         return replace(loaded, settings=replace(loaded.settings, ring=ring))
@@ -105,9 +105,9 @@ class Ring:
         self.files: dict[int, Callable[[Settings], Settings]] = {}
         """For each node, a function that turns its initial settings into those that it reloads."""
 
-    def read(self, node: int) -> Loaded:
+    def read(self, node: int) -> LoadedConfig:
         edit = self.files.get(node, lambda settings: settings)
-        return Loaded(edit(self.settings(node)), [])
+        return LoadedConfig(edit(self.settings(node)), [])
 
     def settings(self, node: int) -> Settings:
         nodes = tuple(

@@ -17,7 +17,7 @@ from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
 from tests.support.cases import one_in
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
 from unisono._base.config.settings import AccessSettings, RingSettings, Settings
 from unisono._base.ids import MS, NodeId
@@ -75,7 +75,7 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
 async def test_reload_logs_configuration_warnings(ring):
     ring.start(1)
     await ring.until_agreed(1)
-    ring.nodes[1]._reloader._load = lambda _written: Loaded(
+    ring.nodes[1]._reloader._load = lambda _written: LoadedConfig(
         ring.settings(1), ["f:9: quorum.two_node: is off"]
     )
     ring.nodes[1].on_sighup()
@@ -94,7 +94,7 @@ async def test_reload_command_reports_each_node(ring):
     ring.files = {1: lambda settings: replace(settings, cluster_name="other"), 2: broken}
     status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
     assert status == 1
-    assert "node 1: needs a restart: totem.cluster_name: nothing -> other" in output
+    assert "node 1: needs a restart: totem.cluster_name: (unset) -> other" in output
     assert "totem.cluster_name must be the same on all nodes: stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
     assert errors == "unisono reload: nothing was changed on any node\n"
@@ -109,7 +109,7 @@ async def test_reload_applies_new_uidgid_entries(ring):
     ring.files = {1: lambda s: replace(s, access=AccessSettings(uids=frozenset((7,))))}
     ring.nodes[1].on_sighup()
     await reloaded(ring, 1)
-    assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == ["uidgid.uid: nothing -> 7"]
+    assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == ["uidgid.uid: (unset) -> 7"]
     assert ring.nodes[1]._settings.access.uids == {7}
 
 
@@ -237,10 +237,10 @@ class GatedReloader:
             timeout_seconds=timeout_seconds,
         )
 
-    def load(self, _written) -> Loaded:
+    def load(self, _written) -> LoadedConfig:
         self.reads += 1
         assert self.gate.wait(SECONDS_MAX)
-        return Loaded(self.settings, [])
+        return LoadedConfig(self.settings, [])
 
     def on_result(self, outcome: ConfigurationRead) -> None:
         self.results.append(outcome)

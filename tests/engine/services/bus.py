@@ -17,10 +17,10 @@ from unisono._base.config.directive import KeyValue
 from unisono._base.config.reload_interface import ReadConfiguration, SettingsChanged
 from unisono._base.config.settings import (
     UDPU,
+    ConfigTexts,
     NodeSettings,
     QuorumSettings,
     Settings,
-    Texts,
     TransportSettings,
 )
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
@@ -142,7 +142,7 @@ class Node:
         self.pending_reads: list[int] = []
         """The tickets of pending configuration reads."""
         self.written: list[Mapping[str, str | None]] = []
-        self.texts: list[Texts | None] = []
+        self.texts: list[ConfigTexts | None] = []
         """For each read so far, the running configuration text, or None for a read from disk."""
         self.changed: list[Changes] = []
         self.shut_down: ShutDown | None = None

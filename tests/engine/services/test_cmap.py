@@ -11,8 +11,8 @@ from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.test_orders import RequestClient, value
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
-from unisono._base.config.settings import Texts
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono._base.config.settings import ConfigTexts
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.ipc_interface import Credentials, DumpAsked, DumpReport, KeysChanged, Service
@@ -302,10 +302,10 @@ def test_key_write_does_not_pick_up_file_edits() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     debug = cmap.encode_set(b"logging.debug", ValueType.STRING, b"on")
-    before, after = Texts("before", ()), Texts("after", ())
+    before, after = ConfigTexts("before", ()), ConfigTexts("after", ())
     node.engine._context.settings = replace(settings(1, 1), texts=before)
     assert root.ask(debug) is None
-    node.tell(ReloadAsked())
+    node.tell(ReloadRequested())
     bus.settle()
     assert node.texts == [before, None]  # None means a read from disk
     written, late = node.pending_reads.pop(0), replace(settings(1, 1, version=9), texts=before)
@@ -321,7 +321,7 @@ def test_key_write_does_not_pick_up_file_edits() -> None:
 def test_reload_reports_reverted_override_as_change() -> None:
     bus = cluster(1)
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
-    node.tell(ReloadAsked())
+    node.tell(ReloadRequested())
     bus.settle()
     assert root.ask(cmap.encode_set(b"totem.config_version", ValueType.UINT64, bytes(8))) is None
     node.tell(ConfigurationRead(node.pending_reads.pop(), Changes(settings(1, 1, version=9))))
@@ -361,7 +361,7 @@ def test_reload_overrides_written_keys() -> None:
     assert value(root, b"quorum.provider") == (11, "none")
     assert root.delete(b"quorum.provider") == CsError.OK
     assert root.put(b"my.key", ValueType.INT32, -1) == CsError.OK
-    node.tell(ReloadAsked())
+    node.tell(ReloadRequested())
     bus.settle()
     answer(node, Changes(settings(1, 1)))
     bus.settle()

@@ -10,7 +10,7 @@ from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoStep,
     CryptoStepDue,
-    ReloadAsked,
+    ReloadRequested,
 )
 from unisono._base.config.settings import (
     KNET,
@@ -52,7 +52,7 @@ def steps(node: Node) -> list[CryptoStep]:
 def test_new_key_is_switched_to_on_every_node() -> None:
     bus = knet_cluster()
     first = next(iter(bus.nodes.values()))
-    first.tell(ReloadAsked())
+    first.tell(ReloadRequested())
     bus.settle()
     for node in bus.nodes.values():
         read(node, over_knet(node.engine.settings, b"next"))
@@ -83,7 +83,7 @@ def test_key_mismatch_aborts_reload_and_names_node() -> None:
 def test_nodes_switch_independently_in_mixed_ring() -> None:
     bus = knet_cluster(corosync_ids=(1,))
     first, second = bus.nodes.values()
-    second.tell(ReloadAsked())
+    second.tell(ReloadRequested())
     bus.settle()
     read(second, over_knet(second.engine.settings, b"next"))
     bus.settle()
@@ -94,7 +94,7 @@ def test_nodes_switch_independently_in_mixed_ring() -> None:
 def test_unrelated_reload_does_not_switch_keys() -> None:
     bus = knet_cluster()
     first = next(iter(bus.nodes.values()))
-    first.tell(ReloadAsked())
+    first.tell(ReloadRequested())
     bus.settle()
     for node in bus.nodes.values():
         running = node.engine.settings

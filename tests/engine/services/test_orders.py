@@ -9,7 +9,7 @@ import pytest
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import AccessSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
@@ -93,7 +93,7 @@ def test_running_nodes_tolerate_newer_peer() -> None:
     assert [node.shut_down is None for node in bus.nodes.values()] == [True, True, True]
     assert bus.nodes[NodeId(1)].logged(LogEvent.CONFIG_VERSION_MISMATCH)
     assert all(node.engine.status()["config_versions_differ"] for node in bus.nodes.values())
-    bus.nodes[NodeId(1)].tell(ReloadAsked())  # every node now has the new file
+    bus.nodes[NodeId(1)].tell(ReloadRequested())  # every node now has the new file
     bus.settle()
     for node in bus.nodes.values():
         changes = Changes(settings(node.id, 3, version=8))

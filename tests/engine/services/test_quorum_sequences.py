@@ -133,7 +133,7 @@ def test_quorum_matches_recorded_sequence(name: str) -> None:
 
 
 def test_two_node_with_quorum_device_is_rejected() -> None:
-    with pytest.raises(ConfigErrors, match="two_node: found 1 beside a quorum device"):
+    with pytest.raises(ConfigErrors, match="two_node: found 1, but this option cannot be used"):
         settings(SEQUENCES[REFUSED], 1)
 
 

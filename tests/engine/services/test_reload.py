@@ -9,14 +9,11 @@ import pytest
 from tests.engine.services.bus import Bus, Client, Node, StreamClient, cluster
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Change, Changes, compare
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import QuorumSettings, Settings
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId
-from unisono._base.ipc_interface import (
-    ReopenLogs,
-    Service,
-)
+from unisono._base.ipc_interface import ReopenLogs, Service
 from unisono._base.limits import RELOAD_REPORT_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
@@ -283,7 +280,7 @@ def test_slow_read_for_concurrent_reload_keeps_nodes_equal() -> None:
 def test_signal_during_sync_reloads_afterwards() -> None:
     bus = cluster(2)
     bus.form((1, 2))
-    node_of(bus, 1).tell(ReloadAsked())
+    node_of(bus, 1).tell(ReloadRequested())
     assert node_of(bus, 1).pending_reads == []
     bus.settle()
     for node in bus.nodes.values():

@@ -1,12 +1,13 @@
-"""Config: corosync.conf(5) in, a typed key map and frozen settings objects out.
+"""Parsing and validation of corosync.conf(5).
 
-Interface:   `load`: text to key map (grammar, key_map) to settings, by one table of directives.
-Corosync:    corosync exec/coroparse.c, totemconfig.c, icmap.c; man corosync.conf(5).
-Invariants:  the schema is the only place that knows a default, a bound or a unit.
-Must not:    opens a file or resolves a name itself (callers pass text and a resolver).
+`load` turns the text of a configuration into a typed key map and immutable settings objects.
+Defaults, bounds and units are defined in one place, the schema. This package never opens files or
+resolves names: the caller supplies the text and a resolver.
+
+The corresponding Corosync sources are exec/coroparse.c, exec/totemconfig.c and exec/icmap.c.
 """
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import Loaded, load
+from unisono._base.config.load import LoadedConfig, load
 
-__all__ = ["ConfigErrors", "Loaded", "load"]
+__all__ = ["ConfigErrors", "LoadedConfig", "load"]

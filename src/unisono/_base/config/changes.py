@@ -1,8 +1,10 @@
-"""Changes: what a running daemon does with a configuration that was read again.
+"""Comparison of the running settings with a reloaded configuration.
 
-Corosync:    corosync exec/totemconfig.c (totemconfig_reload and its list of keys that stay).
-Invariants:  the directive that a field of the settings names decides whether the field can change
-             while the daemon runs; one that names none stays. A secret is never shown.
+Each settings field names the directive that sets it, and that directive determines whether the
+field can change at run time. Fields without a directive keep their value until a restart. Secret
+values never appear in a reported change.
+
+Compare totemconfig_reload in Corosync's exec/totemconfig.c.
 """
 
 from dataclasses import dataclass, fields, is_dataclass, replace
@@ -13,54 +15,59 @@ from unisono._base.config.schema import SECTIONS, find
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.ids import MS
 
-_Part = TypeVar("_Part")
-_ADDRESSES: Final = "nodelist.node.ringN_addr"
-RESTART_TOGETHER: Final = (
-    "must be the same on all nodes: stop unisonod on all nodes, then start it on all"
+_Settings = TypeVar("_Settings")
+_ADDRESS_DIRECTIVE: Final = "nodelist.node.ringN_addr"
+FULL_RESTART_ADVICE: Final = (
+    "must be the same on all nodes: stop unisonod on all nodes, then start it again"
 )
 
 
 class Change(NamedTuple):
-    """One directive that is not as it was; values as people read them, "" where there is none."""
+    """A changed directive, with its old and new values formatted for display ("" if unset)."""
 
     directive: str
     before: str
     after: str
 
     @property
-    def words(self) -> str:
-        """One line for people."""
+    def summary(self) -> str:
+        """A one-line description of the change, for the log."""
         if not (self.before or self.after):
-            return f"{self.directive} is another"
-        return f"{self.directive}: {self.before or 'nothing'} -> {self.after or 'nothing'}"
+            return f"{self.directive} (value not shown)"
+        return f"{self.directive}: {self.before or '(unset)'} -> {self.after or '(unset)'}"
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """`settings` hold from now on: those of before, with all that can change put in."""
+    """The result of a reload: the new effective settings and the changes that were detected."""
 
     settings: Settings
     applied: tuple[Change, ...] = ()
     refused: tuple[Change, ...] = ()
-    """These take effect when the daemon is started again."""
+    """Changes that require a restart and are therefore not reflected in `settings`."""
 
 
 def must_agree(directive: str) -> bool:
-    """Whether nodes with different values of it (`totem.interface 1 mcastport`) cannot talk."""
+    """Return True if nodes cannot communicate unless they have the same value for `directive`.
+
+    The name is given as in `Change.directive`, for example `totem.interface 1 mcastport`.
+    """
     section, _, name = directive.replace(" ", ".").rpartition(".")
     row = find(section.rstrip(".0123456789"), name)
-    return row is not None and row.common
+    return row is not None and row.must_match
 
 
-def compare(running: Settings, read: Settings) -> Changes:
-    """What comes of `read` for a daemon that runs with `running`."""
-    return _Comparison(is_knet=running.transport.kind == KNET).settings(running, read)
+def compare(running: Settings, reloaded: Settings) -> Changes:
+    """Apply the reloadable changes in `reloaded` to `running`, and report all differences."""
+    return _Comparison(is_knet=running.transport.kind == KNET).settings(running, reloaded)
 
 
 def fingerprint(settings: Settings) -> int:
-    """Equal where that is equal which all members should have: the ring's settings and the votes.
+    """Return a non-zero checksum of the settings that all members should share.
 
-    Defaults do not count, so that a later version with one more setting has the same. Never 0.
+    It covers the ring settings, the quorum settings and each node's votes. Fields at their default
+    value are left out, so adding a setting in a later version does not change the checksum. Nodes
+    compare this value with each other, and the field names are part of it.
     """
     shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
     for part in (settings.ring, settings.quorum):
@@ -81,85 +88,97 @@ class _Comparison:
         self._applied: dict[Change, None] = {}
         self._refused: dict[Change, None] = {}
 
-    def settings(self, running: Settings, read: Settings) -> Changes:
-        kept = self._part(running, read)
+    def settings(self, running: Settings, reloaded: Settings) -> Changes:
+        merged = self._merge(running, reloaded)
         fixed = {name: value for name, value in running.keys.items() if not value.reload}
-        keys = {name: value for name, value in read.keys.items() if value.reload} | fixed
-        kept = replace(kept, nodes=self._nodes(running, read), keys=keys, texts=read.texts)
-        return Changes(kept, tuple(self._applied), tuple(self._refused))
+        keys = {name: value for name, value in reloaded.keys.items() if value.reload} | fixed
+        merged = replace(
+            merged, nodes=self._merge_nodes(running, reloaded), keys=keys, texts=reloaded.texts
+        )
+        return Changes(merged, tuple(self._applied), tuple(self._refused))
 
-    def _part(self, before: _Part, after: _Part, which: str = "", fixed: str = "") -> _Part:
-        """`before`, with what can change as it is in `after`; `which` of several sections it is."""
+    def _merge(
+        self, before: _Settings, after: _Settings, instance: str = "", fixed: str = ""
+    ) -> _Settings:
+        """Return a copy of `before` that has the reloadable values of `after`.
+
+        Args:
+            before: The running settings object.
+            after: The corresponding object from the reloaded configuration.
+            instance: The link number or node ID, for sections that are repeated.
+            fixed: A directive to treat as not reloadable, regardless of the schema.
+        """
         changed: dict[str, Any] = {}
-        for field in fields(before):  # type: ignore[arg-type]  # a dataclass, always
+        for field in fields(before):  # type: ignore[arg-type]  # always a dataclass
             old, new = getattr(before, field.name), getattr(after, field.name)
             directive = field.metadata.get("directive")
             if old == new:
                 continue
             if field.name == "links":
-                changed["links"] = self._links(old, new)
+                changed["links"] = self._merge_links(old, new)
             elif is_dataclass(old) and is_dataclass(new):
-                changed[field.name] = self._part(old, new)
+                changed[field.name] = self._merge(old, new)
             elif directive is not None:
-                words = _words(field.name, old), _words(field.name, new)
-                if self._note(directive, *words, which, is_fixed=directive == fixed):
+                formatted = _format_value(field.name, old), _format_value(field.name, new)
+                if self._record(directive, *formatted, instance, is_fixed=directive == fixed):
                     changed[field.name] = new
-        return replace(before, **changed)  # type: ignore[type-var]  # as above
+        return replace(before, **changed)  # type: ignore[type-var]  # always a dataclass
 
-    def _note(
-        self, directive: str, before: str, after: str, which: str = "", *, is_fixed: bool = False
+    def _record(
+        self, directive: str, before: str, after: str, instance: str = "", *, is_fixed: bool = False
     ) -> bool:
-        """Keep a change; whether it takes effect."""
+        """Record a change as applied or refused, and return True if it is applied."""
         section, _, name = directive.rpartition(".")
-        row = SECTIONS[section].keys.get(name)  # none for a section as a whole
+        row = SECTIONS[section].keys.get(name)  # None if `directive` names a whole section
         if row is not None and row.is_secret:
             before = after = ""
         can_change = not is_fixed and (row is None or row.can_change(is_knet=self._is_knet))
-        change = Change(f"{section} {which} {name}" if which else directive, before, after)
+        change = Change(f"{section} {instance} {name}" if instance else directive, before, after)
         (self._applied if can_change else self._refused)[change] = None
         return can_change
 
-    def _links(
+    def _merge_links(
         self, before: tuple[LinkSettings, ...], after: tuple[LinkSettings, ...]
     ) -> tuple[LinkSettings, ...]:
-        """With knet links come and go; with ust a new one begins when the daemon does."""
+        """Merge the link settings. Only knet can add or remove links without a restart."""
         new = {link.number: link for link in after}
-        kept = []
+        merged = []
         for link in before:
             number = str(link.number)
-            there = new.pop(link.number, None)
-            if there is not None:
-                kept.append(self._part(link, there, number))
-            elif not self._note("totem.interface.linknumber", number, "", number):
-                kept.append(link)
+            new_link = new.pop(link.number, None)
+            if new_link is not None:
+                merged.append(self._merge(link, new_link, number))
+            elif not self._record("totem.interface.linknumber", number, "", number):
+                merged.append(link)
         for link in new.values():
             number = str(link.number)
-            if self._note("totem.interface.linknumber", "", number, number):
-                kept.append(link)
-        return tuple(sorted(kept, key=lambda link: link.number))
+            if self._record("totem.interface.linknumber", "", number, number):
+                merged.append(link)
+        return tuple(sorted(merged, key=lambda link: link.number))
 
-    def _nodes(self, running: Settings, read: Settings) -> tuple[NodeSettings, ...]:
+    def _merge_nodes(self, running: Settings, reloaded: Settings) -> tuple[NodeSettings, ...]:
         old = {node.node_id: node for node in running.nodes}
-        new = {node.node_id: node for node in read.nodes}
+        new = {node.node_id: node for node in reloaded.nodes}
         for node_id in old.keys() - new.keys() - {running.node_id}:
-            self._note(_ADDRESSES, old[node_id].where, "", str(node_id))
-        kept = []
+            self._record(_ADDRESS_DIRECTIVE, old[node_id].address_summary, "", str(node_id))
+        merged = []
         for node_id, node in new.items():
-            known = old.get(node_id)
-            if known is None:
-                self._note(_ADDRESSES, "", node.where, str(node_id))
-                kept.append(node)
-            else:  # sockets are bound to our own addresses; config.running_nodes keeps knet's
+            old_node = old.get(node_id)
+            if old_node is None:
+                self._record(_ADDRESS_DIRECTIVE, "", node.address_summary, str(node_id))
+                merged.append(node)
+            # Our sockets are bound to the local addresses. For knet, see config.running_nodes.
+            else:
                 is_bound = node_id == running.node_id and not self._is_knet
-                fixed = _ADDRESSES if is_bound else ""
-                kept.append(self._part(known, node, str(node_id), fixed))
-        if running.node_id not in new:  # refused with the node id
-            kept.append(old[running.node_id])
-        return tuple(kept)
+                fixed = _ADDRESS_DIRECTIVE if is_bound else ""
+                merged.append(self._merge(old_node, node, str(node_id), fixed))
+        if running.node_id not in new:  # the changed node ID is already reported as refused
+            merged.append(old[running.node_id])
+        return tuple(merged)
 
 
-def _words(name: str, value: object) -> str:
-    """As it would stand in the file."""
+def _format_value(name: str, value: object) -> str:
+    """Format a settings value for display, in the units of the configuration file."""
     match value:
         case bool():
             return "yes" if value else "no"
@@ -168,7 +187,7 @@ def _words(name: str, value: object) -> str:
         case bytes():
             return value.hex()
         case tuple() | frozenset():
-            listed = sorted(value) if isinstance(value, frozenset) else value
-            return " ".join(str(getattr(one, "subsystem", one)) for one in listed)
+            items = sorted(value) if isinstance(value, frozenset) else value
+            return " ".join(str(getattr(item, "subsystem", item)) for item in items)
         case _:
             return str(value)

@@ -1,19 +1,22 @@
-"""Diagnostics: what is wrong with a configuration, collected so that all of it is told at once.
+"""Collection of configuration errors and warnings, so that they can be reported together.
 
-Invariants:  each text is one line: `file:line: section.key: found X; allowed Y`.
+Each message is a single line, typically `file:line: section.key: found X; allowed: Y`.
 """
 
 from typing import NoReturn
 
-from unisono._base.config.grammar import Place
+from unisono._base.config.grammar import Location
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_ERRORS_MAX, CONFIG_WARNINGS_MAX
 
 
 class ConfigErrors(ConfigError):
-    """The configuration is refused; `errors` holds one line for each fault, at least one.
+    """The configuration is invalid.
 
-    `is_temporary`: nothing is wrong with the file; an address or a name is not there yet.
+    Attributes:
+        errors: One message per error. There is at least one.
+        is_temporary: True if all errors may go away without editing the file, because they concern
+            an address or host name that is not available yet.
     """
 
     def __init__(self, errors: list[str], *, is_temporary: bool = False) -> None:
@@ -23,54 +26,62 @@ class ConfigErrors(ConfigError):
 
 
 class Diagnostics:
-    """Collects errors and warnings about the configuration file `file`."""
+    """A collector for the errors and warnings about one configuration file."""
 
-    __slots__ = ("_kept", "_more", "_temporary", "errors", "file")
+    __slots__ = ("_warnings", "_omitted_warnings", "_temporary_errors", "errors", "file")
 
     def __init__(self, file: str) -> None:
         self.file = file
         self.errors: list[str] = []
-        self._kept: list[str] = []
-        self._more = 0
-        self._temporary = 0
-        """Errors that may be gone at the next reading of the same file."""
+        self._warnings: list[str] = []
+        self._omitted_warnings = 0
+        self._temporary_errors = 0
+        """The number of errors that may go away without editing the file."""
 
     @property
     def warnings(self) -> list[str]:
-        """Up to CONFIG_WARNINGS_MAX lines, and one that counts the rest."""
-        rest = [f"{self.file}: {self._more} more warnings are not shown"] if self._more else []
-        return self._kept + rest
+        """The first CONFIG_WARNINGS_MAX warnings, followed by a count of any that were omitted."""
+        summary = (
+            [f"{self.file}: {self._omitted_warnings} more warnings are not shown"]
+            if self._omitted_warnings
+            else []
+        )
+        return self._warnings + summary
 
     @property
     def is_full(self) -> bool:
-        """Whether another warning would not be shown: its text need not be made."""
-        return len(self._kept) >= CONFIG_WARNINGS_MAX
+        """Whether the warning limit is reached, so that callers can skip expensive formatting."""
+        return len(self._warnings) >= CONFIG_WARNINGS_MAX
 
     def error(
-        self, place: Place | None, what: str, reason: str, *, is_temporary: bool = False
+        self, location: Location | None, subject: str, reason: str, *, is_temporary: bool = False
     ) -> None:
-        """Note a fault of `what` (`section.key`), at `place` or in the file as a whole.
+        """Record an error.
 
-        `is_temporary`: the host is at fault, and may mend itself: it boots, say.
+        Args:
+            location: The offending line, or None if the error concerns the whole file.
+            subject: The offending `section.key` or section.
+            reason: A description of the problem.
+            is_temporary: True if the cause is the state of the host, which may still be booting.
         """
-        self.errors.append(f"{place or self.file}: {what}: {reason}")
-        self._temporary += is_temporary
+        self.errors.append(f"{location or self.file}: {subject}: {reason}")
+        self._temporary_errors += is_temporary
 
-    def warning(self, place: Place | None, what: str, reason: str) -> None:
-        """Note something that is accepted but that somebody should know."""
-        self.note(f"{place or self.file}: {what}: {reason}")
+    def warning(self, location: Location | None, subject: str, reason: str) -> None:
+        """Record a warning about `subject`, at `location` or for the whole file."""
+        self.add_warning_line(f"{location or self.file}: {subject}: {reason}")
 
-    def note(self, line: str) -> None:
-        """Keep a whole line of warning while there is space; count it otherwise."""
+    def add_warning_line(self, line: str) -> None:
+        """Record a preformatted warning, or only count it if the limit is reached."""
         if self.is_full:
-            self._more += 1
+            self._omitted_warnings += 1
         else:
-            self._kept.append(line)
+            self._warnings.append(line)
 
-    def refuse(self) -> NoReturn:
-        """Raise ConfigErrors with what was collected, up to CONFIG_ERRORS_MAX lines."""
-        more = len(self.errors) - CONFIG_ERRORS_MAX
+    def raise_errors(self) -> NoReturn:
+        """Raise ConfigErrors with the first CONFIG_ERRORS_MAX errors and a count of the rest."""
+        omitted = len(self.errors) - CONFIG_ERRORS_MAX
         lines = self.errors[:CONFIG_ERRORS_MAX]
-        if more > 0:
-            lines.append(f"{self.file}: {more} more errors are not shown")
-        raise ConfigErrors(lines, is_temporary=self._temporary == len(self.errors) > 0)
+        if omitted > 0:
+            lines.append(f"{self.file}: {omitted} more errors are not shown")
+        raise ConfigErrors(lines, is_temporary=self._temporary_errors == len(self.errors) > 0)

@@ -1,7 +1,7 @@
-"""Directives: what there is to know about one key of corosync.conf(5), and short forms to say it.
+"""The building blocks of configuration schemas.
 
-Interface:   `Directive` and `SectionRow`, of which config.schema consists; `number`, `word` ...
-             make them.
+`Directive` describes one key and `SectionSchema` one section. Helpers such as `number` and
+`keyword` keep the schema tables compact.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from unisono._base.ids import MS, SECOND
 from unisono._base.wire.ipc.cmap import ValueType
 
 TIMEOUT_MS_MIN: Final = 30
-"""MINIMUM_TIMEOUT: three ticks of a kernel with HZ 100."""
+"""Corosync's MINIMUM_TIMEOUT: three clock ticks at HZ=100."""
 U8: Final = ValueType.UINT8
 U16: Final = ValueType.UINT16
 U32: Final = ValueType.UINT32
@@ -34,49 +34,52 @@ _SWITCH: Final = _YES | {"no", "off"}
 
 
 class Status(Enum):
-    """Whether the key does something in this version."""
+    """The level of support for a directive in this version."""
 
-    EFFECT = "in effect"
-    LATER = "accepted, comes later"
+    SUPPORTED = "supported"
+    UNIMPLEMENTED = "accepted, not implemented"
     OBSOLETE = "obsolete, ignored"
-    OTHERS = "for other programs"
+    EXTERNAL = "used by other programs"
 
 
 class Directive(NamedTuple):
-    """One row. `default` is a number, a word or text; None when there is none or it is derived."""
+    """The definition of one configuration key.
+
+    `default` is None if the key has no default or if its default is derived from other keys.
+    """
 
     name: str
     kind: ValueType
-    """Its type, here and in CMAP."""
+    """The type of the value, which is also its type in CMAP."""
     default: int | str | None
-    meaning: str
-    status: Status = Status.EFFECT
+    description: str
+    status: Status = Status.SUPPORTED
     low: int = 0
     high: int = 0
     unit: str = ""
     choices: tuple[str, ...] = ()
-    later: str = ""
-    """A word that a coming version takes; refused now, with a text that says so."""
+    unimplemented_choice: str = ""
+    """A value that is planned but not implemented yet. It is rejected with a specific message."""
     zero_is_default: bool = False
-    in_force: bool = False
-    """The bounds hold for the value in force, after scaling and derivation, not for the text."""
-    any_case: bool = False
+    checks_effective_value: bool = False
+    """Whether the lower bound applies to the effective value, after scaling and derivation."""
+    ignore_case: bool = False
     matches: Callable[[str], bool] | None = None
-    """Set when `name` stands for many keys (`ringN_addr`)."""
-    derived: str = ""
-    """How the default comes about when it is not a constant."""
+    """A predicate for key names, if `name` is a pattern such as `ringN_addr`."""
+    derived_default: str = ""
+    """A description of the default, if it is not a constant."""
     reload: bool = False
-    """It takes effect while the daemon runs."""
+    """Whether the value can be changed without a restart."""
     knet_reload: bool = False
-    """With transport knet it takes effect by a reload, and by nothing else."""
-    common: bool = False
-    """Nodes with different values cannot talk to each other."""
+    """Whether the value can be changed with transport knet, and then only by a reload."""
+    must_match: bool = False
+    """Whether nodes need the same value in order to communicate."""
     is_secret: bool = False
-    """Its value is never shown."""
+    """Whether the value must be kept out of messages, reprs and CMAP."""
 
     @property
     def allowed(self) -> str:
-        """What a value may be, in words."""
+        """A description of the valid values, for error messages and the reference."""
         if self.kind is STRING:
             return ", ".join(self.choices) or "text"
         if self.low == self.high:
@@ -86,109 +89,134 @@ class Directive(NamedTuple):
 
     @property
     def default_text(self) -> str:
-        """The default in words, empty when there is none."""
-        return self.derived or ("" if self.default is None else str(self.default))
+        """A description of the default, or "" if there is none."""
+        return self.derived_default or ("" if self.default is None else str(self.default))
 
     def can_change(self, *, is_knet: bool) -> bool:
-        """Whether another value takes effect by a reload."""
+        """Return True if a reload can change the value."""
         return self.reload or (is_knet and self.knet_reload)
 
-    def read(self, text: str) -> int | str | None:
-        """The value that `text` stands for, None when it is not allowed."""
+    def parse(self, text: str) -> int | str | None:
+        """Parse `text` and return the value, or None if it is invalid."""
         if self.choices:
-            word = text.lower() if self.any_case else text
+            word = text.lower() if self.ignore_case else text
             return word if word in self.choices else None
         if self.kind is STRING:
             return text
-        digits = text.lstrip("\v\f\r")  # as strtoll(3); space and tab are gone already
+        digits = text.lstrip("\v\f\r")  # as strtoll(3) does; the parser strips spaces and tabs
         digits = digits[1:] if digits.startswith(("+", "-")) else digits
         if not (digits.isascii() and digits.isdigit() and len(digits) <= _INTEGER_DIGITS_MAX):
             return None
         number = int(text)
         if number == 0 and self.zero_is_default:
             return 0
-        low = 0 if self.in_force else self.low
+        low = 0 if self.checks_effective_value else self.low
         return number if low <= number <= self.high else None
 
-    def setting(self, value: int | str | None) -> Any:
-        """A value as settings have it: yes and no as bool, times in nanoseconds."""
+    def to_setting(self, value: int | str | None) -> Any:
+        """Convert a parsed value for use in settings: switches to bool, durations to ns."""
         if isinstance(value, int):
             return value * _SCALES.get(self.unit, 1)
         return value in _YES if self.choices and _SWITCH.issuperset(self.choices) else value
 
 
-class SectionRow(NamedTuple):
-    """One section: `path` is dotted; `repeated` sections stand for one thing each."""
+class SectionSchema(NamedTuple):
+    """The definition of one section, identified by its dotted path.
+
+    If `repeated` is true, each occurrence describes a separate object, such as a node.
+    """
 
     path: str
-    meaning: str
+    description: str
     keys: dict[str, Directive]
     repeated: bool = False
-    closed: bool = False
-    """Unknown keys are errors here, as in Corosync; elsewhere they warn."""
-    as_text: bool = False
-    """CMAP has its numbers as text. Other programs read them, and may know more values than we."""
+    is_strict: bool = False
+    """Whether unknown keys are errors, as in Corosync, rather than warnings."""
+    stores_strings: bool = False
+    """Whether CMAP stores all values as strings.
+
+    Such sections are read by other programs, which may accept values that the schema does not.
+    """
 
 
 class KeyValue(NamedTuple):
-    """A key of the configuration as CMAP shows it."""
+    """A configuration value as it is published in CMAP."""
 
     kind: ValueType
     value: int | str
     reload: bool = True
-    """Another value takes effect while the daemon runs."""
+    """Whether the value can be changed without a restart."""
 
 
-# -- short forms for the rows ----------------------------------------------------------------------
+# -- schema helpers --------------------------------------------------------------------------------
 
 
-def section(path: str, meaning: str, *rows: Directive, **more: bool) -> SectionRow:
-    """A section with its keys."""
-    return SectionRow(path, meaning, {row.name: row for row in rows}, **more)
+def section(path: str, description: str, *rows: Directive, **options: bool) -> SectionSchema:
+    """Define a section with the given directives."""
+    return SectionSchema(path, description, {row.name: row for row in rows}, **options)
 
 
 def number(
     name: str,
     default: int | None,
-    meaning: str,
-    status: Status = Status.EFFECT,
+    description: str,
+    status: Status = Status.SUPPORTED,
     kind: ValueType = U32,
-    **more: Any,
+    **options: Any,
 ) -> Directive:
-    """A whole number; its type gives the bounds that are not given."""
+    """Define an integer directive. Its bounds default to the range of its type."""
     low, high = _RANGES[kind]
-    return Directive(name, kind, default, meaning, status, **{"low": low, "high": high} | more)
-
-
-def count(name: str, default: int, meaning: str) -> Directive:
-    """A constant of the ring."""
-    return number(name, default, meaning, zero_is_default=True, reload=True)
-
-
-def timer(
-    name: str, default: int | None, meaning: str, status: Status = Status.EFFECT, **more: Any
-) -> Directive:
-    """A time-out of the ring, in milliseconds."""
-    more = {"low": TIMEOUT_MS_MIN, "reload": status is Status.EFFECT} | more
-    return number(
-        name, default, meaning, status, unit="ms", zero_is_default=True, in_force=True, **more
+    return Directive(
+        name, kind, default, description, status, **{"low": low, "high": high} | options
     )
 
 
-def word(
+def count(name: str, default: int, description: str) -> Directive:
+    """Define a reloadable Totem constant for which 0 selects the default."""
+    return number(name, default, description, zero_is_default=True, reload=True)
+
+
+def timer(
+    name: str,
+    default: int | None,
+    description: str,
+    status: Status = Status.SUPPORTED,
+    **options: Any,
+) -> Directive:
+    """Define a Totem timeout in milliseconds for which 0 selects the default."""
+    options = {"low": TIMEOUT_MS_MIN, "reload": status is Status.SUPPORTED} | options
+    return number(
+        name,
+        default,
+        description,
+        status,
+        unit="ms",
+        zero_is_default=True,
+        checks_effective_value=True,
+        **options,
+    )
+
+
+def keyword(
     name: str,
     default: str | None,
     choices: str,
-    meaning: str,
-    status: Status = Status.EFFECT,
-    **more: Any,
+    description: str,
+    status: Status = Status.SUPPORTED,
+    **options: Any,
 ) -> Directive:
-    """One of a few words."""
-    return Directive(name, STRING, default, meaning, status, choices=tuple(choices.split()), **more)
+    """Define a directive whose value is one of the space-separated `choices`."""
+    return Directive(
+        name, STRING, default, description, status, choices=tuple(choices.split()), **options
+    )
 
 
 def text(
-    name: str, meaning: str, status: Status = Status.EFFECT, default: str = "", **more: Any
+    name: str,
+    description: str,
+    status: Status = Status.SUPPORTED,
+    default: str = "",
+    **options: Any,
 ) -> Directive:
-    """Any text."""
-    return Directive(name, STRING, default, meaning, status, **more)
+    """Define a directive that accepts any string."""
+    return Directive(name, STRING, default, description, status, **options)

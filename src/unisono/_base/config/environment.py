@@ -1,8 +1,9 @@
-"""Environment: which configuration file, key file and state directory to use, and who says so.
+"""Selection of the configuration file, key file and state directory.
 
-Interface:   COROSYNC_MAIN_CONFIG_FILE, COROSYNC_TOTEM_AUTHKEY_FILE, COROSYNC_RUN_DIR (Corosync 2)
-             and STATE_DIRECTORY (systemd.exec(5), Corosync 3.1.10).
-Invariants:  argument, then the configuration's own key, then the environment, then the default.
+In order of precedence, a path comes from a command-line argument, a configuration key, an
+environment variable or the default. The variables are COROSYNC_MAIN_CONFIG_FILE,
+COROSYNC_TOTEM_AUTHKEY_FILE and COROSYNC_RUN_DIR (from Corosync 2), and STATE_DIRECTORY (from
+systemd.exec(5) and Corosync 3.1.10).
 """
 
 from collections.abc import Mapping
@@ -13,7 +14,7 @@ from unisono._base.config.schema import directive
 
 
 class PathSetting(Enum):
-    """What is chosen."""
+    """A path that can be set in more than one way."""
 
     MAIN_FILE = "configuration file"
     KEY_FILE = "key file"
@@ -21,12 +22,12 @@ class PathSetting(Enum):
 
 
 class ResolvedPath(NamedTuple):
-    """A path and where it comes from, for the log: `str()` gives one line."""
+    """A selected path and its source. `str()` formats it for the log."""
 
     subject: PathSetting
     path: str
     source: str
-    """`argument`, `default`, a `section.key`, or the name of an environment variable."""
+    """The origin of the path: `argument`, `default`, a `section.key` or an environment variable."""
 
     def __str__(self) -> str:
         return f"{self.subject.value}: {self.path} ({self.source})"
@@ -47,17 +48,24 @@ _RULES: Final = {
         directive("system.state_dir").default_text,
     ),
 }
-"""Key of the configuration, variables in order, default."""
+"""For each path: its configuration key, its environment variables by precedence, its default."""
 
 
-def choose(
+def resolve_path(
     subject: PathSetting,
     environ: Mapping[str, str],
     *,
     argument: str | None = None,
     configured: str | None = None,
 ) -> ResolvedPath:
-    """The path to use; None and empty mean not given. `configured` is the configuration's key."""
+    """Return the path from the source with the highest precedence, ignoring empty values.
+
+    Args:
+        subject: The path to select.
+        environ: The environment variables.
+        argument: The value from the command line, if any.
+        configured: The value from the configuration file, if any.
+    """
     key, variables, default = _RULES[subject]
     if argument:
         return ResolvedPath(subject, argument, "argument")

@@ -1,9 +1,11 @@
-"""The grammar of corosync.conf(5): bytes in, sections and entries with their places out.
+"""A parser for the syntax of corosync.conf(5).
 
-Interface:   lines of at most 510 bytes: `NAME {`, `KEY: VALUE`, `}`, `# comment`.
-Corosync:    corosync exec/coroparse.c, parse_section; the order in which a line is tested is its.
-Invariants:  every fault is reported, not only the first; reading goes on where it sensibly can.
-Must not:    knows a section or a key by name (config.schema does), but for `key`, the secret.
+Each line is at most 510 bytes long and has the form `NAME {`, `KEY: VALUE`, `}` or `# comment`.
+Lines are classified in the same order as by parse_section in Corosync's exec/coroparse.c. The
+parser recovers from errors where it can, so that all of them are reported.
+
+It knows no section or key names, with one exception: a malformed line that sets `key` is never
+quoted in an error, because it may contain the cluster key.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,17 +20,17 @@ from unisono._base.limits import (
 )
 
 _BLANK: Final = b" \t"
-_BEFORE_EVENT: Final = b" \t:{"
-"""Trimmed from the end of a section name or key: `totem : {` opens `totem`."""
-_AFTER_KEY: Final = b" \t:={"
+_NAME_TRAILER: Final = b" \t:{"
+"""Characters stripped from the end of a section name or key, so that `totem : {` opens `totem`."""
+_KEY_SEPARATORS: Final = b" \t:={"
 NAME_BYTES: Final = frozenset(
     b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._/:-"
 )
-_SHOWN_CHARACTERS_MAX: Final = 60
+_PRINTABLE_LENGTH_MAX: Final = 60
 
 
-class Place(NamedTuple):
-    """Where something stands: `file:line`, lines counted from 1; 0 for what is in no file."""
+class Location(NamedTuple):
+    """A source location. Lines are numbered from 1; 0 means that the source is not a file."""
 
     file: str
     line: int
@@ -38,133 +40,141 @@ class Place(NamedTuple):
 
 
 class Entry:
-    """One `key: value` line; undecodable bytes are kept as surrogate escapes."""
+    """A `key: value` line. Bytes that are not valid UTF-8 are kept as surrogate escapes."""
 
-    __slots__ = ("key", "path", "place", "value")
+    __slots__ = ("key", "path", "location", "value")
 
-    def __init__(self, path: str, key: str, value: str, place: Place) -> None:
+    def __init__(self, path: str, key: str, value: str, location: Location) -> None:
         self.path = path
         self.key = key
         self.value = value
-        """May be the cluster's key (`totem.key`), so an entry has no repr that shows it."""
-        self.place = place
+        """The raw value. It may be the cluster key (`totem.key`), so it must not appear in a repr.
+        """
+        self.location = location
 
 
 class Section(NamedTuple):
-    """One pair of braces; `path` is dotted (`totem.interface`) and empty for the file itself."""
+    """A section. `path` is dotted (`totem.interface`), or empty for the top level."""
 
     path: str
-    place: Place
+    location: Location
     entries: list[Entry]
 
 
-class Parsed:
-    """What a file says: its sections in the order in which they open, and its faults."""
+class ParsedFile:
+    """The sections of a file, in the order in which they are opened, and its syntax errors."""
 
     __slots__ = ("errors", "sections", "unbalanced")
 
-    def __init__(self, outside: Section) -> None:
-        self.sections = [outside]
+    def __init__(self, top_level: Section) -> None:
+        self.sections = [top_level]
         self.errors: list[str] = []
         self.unbalanced = False
-        """A brace is wrong, so that an entry may be in a section it was not meant for."""
+        """Whether the braces are malformed, in which case entries may be in the wrong section."""
 
     @property
     def entries(self) -> Iterator[Entry]:
-        """Every entry, section by section."""
+        """The entries of all sections."""
         return (entry for section in self.sections for entry in section.entries)
 
 
-def shown(text: str) -> str:
-    """`text` as messages show it: on one line, printable, shortened, quoted when it needs to be."""
-    cut = text if len(text) <= _SHOWN_CHARACTERS_MAX else text[:_SHOWN_CHARACTERS_MAX] + "..."
-    safe = cut.encode("unicode_escape").decode("ascii") if not cut.isprintable() else cut
-    return safe if safe and safe == safe.strip() else f'"{safe}"'
+def printable(text: str) -> str:
+    """Truncate, escape and, if necessary, quote `text` for use in a one-line message."""
+    truncated = text if len(text) <= _PRINTABLE_LENGTH_MAX else text[:_PRINTABLE_LENGTH_MAX] + "..."
+    escaped = (
+        truncated.encode("unicode_escape").decode("ascii")
+        if not truncated.isprintable()
+        else truncated
+    )
+    return escaped if escaped and escaped == escaped.strip() else f'"{escaped}"'
 
 
-def listed(texts: Sequence[str], most: int) -> str:
-    """The first `most` of them, and how many more there are."""
-    more = [f"{len(texts) - most} more"] if len(texts) > most else []
-    return ", ".join([*texts[:most], *more])
+def join_truncated(texts: Sequence[str], limit: int) -> str:
+    """Join the first `limit` items with commas, and append a count of the rest."""
+    omitted = [f"{len(texts) - limit} more"] if len(texts) > limit else []
+    return ", ".join([*texts[:limit], *omitted])
 
 
-def parse(text: str | bytes, file: str) -> Parsed:
-    """Read a whole file; faults are collected in `errors` as `file:line: reason`."""
-    reader = _Reader(file)
+def parse(text: str | bytes, file: str) -> ParsedFile:
+    """Parse a configuration file. Syntax errors are collected in the result, not raised."""
+    parser = _Parser(file)
     try:
         data = text if isinstance(text, bytes) else text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        reader.fault(1, "the text holds a lone surrogate; allowed: UTF-8")
-        return reader.parsed
+        parser.add_error(1, "file contains a lone surrogate; expected valid UTF-8")
+        return parser.parsed
     if len(data) > CONFIG_BYTES_MAX:
-        reader.fault(1, f"found {len(data)} bytes; allowed: up to {CONFIG_BYTES_MAX}")
-        return reader.parsed
+        parser.add_error(1, f"file is too large: {len(data)} bytes (maximum {CONFIG_BYTES_MAX})")
+        return parser.parsed
     lines = data.split(b"\n")
     if not lines[-1]:
         lines.pop()
     for number, line in enumerate(lines, 1):
-        reader.read_line(number, line)
-        if len(reader.parsed.errors) >= CONFIG_ERRORS_MAX:
-            reader.parsed.unbalanced = True  # the rest is unread
+        parser.read_line(number, line)
+        if len(parser.parsed.errors) >= CONFIG_ERRORS_MAX:
+            parser.parsed.unbalanced = True  # the rest of the file was not parsed
             break
     else:
-        reader.end()
-    return reader.parsed
+        parser.finish()
+    return parser.parsed
 
 
-class _Reader:
-    """Holds the open sections while the lines go by."""
+class _Parser:
+    """A line-by-line parser that tracks the stack of open sections."""
 
-    __slots__ = ("_file", "_open", "parsed")
+    __slots__ = ("_file", "_open_sections", "parsed")
 
     def __init__(self, file: str) -> None:
         self._file = file
-        self._open = [Section("", Place(file, 1), [])]
-        self.parsed = Parsed(self._open[0])
+        self._open_sections = [Section("", Location(file, 1), [])]
+        self.parsed = ParsedFile(self._open_sections[0])
 
-    def fault(self, number: int, reason: str) -> None:
-        """Note what is wrong in line `number`."""
+    def add_error(self, number: int, reason: str) -> None:
+        """Record a syntax error on line `number`."""
         self.parsed.errors.append(f"{self._file}:{number}: {reason}")
 
     def read_line(self, number: int, line: bytes) -> None:
-        """Test one line in Corosync's order: `{` anywhere, `:` anywhere, `}`."""
+        """Parse one line, checking for `{`, then `:`, then `}`, as Corosync does."""
         if len(line) > CONFIG_LINE_BYTES_MAX:
-            self.fault(number, f"line of {len(line)} bytes; allowed: {CONFIG_LINE_BYTES_MAX}")
+            self.add_error(
+                number, f"line is too long: {len(line)} bytes (maximum {CONFIG_LINE_BYTES_MAX})"
+            )
             return
         if b"\0" in line:
-            self.fault(number, "line holds a NUL byte; allowed: text")
+            self.add_error(number, "line contains a NUL byte")
             return
         line = line.removesuffix(b"\r").rstrip(_BLANK)
-        bare = line.lstrip(_BLANK)
-        if not bare or bare.startswith(b"#"):
+        stripped = line.lstrip(_BLANK)
+        if not stripped or stripped.startswith(b"#"):
             return
-        if _may_show_secret(bare):
+        if _is_malformed_key_line(stripped):
             self.parsed.unbalanced |= b"{" in line or b"}" in line
-            self.fault(
+            self.add_error(
                 number,
-                "found a line that begins with `key`, and is not shown because it "
-                "may hold one; allowed: `key: value` without braces",
+                "malformed `key` line (not shown because it may contain a secret); expected "
+                "`key: value` without braces",
             )
         elif b"{" in line:
             self._open_section(number, line)
         elif b":" in line:
             self._read_entry(number, line)
-        elif bare == b"}":
+        elif stripped == b"}":
             self._close_section(number)
         else:
             self.parsed.unbalanced |= b"}" in line
-            self.fault(
+            self.add_error(
                 number,
-                f"found {shown(_text(bare))}; allowed: `section {{`, `key: value` or a lone `}}`",
+                f"syntax error at {printable(_decode(stripped))}; expected `section "
+                f"{{`, `key: value` or `}}`",
             )
 
-    def end(self) -> None:
-        """The file is over: every section must be closed."""
-        for section in self._open[1:]:
+    def finish(self) -> None:
+        """Report the sections that are still open at the end of the file."""
+        for section in self._open_sections[1:]:
             self.parsed.unbalanced = True
             self.parsed.errors.append(
-                f"{section.place}: {shown(section.path)}: section is never closed; "
-                "allowed: a lone `}` after its last line"
+                f"{section.location}: {printable(section.path)}: section is never closed; add "
+                f"`}}` on a line of its own"
             )
 
     def _open_section(self, number: int, line: bytes) -> None:
@@ -173,18 +183,20 @@ class _Reader:
         after = after.strip(_BLANK)
         if after:
             self.parsed.unbalanced = True
-            self.fault(number, f"found {shown(_text(after))} after `{{`; allowed: nothing")
-            if b"}" in after:  # all in one line: opened and closed, so the next line is outside
+            self.add_error(number, f"unexpected text after `{{`: {printable(_decode(after))}")
+            if b"}" in after:  # a one-line section: the next line is outside it
                 return
         if not name:
             self.parsed.unbalanced = True
-            self.fault(number, "found no section name before `{`; allowed: `section {`")
+            self.add_error(number, "missing section name before `{`")
         path = self._path(name)
         if len(path.encode("utf-8", "surrogateescape")) >= CONFIG_PATH_BYTES_MAX:
-            self.fault(number, f"section path too long; allowed: below {CONFIG_PATH_BYTES_MAX}")
-            path = shown(path)
-        section = Section(path, Place(self._file, number), [])
-        self._open.append(section)
+            self.add_error(
+                number, f"section path is too long (maximum {CONFIG_PATH_BYTES_MAX - 1} bytes)"
+            )
+            path = printable(path)
+        section = Section(path, Location(self._file, number), [])
+        self._open_sections.append(section)
         self.parsed.sections.append(section)
 
     def _read_entry(self, number: int, line: bytes) -> None:
@@ -193,48 +205,49 @@ class _Reader:
         path = self._path(name)
         raw = path.encode("utf-8", "surrogateescape")
         if not name:
-            self.fault(number, "found no key before `:`; allowed: `key: value`")
+            self.add_error(number, "missing key before `:`; expected `key: value`")
         elif not CONFIG_PATH_BYTES_MIN <= len(raw) < CONFIG_PATH_BYTES_MAX:
-            self.fault(
+            self.add_error(
                 number,
-                f"{shown(path)}: path of {len(raw)} bytes; allowed: "
-                f"{CONFIG_PATH_BYTES_MIN}..{CONFIG_PATH_BYTES_MAX - 1}",
+                f"{printable(path)}: invalid path length {len(raw)}: expected "
+                f"{CONFIG_PATH_BYTES_MIN} to {CONFIG_PATH_BYTES_MAX - 1} bytes",
             )
         elif not NAME_BYTES.issuperset(raw):
-            self.fault(
-                number, f"{shown(path)}: found other characters; allowed: A-Z a-z 0-9 . _ / : -"
+            self.add_error(
+                number,
+                f"{printable(path)}: invalid character in name; allowed: A-Z a-z 0-9 . _ / : -",
             )
         else:
-            section = self._open[-1]
-            value = _text(after.lstrip(_BLANK))
-            place = Place(self._file, number)
-            section.entries.append(Entry(section.path, _text(name), value, place))
+            section = self._open_sections[-1]
+            value = _decode(after.lstrip(_BLANK))
+            location = Location(self._file, number)
+            section.entries.append(Entry(section.path, _decode(name), value, location))
 
     def _close_section(self, number: int) -> None:
-        if len(self._open) == 1:
+        if len(self._open_sections) == 1:
             self.parsed.unbalanced = True
-            self.fault(number, "found `}` where no section is open; allowed: one per `{`")
+            self.add_error(number, "unexpected `}`: no section is open")
         else:
-            self._open.pop()
+            self._open_sections.pop()
 
     def _path(self, name: bytes) -> str:
-        outer = self._open[-1].path
-        return f"{outer}.{_text(name)}" if outer else _text(name)
+        outer = self._open_sections[-1].path
+        return f"{outer}.{_decode(name)}" if outer else _decode(name)
 
 
-def _may_show_secret(line: bytes) -> bool:
-    """Whether it misspells `key: SECRET`: the cluster's key must not get into a log."""
+def _is_malformed_key_line(line: bytes) -> bool:
+    """Return True if `line` looks like a malformed `key: SECRET` and so must not be logged."""
     after = line.removeprefix(b"key")
-    value = after.lstrip(_AFTER_KEY)
+    value = after.lstrip(_KEY_SEPARATORS)
     is_key = after != line and value != after and value != b""
     return is_key and (b"{" in after or not after.lstrip(_BLANK).startswith(b":"))
 
 
 def _trim_name(before: bytes) -> bytes:
-    """A section's name or a key: blanks go at both ends, stray marks at the end, one byte stays."""
+    """Strip blanks and trailing `:` or `{` from a name, always keeping its first non-blank byte."""
     name = before.lstrip(_BLANK)
-    return name[:1] + name[1:].rstrip(_BEFORE_EVENT)
+    return name[:1] + name[1:].rstrip(_NAME_TRAILER)
 
 
-def _text(raw: bytes) -> str:
+def _decode(raw: bytes) -> str:
     return raw.decode("utf-8", "surrogateescape")

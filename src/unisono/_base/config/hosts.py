@@ -1,8 +1,7 @@
-"""Hosts: what the configuration must ask of the machine it is read on, and address arithmetic.
+"""Host and name lookup interfaces, and helpers for IP addresses.
 
-Interface:   `Resolver` and `LocalHost`, protocols that the daemon implements and tests fill.
-Corosync:    corosync exec/totemip.c, totemip_parse; getaddrinfo(3), getpwnam(3), uname(2).
-Invariants:  numeric addresses never reach the resolver.
+The daemon implements `Resolver` and `LocalHost`; tests supply static versions. Numeric addresses
+are never passed to the resolver. Compare totemip_parse in Corosync's exec/totemip.c.
 """
 
 import ipaddress
@@ -18,48 +17,51 @@ _FAMILIES: Final[dict[str, tuple[int, ...]]] = {
     "ipv4-6": (4, 6),
     "ipv6-4": (6, 4),
 }
-"""`totem.ip_version`: families that may be used, the preferred one first."""
+"""The address families that each `totem.ip_version` allows, in order of preference."""
 _HOST_NAME: Final = r"(?!.*\.[0-9.]*$)[A-Za-z0-9_.-]{1,253}"
-"""Not what is meant as an IPv4 address: a last label of digits (RFC 3696)."""
+"""A host name pattern. A numeric last label indicates a mistyped IPv4 address (RFC 3696)."""
 
 
 class Resolver(Protocol):
-    """Turns names into numbers; every method answers nothing or None for what is unknown."""
+    """The lookup of host, user and group names."""
 
     def resolve(self, name: str, ip_version: str) -> Sequence[str]:
-        """Numeric addresses of a host, best first; `ip_version` as in totem, a hint only."""
+        """Return the numeric addresses of a host, best first, or none if it is unknown.
+
+        `ip_version` is the value of `totem.ip_version` and is only a hint.
+        """
         ...
 
     def user(self, name: str) -> int | None:
-        """Number of a user."""
+        """Return the UID of a user, or None if the user is unknown."""
         ...
 
     def group(self, name: str) -> int | None:
-        """Number of a group."""
+        """Return the GID of a group, or None if the group is unknown."""
         ...
 
 
 class LocalHost(Protocol):
-    """What is known of this machine."""
+    """The properties of the local host that are needed to identify the local node."""
 
     @property
     def names(self) -> Sequence[str]:
-        """The host name as uname(2) tells it, then names that its addresses resolve to, if any."""
+        """The host name from uname(2), followed by the reverse DNS names of local addresses."""
         ...
 
     @property
     def addresses(self) -> Sequence[str]:
-        """Numeric addresses of its interfaces: `192.0.2.7/24`, or without the prefix length."""
+        """The numeric interface addresses, with an optional prefix length (`192.0.2.7/24`)."""
         ...
 
     @property
     def node_id(self) -> int | None:
-        """The node id that the local node was told to be, None to find out by name and address."""
+        """The explicitly requested node ID, or None to identify the node by name and address."""
         ...
 
 
-def numeric(text: str) -> Address | None:
-    """The address that `text` spells, a `%zone` and a `/prefix` included, or None."""
+def parse_address(text: str) -> Address | None:
+    """Parse an IP address with an optional `%zone` and `/prefix`; return None if it is invalid."""
     try:
         return ipaddress.ip_address(text.partition("/")[0])
     except ValueError:
@@ -67,86 +69,98 @@ def numeric(text: str) -> Address | None:
 
 
 def resolve_address(text: str, ip_version: str, resolver: Resolver) -> str | None:
-    """Numeric form of an address or name under `totem.ip_version`, None when there is none."""
-    address = numeric(text) if "/" not in text else None
+    """Resolve an address or host name to a numeric address that `ip_version` allows, or None."""
+    address = parse_address(text) if "/" not in text else None
     if address is not None:
         return str(address) if address.version in _FAMILIES[ip_version] else None
     if not text:
         return None
-    found = [numeric(answer) for answer in _ask(text, ip_version, resolver)]
+    candidates = [parse_address(answer) for answer in _try_resolve(text, ip_version, resolver)]
     for family in _FAMILIES[ip_version]:
-        for candidate in found:
+        for candidate in candidates:
             if candidate is not None and candidate.version == family:
                 return str(candidate)
     return None
 
 
-def _ask(name: str, ip_version: str, resolver: Resolver) -> Sequence[str]:
+def _try_resolve(name: str, ip_version: str, resolver: Resolver) -> Sequence[str]:
     try:
         return resolver.resolve(name, ip_version)
-    except (OSError, ValueError):  # the system's resolver refuses labels that DNS cannot carry
+    except (OSError, ValueError):  # the system resolver raises for labels that are invalid in DNS
         return ()
 
 
 def is_local(address: str, local: LocalHost) -> bool:
-    """Whether a socket can be bound to `address` here; 127.0.0.0/8 is local as a whole."""
-    wanted = numeric(address)
-    own = [found for found in map(numeric, local.addresses) if found is not None]
-    if wanted is None or _without_zone(wanted) in [_without_zone(found) for found in own]:
-        return wanted is not None
-    loopback = wanted.version == 4 and wanted.is_loopback
-    return loopback and any(found.version == 4 and found.is_loopback for found in own)
+    """Return True if a local socket can bind to `address`. All of 127.0.0.0/8 counts as local."""
+    target = parse_address(address)
+    local_addresses = [
+        parsed for parsed in map(parse_address, local.addresses) if parsed is not None
+    ]
+    if target is None or _without_zone(target) in [
+        _without_zone(parsed) for parsed in local_addresses
+    ]:
+        return target is not None
+    loopback = target.version == 4 and target.is_loopback
+    return loopback and any(
+        parsed.version == 4 and parsed.is_loopback for parsed in local_addresses
+    )
 
 
 def match_network(network: str, local: LocalHost) -> str | None:
-    """The local address that `network` means: itself, or the first in the same IPv4 subnet."""
-    wanted = numeric(network)
-    if wanted is None:
+    """Return `network` if it is a local address, else the first one in its IPv4 subnet, or None."""
+    target = parse_address(network)
+    if target is None:
         return None
     if is_local(network, local):
-        return str(wanted)
-    for text in local.addresses if wanted.version == 4 else ():
+        return str(target)
+    for text in local.addresses if target.version == 4 else ():
         try:
             interface = ipaddress.ip_interface(text)
         except ValueError:
             continue
-        if interface.version == 4 and wanted in interface.network:
+        if interface.version == 4 and target in interface.network:
             return str(interface.ip)
     return None
 
 
 def is_host_name(text: str) -> bool:
-    """Whether a name server could know it one day."""
-    return bool(text) and re.fullmatch(_HOST_NAME, text) is not None and numeric(text) is None
+    """Return True if `text` is a syntactically valid host name and not an IP address."""
+    return bool(text) and re.fullmatch(_HOST_NAME, text) is not None and parse_address(text) is None
 
 
 def is_loopback(address: str) -> bool:
-    """Whether no other host can reach this numeric address."""
-    found = numeric(address)
-    return found is not None and found.is_loopback
+    """Return True if `address` is a numeric loopback address."""
+    parsed = parse_address(address)
+    return parsed is not None and parsed.is_loopback
 
 
-def zones_of(address: str, local: LocalHost) -> set[str]:
-    """The interfaces that have this numeric address; empty where the host does not tell them."""
+def local_zones(address: str, local: LocalHost) -> set[str]:
+    """Return the zones (interface names) in which the host reports this IPv6 address."""
     return {
-        found.scope_id
-        for found in map(numeric, local.addresses)
-        if isinstance(found, ipaddress.IPv6Address)
-        and found.scope_id
-        and same_address(str(found), address)
+        parsed.scope_id
+        for parsed in map(parse_address, local.addresses)
+        if isinstance(parsed, ipaddress.IPv6Address)
+        and parsed.scope_id
+        and same_address(str(parsed), address)
     }
 
 
 def needs_zone(address: str) -> bool:
-    """Whether it is an IPv6 link-local address that does not say which interface it is on."""
-    found = numeric(address)
-    return isinstance(found, ipaddress.IPv6Address) and found.is_link_local and not found.scope_id
+    """Return True if `address` is an IPv6 link-local address without a zone."""
+    parsed = parse_address(address)
+    return (
+        isinstance(parsed, ipaddress.IPv6Address) and parsed.is_link_local and not parsed.scope_id
+    )
 
 
 def same_address(first: str, second: str) -> bool:
-    """Whether two numeric addresses are one; zones are left aside, as Corosync does."""
-    one, two = numeric(first), numeric(second)
-    return one is not None and two is not None and _without_zone(one) == _without_zone(two)
+    """Return True if two numeric addresses are equal. Zones are ignored, as in Corosync."""
+    first_address, second_address = parse_address(first), parse_address(second)
+    return (
+        first_address is not None
+        and second_address is not None
+        and _without_zone(first_address) == _without_zone(second_address)
+    )
 
 
 def _without_zone(address: Address) -> Address:

@@ -1,8 +1,7 @@
-"""Links: the interface sections of ust and knet, as settings of each link.
+"""Validation of `totem.interface` sections, and the link settings of ust and knet.
 
-Corosync:    corosync exec/totemconfig.c, totem_volatile_config_set_*_value of knet's link keys;
-             man corosync.conf(5), totem.interface.
-Invariants:  a link's silence is always longer than the pause between its pings.
+A link's ping timeout is always greater than its ping interval. For Corosync's defaults, see
+corosync.conf(5) and the totem_volatile_config_set_*_value calls in exec/totemconfig.c.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,21 +12,21 @@ from unisono._base.config.settings import KNET, LINKED, UDP, UDPU, LinkSettings
 from unisono._base.ids import MS
 from unisono._base.limits import LINKS_MAX
 
-_IGNORED: Final[dict[str, tuple[str, ...]]] = {
+_IGNORED_KEYS: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(LINKED, ("bindnetaddr", "mcastaddr", "broadcast")),
     UDPU: ("mcastaddr", "broadcast"),
     UDP: (),
 }
-_Heartbeat: TypeAlias = Callable[[Block, int], tuple[int, int]]
-"""Pause between pings and silence of a dead link, in milliseconds, for a token time-out."""
+_HeartbeatRule: TypeAlias = Callable[[Block, int], tuple[int, int]]
+"""A function that computes a link's ping interval and timeout from the token timeout, in ms."""
 _PING_MS_MAX: Final = 100
-"""Longest pause between pings that nobody asked for: heartbeats are cheap."""
+"""The cap on the default ping interval of ust. Pings are cheap, so they can be frequent."""
 _TIMEOUT_MS_MAX: Final = 400
-"""Longest silence that nobody asked for: another link takes over within half a second."""
+"""The cap on the default ping timeout of ust, which keeps link failover under half a second."""
 
 
-def port_of(keys: KeyMap, link: int) -> int:
-    """UDP port of a link of ust or knet: as given, else one for each link."""
+def link_port(keys: KeyMap, link: int) -> int:
+    """Return the UDP port of a ust or knet link. It defaults to 5405 plus the link number."""
     block = keys.link(link)
     return block.number("mcastport") + (0 if block.has("mcastport") else link)
 
@@ -35,50 +34,52 @@ def port_of(keys: KeyMap, link: int) -> int:
 def link_settings(
     keys: KeyMap, numbers: Sequence[int], token_ms: int, kind: str
 ) -> tuple[LinkSettings, ...]:
-    """Settings of the links `numbers`, ascending; `token_ms` is the token time-out in force."""
-    heartbeat = _knet_heartbeat_ms if kind == KNET else _heartbeat_ms
-    return tuple(_settings(keys, link, token_ms, heartbeat) for link in sorted(numbers))
+    """Return the settings of the given links, sorted. `token_ms` is the effective token timeout."""
+    heartbeat = _knet_heartbeat_ms if kind == KNET else _ust_heartbeat_ms
+    return tuple(_build_link(keys, link, token_ms, heartbeat) for link in sorted(numbers))
 
 
 def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
-    """What transport `kind` cannot do is refused, what it does not need is warned about.
+    """Reject interface keys that the transport does not support, and warn about ignored ones.
 
-    `used` are the links on which a node has an address.
+    `used` contains the links on which at least one node has an address.
     """
     has_address = any(node.has("ring0_addr") for node in keys.nodes)
     for number, block in keys.links.items():
-        says_something = set(block.given) - {"ringnumber"}
-        if kind not in LINKED and number and says_something:
+        has_settings = set(block.explicit) - {"ringnumber"}
+        if kind not in LINKED and number and has_settings:
             block.error("linknumber", f"found {number}; allowed with transport {kind}: 0")
         elif kind in LINKED and number >= LINKS_MAX:
             block.error("linknumber", f"found {number}; allowed: 0..{LINKS_MAX - 1}")
-        elif kind in LINKED and number not in used and says_something:
-            reason = f"link {number} is without effect: no node has a ring{number}_addr"
-            keys.report.warning(block.place_of("linknumber"), block.path, reason)
-        if kind in LINKED and (found := block.text("knet_transport")) != "udp":
-            block.error("knet_transport", f"found {found}; allowed with transport {kind}: udp")
-        for name, others in (("knet_link_priority", LINKED), ("ttl", (UDP,))):
-            if kind not in others and (value := block.number(name)) != 1:
-                only = " or ".join(others)
-                block.error(name, f"found {value}; allowed: 1, unless the transport is {only}")
-        for name in _IGNORED[kind]:
+        elif kind in LINKED and number not in used and has_settings:
+            reason = f"link {number} is unused because no node has a ring{number}_addr"
+            keys.report.warning(block.location_of("linknumber"), block.path, reason)
+        if kind in LINKED and (protocol := block.text("knet_transport")) != "udp":
+            block.error("knet_transport", f"found {protocol}; allowed with transport {kind}: udp")
+        for name, supported_by in (("knet_link_priority", LINKED), ("ttl", (UDP,))):
+            if kind not in supported_by and (value := block.number(name)) != 1:
+                transports = " or ".join(supported_by)
+                block.error(
+                    name, f"found {value}; allowed: 1, unless the transport is {transports}"
+                )
+        for name in _IGNORED_KEYS[kind]:
             if block.text(name) not in {"", "no"}:
-                block.warning(name, f"is ignored by transport {kind}")
+                block.warning(name, f"ignored by transport {kind}")
         if kind not in LINKED and has_address and block.has("bindnetaddr"):
-            block.warning("bindnetaddr", "is ignored, because the node list gives the address")
+            block.warning("bindnetaddr", "ignored because the nodelist specifies the address")
 
 
-def _settings(keys: KeyMap, link: int, token_ms: int, heartbeat: _Heartbeat) -> LinkSettings:
+def _build_link(keys: KeyMap, link: int, token_ms: int, heartbeat: _HeartbeatRule) -> LinkSettings:
     block = keys.link(link)
     interval, timeout = heartbeat(block, token_ms)
     if timeout <= interval:
-        reason = f"found {timeout} ms; allowed: more than knet_ping_interval, {interval} ms"
+        reason = f"{timeout} ms must be greater than knet_ping_interval ({interval} ms)"
         block.error("knet_ping_timeout", reason)
     return keys.settings(
         LinkSettings,
         block,
         number=link,
-        port=port_of(keys, link),
+        port=link_port(keys, link),
         ping_interval_ns=interval * MS,
         ping_timeout_ns=timeout * MS,
         idle_interval_ns=timeout * MS,
@@ -86,14 +87,14 @@ def _settings(keys: KeyMap, link: int, token_ms: int, heartbeat: _Heartbeat) -> 
 
 
 def _knet_heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:
-    """The same as Corosync's, each for itself."""
+    """Return the ping interval and timeout for knet. As in Corosync, each defaults separately."""
     pongs = block.number("knet_pong_count")
     interval, timeout = block.number("knet_ping_interval"), block.number("knet_ping_timeout")
     return interval or max(1, token_ms // (2 * pongs)), timeout or max(2, token_ms // pongs)
 
 
-def _heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:
-    """Pause between pings and silence of a dead link; what is not given follows what is."""
+def _ust_heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:
+    """Return the ping interval and timeout for ust. If only one is set, the other adapts to it."""
     pongs = block.number("knet_pong_count")
     interval, timeout = block.number("knet_ping_interval"), block.number("knet_ping_timeout")
     derived = max(2, min(token_ms // pongs, _TIMEOUT_MS_MAX))

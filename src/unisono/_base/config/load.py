@@ -1,8 +1,8 @@
-"""Load: a configuration's text to the settings of one daemon, or every reason why not.
+"""The entry point that turns a configuration file into the settings of a daemon.
 
-Interface:   `load` to `Loaded`; raises `ConfigErrors` and nothing else, whatever the bytes.
-Corosync:    corosync exec/main.c, exec/totemconfig.c, exec/votequorum.c (reading only).
-Must not:    opens a file, resolves a name, looks at the process's environment itself.
+`load` raises only `ConfigErrors`, whatever the input. It does not access files, name services or
+the process environment directly. The corresponding Corosync code is in exec/main.c,
+exec/totemconfig.c and exec/votequorum.c.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,14 +11,14 @@ from typing import Final
 
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import U32_MAX
-from unisono._base.config.environment import PathSetting, ResolvedPath, choose
-from unisono._base.config.grammar import parse, shown
+from unisono._base.config.environment import PathSetting, ResolvedPath, resolve_path
+from unisono._base.config.grammar import parse, printable
 from unisono._base.config.hosts import LocalHost, Resolver
 from unisono._base.config.key_map import (
     KeyMap,
     read_key_map,
     read_uidgid_entries,
-    warn_about_status,
+    warn_about_ignored_keys,
 )
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.network import check_transport, linked_settings, transport_settings
@@ -28,8 +28,8 @@ from unisono._base.config.settings import (
     KNET,
     LINKED,
     AccessSettings,
+    ConfigTexts,
     Settings,
-    Texts,
     TransportSettings,
 )
 from unisono._base.config.timers import ring_settings
@@ -40,13 +40,13 @@ _ID_DIGITS_MAX: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
-    """What came of a configuration; warnings are one line each, for the log and for `-t`."""
+class LoadedConfig:
+    """Valid settings, with one-line warnings for the log and for `unisonod -t`."""
 
     settings: Settings
     warnings: list[str]
-    choices: tuple[ResolvedPath, ...] = ()
-    """Which state directory, and key file if one is needed, and who says so."""
+    paths: tuple[ResolvedPath, ...] = ()
+    """The selected state directory and, if one is needed, key file, each with its source."""
 
 
 def load(
@@ -59,13 +59,22 @@ def load(
     environ: Mapping[str, str] | None = None,
     written: Mapping[str, str | None] | None = None,
     as_corosync: bool = False,
-) -> Loaded:
-    """Read a configuration and the files of uidgid.d (`extra`: name, text).
+) -> LoadedConfig:
+    """Parse and validate a configuration.
 
-    Text that was read with other errors than `surrogateescape` is as good as bytes. `environ`
-    decides about state directory and key file when the file does not; `written` are keys that a
-    client of the running daemon has set, or deleted (None). `as_corosync`: the daemon was started
-    under that name. Raises ConfigErrors.
+    Args:
+        text: The contents of the main file, as bytes or decoded with `surrogateescape`.
+        file: The name of the main file, for messages.
+        extra: The name and contents of each file in uidgid.d.
+        resolver: Looks up host, user and group names.
+        local: The host on which the daemon runs.
+        environ: Environment variables, which can select the state directory and the key file if the
+            configuration does not.
+        written: Keys that clients have set at run time, or deleted (None).
+        as_corosync: Whether the daemon was started under the name `corosync`.
+
+    Raises:
+        ConfigErrors: If the configuration is invalid.
     """
     report = Diagnostics(file)
     parsed = parse(text, file)
@@ -74,24 +83,26 @@ def load(
         read_uidgid_entries(parse(content, name), keys)
     for name, value in (written or {}).items():
         keys.write(name, value)
-    if parsed.unbalanced:  # what seems to be missing may only be in the wrong section
-        report.refuse()
+    if parsed.unbalanced:  # keys that appear to be missing may just be in the wrong section
+        report.raise_errors()
     state_dir, key_file = (
-        choose(subject, environ or {}, configured=keys.section(section).text_given(name))
+        resolve_path(subject, environ or {}, configured=keys.section(section).explicit_text(name))
         for subject, section, name in (
             (PathSetting.STATE_DIR, "system", "state_dir"),
             (PathSetting.KEY_FILE, "totem", "keyfile"),
         )
     )
-    settings = _settings(
+    settings = _build_settings(
         keys, state_dir.path, key_file.path, resolver, local, as_corosync=as_corosync
     )
-    warn_about_status(keys)
+    warn_about_ignored_keys(keys)
     if settings is None or report.errors:
-        report.refuse()
+        report.raise_errors()
     has_key_file = _reads_key_file(settings.transport)
-    settings = replace(settings, texts=Texts(text, tuple(extra)))
-    return Loaded(settings, report.warnings, (state_dir, *([key_file] if has_key_file else [])))
+    settings = replace(settings, texts=ConfigTexts(text, tuple(extra)))
+    return LoadedConfig(
+        settings, report.warnings, (state_dir, *([key_file] if has_key_file else []))
+    )
 
 
 def _reads_key_file(transport: TransportSettings) -> bool:
@@ -99,7 +110,7 @@ def _reads_key_file(transport: TransportSettings) -> bool:
     return linked is not None and not linked.key and (knet is None or knet.needs_key)
 
 
-def _settings(
+def _build_settings(
     keys: KeyMap,
     state_dir: str,
     key_file: str,
@@ -109,31 +120,31 @@ def _settings(
     as_corosync: bool,
 ) -> Settings | None:
     totem = keys.section("totem")
-    if "version" not in totem.given and "version" not in totem.refused:
-        keys.report.error(None, "totem.version", "not set; allowed: 2")
+    if "version" not in totem.explicit and "version" not in totem.invalid:
+        keys.report.error(None, "totem.version", "required key is missing; add `version: 2`")
     choice = choose_transport(keys, as_corosync=as_corosync)
     kind = choice.kind
     check_transport(keys, kind)
-    found = read_nodes(keys, kind, resolver, local)
-    own_address = found.local.addresses[0] if found else ""
+    node_list = read_nodes(keys, kind, resolver, local)
+    own_address = node_list.local.addresses[0] if node_list else ""
     if kind in LINKED:
-        transport = linked_settings(keys, choice, found, key_file)
+        transport = linked_settings(keys, choice, node_list, key_file)
     else:
         transport = transport_settings(keys, choice, own_address, resolver)
     ring = ring_settings(keys, kind, is_ipv6=":" in own_address)
-    access = _access(keys, resolver)
+    access = _access_settings(keys, resolver)
     logging = logging_settings(keys)
     watchdog = watchdog_settings(keys)
-    quorum = quorum_settings(keys, found)
+    quorum = quorum_settings(keys, node_list)
     device_ns = quorum.device_sync_timeout_ns if quorum.device_model else 0
     ring = replace(ring, device_sync_timeout_ns=device_ns)
-    if found is None:
+    if node_list is None:
         return None
     is_socket = keys.section("system").text("qb_ipc_type") == "socket"
     return keys.settings(
         Settings,
-        node_id=found.local.node_id,
-        nodes=found.nodes,
+        node_id=node_list.local.node_id,
+        nodes=node_list.nodes,
         transport=transport,
         ring=ring,
         quorum=quorum,
@@ -142,30 +153,33 @@ def _settings(
         watchdog=watchdog,
         ipc_type="socket" if is_socket else "shm",
         state_dir=state_dir,
-        keys=keys.shown(is_knet=kind == KNET),
+        keys=keys.to_cmap(is_knet=kind == KNET),
     )
 
 
-def _access(keys: KeyMap, resolver: Resolver) -> AccessSettings:
-    numbers: dict[str, set[int]] = {"uid": set(), "gid": set()}
+def _access_settings(keys: KeyMap, resolver: Resolver) -> AccessSettings:
+    ids: dict[str, set[int]] = {"uid": set(), "gid": set()}
     for grant in keys.grants:
         digits = grant.value.removeprefix("+")
         is_number = digits.isascii() and digits.isdigit() and len(digits) <= _ID_DIGITS_MAX
-        if is_number and int(digits) < U32_MAX:  # the last one means nobody
-            numbers[grant.key].add(int(digits))
+        if is_number and int(digits) < U32_MAX:  # (uid_t) -1 is reserved
+            ids[grant.key].add(int(digits))
             continue
-        found = _look_up(grant.key, grant.value, resolver)
-        if found is None:
-            what = "user" if grant.key == "uid" else "group"
-            reason = f"found {shown(grant.value)}; allowed: a {what} of this host, or a number"
-            keys.report.error(grant.place, f"uidgid.{grant.key}", reason)
+        resolved_id = _look_up_id(grant.key, grant.value, resolver)
+        if resolved_id is None:
+            account_type = "user" if grant.key == "uid" else "group"
+            reason = (
+                f"unknown {account_type} {printable(grant.value)}; expected a local "
+                f"{account_type} name or a numeric ID"
+            )
+            keys.report.error(grant.location, f"uidgid.{grant.key}", reason)
         else:
-            numbers[grant.key].add(found)
-    return AccessSettings(uids=frozenset(numbers["uid"]), gids=frozenset(numbers["gid"]))
+            ids[grant.key].add(resolved_id)
+    return AccessSettings(uids=frozenset(ids["uid"]), gids=frozenset(ids["gid"]))
 
 
-def _look_up(key: str, name: str, resolver: Resolver) -> int | None:
+def _look_up_id(key: str, name: str, resolver: Resolver) -> int | None:
     try:
         return resolver.user(name) if key == "uid" else resolver.group(name)
-    except (OSError, ValueError, LookupError):  # the system's databases answer in these ways, too
+    except (OSError, ValueError, LookupError):  # pwd and grp raise these for unknown or bad names
         return None

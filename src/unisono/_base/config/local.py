@@ -1,38 +1,38 @@
-"""The local node: which entry of the node list is this machine.
+"""Identification of the local node in the node list.
 
-Corosync:    corosync exec/totemconfig.c, find_local_node, generate_nodeid; nodelist in
-             man corosync.conf(5) describes the order of the search.
-Invariants:  the node that is found has an address that a socket can be bound to here.
+The search order is the one described under nodelist in corosync.conf(5); see find_local_node and
+generate_nodeid in Corosync's exec/totemconfig.c. The configuration is rejected unless the local
+node's addresses can be bound on this host.
 """
 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from unisono._base.config.directive import U32_MAX
-from unisono._base.config.grammar import listed, shown
+from unisono._base.config.grammar import join_truncated, printable
 from unisono._base.config.hosts import (
     LocalHost,
     Resolver,
     is_host_name,
     is_local,
     is_loopback,
+    local_zones,
     match_network,
     needs_zone,
-    numeric,
+    parse_address,
     resolve_address,
     same_address,
-    zones_of,
 )
 from unisono._base.config.key_map import Block, KeyMap
-from unisono._base.config.schema import link_of
+from unisono._base.config.schema import parse_link_number
 from unisono._base.config.settings import LINKED, UDP
 
 _HIGH_BIT_CLEARED: Final = 0x7FFF_FFFF
-_SHOWN_ADDRESSES_MAX: Final = 16
+_LISTED_ADDRESSES_MAX: Final = 16
 
 
 class Candidate:
-    """A node while it is worked out; `addresses` are numeric, by link, those that are known."""
+    """A node list entry under validation. `addresses` holds the resolved addresses by link."""
 
     __slots__ = ("addresses", "block", "links", "node_id")
 
@@ -40,53 +40,55 @@ class Candidate:
         self.block = block
         self.addresses: dict[int, str] = {}
         self.node_id = 0
-        self.links = sorted(link for key in block.given if (link := link_of(key)) is not None)
-        """Links on which the file gives it an address, ascending."""
+        self.links = sorted(
+            link for key in block.explicit if (link := parse_link_number(key)) is not None
+        )
+        """The links on which the node has a configured address, in ascending order."""
 
     @property
     def address(self) -> str:
-        """The address on its first link; empty while none is known."""
+        """The resolved address with the lowest link number, or "" if there is none."""
         return self.addresses[min(self.addresses)] if self.addresses else ""
 
     @property
-    def written(self) -> str:
-        """Its first `ringN_addr` as the file has it."""
-        return next((self.written_on(link) for link in self.links), "")
+    def configured(self) -> str:
+        """The first `ringN_addr` as written in the file."""
+        return next((self.configured_address(link) for link in self.links), "")
 
     @property
     def name(self) -> str:
-        """`name`, or its first address in its place."""
-        return self.block.text("name") or self.written
+        """The node's `name`, which defaults to its first configured address."""
+        return self.block.text("name") or self.configured
 
     @property
     def names(self) -> Iterator[str]:
-        """The texts that may name the local node."""
-        texts = (self.block.text("name"), *map(self.written_on, self.links))
+        """The node's name and configured addresses, any of which may match the local host."""
+        texts = (self.block.text("name"), *map(self.configured_address, self.links))
         return (text for text in texts if text)
 
     @property
     def is_resolved(self) -> bool:
-        """Whether every address that the file gives it became a number."""
+        """Whether all configured addresses have been resolved."""
         return all(link in self.addresses for link in self.links)
 
-    def written_on(self, link: int) -> str:
-        """`ringN_addr` of a link as the file has it, empty when it has none."""
+    def configured_address(self, link: int) -> str:
+        """Return the `ringN_addr` of a link as written in the file, or "" if it is not set."""
         return self.block.text(f"ring{link}_addr")
 
 
-def ip_version_of(keys: KeyMap, kind: str) -> str:
-    """`totem.ip_version` in force: udp prefers IPv4, everything else IPv6."""
+def effective_ip_version(keys: KeyMap, kind: str) -> str:
+    """Return the effective `totem.ip_version`. The default is ipv4 for udp, otherwise ipv6-4."""
     return keys.section("totem").text("ip_version") or ("ipv4" if kind == UDP else "ipv6-4")
 
 
-def node_id_of(keys: KeyMap, candidate: Candidate) -> int:
-    """`nodeid`, else the IPv4 address as a number; 0 when there is neither."""
+def effective_node_id(keys: KeyMap, candidate: Candidate) -> int:
+    """Return the configured node ID, or else the IPv4 address as an integer, or else 0."""
     if candidate.block.has("nodeid"):
         return candidate.block.number("nodeid")
-    address = numeric(candidate.address) if candidate.address else None
+    address = parse_address(candidate.address) if candidate.address else None
     if address is None or address.version != 4:
         return 0
-    clear = keys.section("totem").switch("clear_node_high_bit")
+    clear = keys.section("totem").is_enabled("clear_node_high_bit")
     return int(address) & (_HIGH_BIT_CLEARED if clear else U32_MAX)
 
 
@@ -97,56 +99,68 @@ def find_local(
     resolver: Resolver,
     local: LocalHost,
 ) -> Candidate | None:
-    """The local node: as told, else by Corosync's search; its address must be local."""
+    """Find the local node and check that its addresses are local.
+
+    Use `local.node_id` if it is set; otherwise search by name and then by address, as Corosync
+    does. Return None if no node matches.
+    """
     if local.node_id is not None:
-        own = _by_node_id(keys, candidates, local.node_id)
+        local_node = _find_by_node_id(keys, candidates, local.node_id)
     else:
-        own = _by_name(candidates, local) or _by_address(candidates, resolver, local)
-        _warn_if_ambiguous(own, candidates, local)
+        local_node = _find_by_name(candidates, local) or _find_by_address(
+            candidates, resolver, local
+        )
+        _warn_if_ambiguous(local_node, candidates, local)
     for candidate in candidates:
         if 0 not in candidate.links and not (kind in LINKED and candidate.links):
-            if candidate is own and kind == UDP:
+            if candidate is local_node and kind == UDP:
                 if address := _bound_address(keys, resolver, local):
                     candidate.addresses[0] = address
             else:
-                candidate.block.error("ring0_addr", "not set; allowed: an address or a name")
-    if own is None and local.node_id is None and all(node.is_resolved for node in candidates):
+                candidate.block.error(
+                    "ring0_addr", "required key is missing; set it to an IP address or host name"
+                )
+    if (
+        local_node is None
+        and local.node_id is None
+        and all(node.is_resolved for node in candidates)
+    ):
         _report_no_local(candidates, local)
-    elif own is not None:
-        _check_local(own, candidates, local)
-    return own
+    elif local_node is not None:
+        _check_local(local_node, candidates, local)
+    return local_node
 
 
-def _check_local(own: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
-    for link, address in own.addresses.items():
+def _check_local(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
+    for link, address in local_node.addresses.items():
         key = f"ring{link}_addr"
         others = [node.addresses.get(link, address) for node in candidates]
         if not is_local(address, local):
-            own.block.error(
+            local_node.block.error(
                 key,
-                f"node {shown(own.name)} is this host, but its address {address} is not local; "
-                f"this host has {_listed(local.addresses)}",
+                f"node {printable(local_node.name)} is this host, but its address {address} is "
+                f"not local (local addresses: {_format_addresses(local.addresses)})",
                 is_temporary=True,
             )
         elif is_loopback(address) and not all(map(is_loopback, others)):
-            written = own.written_on(link)
-            where = "" if is_loopback(written) else f"{shown(written)} resolves to "
-            remedy = "" if is_loopback(written) else "correct /etc/hosts, or "
-            own.block.error(
+            configured = local_node.configured_address(link)
+            resolution = "" if is_loopback(configured) else f"{printable(configured)} resolves to "
+            remedy = "" if is_loopback(configured) else "fix /etc/hosts or "
+            local_node.block.error(
                 key,
-                f"{where}{address}, a loopback address that the other nodes cannot reach; "
-                f"{remedy}give the address on which they can",
+                f"{resolution}{address}, a loopback address that the other nodes cannot reach; "
+                f"{remedy}use a reachable address",
             )
 
 
-def add_zones(own: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
-    """IPv6 link-local addresses get the interface that has ours (`%eth0`): sockets need it."""
-    for link, address in own.addresses.items():
-        zones = zones_of(address, local)
+def add_zones(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
+    """Append the local interface (`%eth0`) to IPv6 link-local addresses, as sockets require."""
+    for link, address in local_node.addresses.items():
+        zones = local_zones(address, local)
         if needs_zone(address) and len(zones) > 1:
             allowed = " or ".join(f"{address}%{zone}" for zone in sorted(zones))
-            reason = f"{address} is on several interfaces; allowed: {allowed}"
-            own.block.error(f"ring{link}_addr", reason)
+            reason = f"{address} is assigned to several interfaces; use {allowed}"
+            local_node.block.error(f"ring{link}_addr", reason)
             continue
         zone = address.partition("%")[2] or "".join(zones)
         for candidate in candidates if zone else ():
@@ -155,23 +169,27 @@ def add_zones(own: Candidate, candidates: list[Candidate], local: LocalHost) -> 
                 candidate.addresses[link] = f"{other}%{zone}"
 
 
-def _by_node_id(keys: KeyMap, candidates: list[Candidate], node_id: int) -> Candidate | None:
-    ids = [node_id_of(keys, candidate) for candidate in candidates]
-    for candidate, found in zip(candidates, ids, strict=True):
-        if found == node_id:
+def _find_by_node_id(keys: KeyMap, candidates: list[Candidate], node_id: int) -> Candidate | None:
+    ids = [effective_node_id(keys, candidate) for candidate in candidates]
+    for candidate, candidate_id in zip(candidates, ids, strict=True):
+        if candidate_id == node_id:
             return candidate
-    reason = f"this node was told to be {node_id}; the list has {', '.join(map(str, ids))}"
+    reason = f"requested node ID {node_id} is not in the nodelist ({', '.join(map(str, ids))})"
     keys.report.error(None, "nodelist.node.nodeid", reason)
     return None
 
 
-def _by_name(candidates: list[Candidate], local: LocalHost) -> Candidate | None:
-    """Host name, then shorter and shorter, then against shortened names; then the other names."""
+def _find_by_name(candidates: list[Candidate], local: LocalHost) -> Candidate | None:
+    """Find the local node by name.
+
+    Try the host name, then its successively shorter prefixes, then its first label against the
+    first label of each node name. Finally, try the host's other names.
+    """
     for position, name in enumerate(filter(None, local.names)):
         labels = name.split(".")
-        shorter = [".".join(labels[:count]) for count in range(len(labels), 0, -1)]
-        tries = shorter if position == 0 else [name, labels[0]]
-        for text in tries:
+        prefixes = [".".join(labels[:count]) for count in range(len(labels), 0, -1)]
+        variants = prefixes if position == 0 else [name, labels[0]]
+        for text in variants:
             for candidate in candidates:
                 if text in candidate.names:
                     return candidate
@@ -181,13 +199,13 @@ def _by_name(candidates: list[Candidate], local: LocalHost) -> Candidate | None:
     return None
 
 
-def _by_address(
+def _find_by_address(
     candidates: list[Candidate], resolver: Resolver, local: LocalHost
 ) -> Candidate | None:
-    """First local address that the list spells out; then the first node that resolves to one."""
-    for own in local.addresses:
+    """Find the local node by address, preferring literal addresses to names that resolve to one."""
+    for local_address in local.addresses:
         for candidate in candidates:
-            if any(same_address(own, text) for text in candidate.names):
+            if any(same_address(local_address, text) for text in candidate.names):
                 return candidate
     for candidate in candidates:
         for text in candidate.names:
@@ -198,58 +216,59 @@ def _by_address(
 
 
 def _bound_address(keys: KeyMap, resolver: Resolver, local: LocalHost) -> str:
-    """Address from `bindnetaddr`, for a local node without an address in the list (udp)."""
+    """Return the local address that `bindnetaddr` selects for a udp node without `ring0_addr`."""
     link = keys.link(0)
     if not link.has("bindnetaddr"):
-        reason = "not set, nor has the local node a ring0_addr; allowed: one of them"
+        reason = "required if the local node has no ring0_addr"
         link.error("bindnetaddr", reason)
         return ""
     text = link.text("bindnetaddr")
-    network = resolve_address(text, ip_version_of(keys, UDP), resolver)
+    network = resolve_address(text, effective_ip_version(keys, UDP), resolver)
     address = match_network(network, local) if network else None
     if address is None:
         link.error(
             "bindnetaddr",
-            f"found {shown(text)}; allowed: an own address or its network; "
-            f"this host has {_listed(local.addresses)}",
+            f"{printable(text)} matches no local address or network (local addresses: "
+            f"{_format_addresses(local.addresses)})",
             is_temporary=network is not None or is_host_name(text),
         )
     return address or ""
 
 
 def _warn_if_ambiguous(
-    own: Candidate | None, candidates: list[Candidate], local: LocalHost
+    local_node: Candidate | None, candidates: list[Candidate], local: LocalHost
 ) -> None:
-    if own is None or _by_name(candidates, local) is own:
+    if local_node is None or _find_by_name(candidates, local) is local_node:
         return
-    here = {
+    local_nodes = {
         address: node
         for node in candidates
         for address in node.addresses.values()
         if is_local(address, local)
     }
-    if len(set(map(id, here.values()))) > 1:
-        own.block.warning(
+    if len(set(map(id, local_nodes.values()))) > 1:
+        local_node.block.warning(
             "",
-            f"the addresses {_listed(list(here))} are all local; "
-            f"this is taken to be node {shown(own.name)}",
+            f"several nodes have local addresses ({_format_addresses(list(local_nodes))}); "
+            f"assuming that this host is node {printable(local_node.name)}",
         )
 
 
 def _report_no_local(candidates: list[Candidate], local: LocalHost) -> None:
-    sought = [
+    node_addresses = [
         text
         for candidate in candidates
         for text in list(candidate.addresses.values()) or [candidate.name]
     ]
     candidates[0].block.error(
         "",
-        f"none of the nodes is this host: sought {_listed(sought)}; this host has "
-        f"{_listed(local.addresses)} and the name {', '.join(map(shown, local.names)) or 'none'}",
+        f"no node matches this host (nodelist: {_format_addresses(node_addresses)}; local "
+        f"addresses: {_format_addresses(local.addresses)}; host names: "
+        f"{', '.join(map(printable, local.names)) or 'none'})",
         is_temporary=True,
     )
 
 
-def _listed(addresses: Sequence[str]) -> str:
-    texts = [shown(text.partition("/")[0]) for text in addresses if text]
-    return listed(texts, _SHOWN_ADDRESSES_MAX) or "none"
+def _format_addresses(addresses: Sequence[str]) -> str:
+    texts = [printable(text.partition("/")[0]) for text in addresses if text]
+    return join_truncated(texts, _LISTED_ADDRESSES_MAX) or "none"

@@ -1,8 +1,7 @@
-"""Logs: the logging section and its subsystems to settings.
+"""Conversion of the logging section and its subsystems to settings.
 
-Corosync:    corosync exec/logconfig.c.
-Invariants:  a subsystem has the values of `logging` where its own section is silent; the syslog
-             facility is one for all lines, and the last one given wins.
+Subsystems inherit every key that they do not set from `logging`. The syslog facility is global, and
+the last one configured wins. Compare Corosync's exec/logconfig.c.
 """
 
 from typing import Any, Final
@@ -15,21 +14,21 @@ _LEVEL_NAMES: Final = {"err": "error"}
 
 
 def logging_settings(keys: KeyMap) -> LoggingSettings:
-    """Settings of the whole section; warns about what cannot have its effect."""
-    top = keys.section("logging")
-    facility = top.text("syslog_facility")
-    shared = _targets(top, top)
+    """Return the logging settings, and warn about keys that cannot work as written."""
+    main_section = keys.section("logging")
+    facility = main_section.text("syslog_facility")
+    shared = _targets(main_section, main_section)
     subsystems: list[SubsystemLogging] = []
-    for name, block in keys.each("logging.logger_subsys").items():
+    for name, block in keys.blocks_of("logging.logger_subsys").items():
         if len(subsystems) == LOG_SUBSYSTEMS_MAX:
-            reason = f"found one more than {LOG_SUBSYSTEMS_MAX}; allowed: {LOG_SUBSYSTEMS_MAX}"
-            keys.report.error(block.place, block.path, reason)
-        if block.text_given("syslog_facility") not in {"", facility}:
+            reason = f"too many subsystems (maximum {LOG_SUBSYSTEMS_MAX})"
+            keys.report.error(block.location, block.path, reason)
+        if block.explicit_text("syslog_facility") not in {"", facility}:
             facility = block.text("syslog_facility")
-            reason = "is the facility of every line: syslog has one for the whole daemon"
+            reason = "applies to all subsystems because the syslog facility is global"
             block.warning("syslog_facility", f"{facility} {reason}")
-        merged = Block(top.path, keys.report)
-        merged.given = top.given | block.given
+        merged = Block(main_section.path, keys.report)
+        merged.explicit = main_section.explicit | block.explicit
         targets = _targets(merged, block)
         subsystems.append(keys.settings(SubsystemLogging, merged, subsystem=name, **targets))
     return keys.settings(
@@ -38,16 +37,16 @@ def logging_settings(keys: KeyMap) -> LoggingSettings:
 
 
 def _targets(block: Block, section: Block) -> dict[str, Any]:
-    """What is not as written: levels as they are printed, and no file without a path.
+    """Return the normalised level names, and disable `to_logfile` if no path is set.
 
-    `block` has the values in force, `section` those that are written in one place.
+    `block` holds the effective values, and `section` only those set in the section itself.
     """
-    to_logfile = block.switch("to_logfile")
+    to_logfile = block.is_enabled("to_logfile")
     if to_logfile and not block.text("logfile"):
         to_logfile = False
-        if "to_logfile" in section.given:  # else the outer section has its warning already
-            reason = f"is without effect, because {section.path}.logfile names no file"
+        if "to_logfile" in section.explicit:  # if inherited, the outer section was already reported
+            reason = f"has no effect because {section.path}.logfile is not set"
             section.warning("to_logfile", reason)
     levels = {name: block.text(name) for name in ("logfile_priority", "syslog_priority")}
-    printed = {name: _LEVEL_NAMES.get(word, word) for name, word in levels.items()}
-    return {"to_logfile": to_logfile, **printed}
+    normalised = {name: _LEVEL_NAMES.get(word, word) for name, word in levels.items()}
+    return {"to_logfile": to_logfile, **normalised}

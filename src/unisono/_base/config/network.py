@@ -1,28 +1,27 @@
-"""Network: which transport the ring uses, and its addresses and port.
+"""Validation of the transport, its addresses and its port.
 
-Corosync:    corosync exec/totemconfig.c, get_interface_params, get_cluster_mcast_addr,
-             totem_config_validate.
-Invariants:  nothing is silently unauthenticated: what a transport lacks is warned of, and crypto
-             that it cannot do is refused.
+An unauthenticated transport always produces a warning, and crypto options that a transport does not
+support are errors. Compare get_interface_params, get_cluster_mcast_addr and totem_config_validate
+in Corosync's exec/totemconfig.c.
 """
 
 import ipaddress
 from typing import Final
 
-from unisono._base.config.grammar import shown
-from unisono._base.config.hosts import Resolver, numeric, resolve_address
+from unisono._base.config.grammar import printable
+from unisono._base.config.hosts import Resolver, parse_address, resolve_address
 from unisono._base.config.key_map import Block, KeyMap
 from unisono._base.config.links import check_interfaces, link_settings
-from unisono._base.config.local import ip_version_of
+from unisono._base.config.local import effective_ip_version
 from unisono._base.config.nodes import NodeList
 from unisono._base.config.security import (
     check_cluster_name,
-    check_crypto,
     check_knet_crypto,
-    cipher_of,
+    check_ust_crypto,
+    inline_key,
     knet_crypto,
-    refuse_crypto,
-    secret_of,
+    reject_crypto,
+    ust_cipher,
     warn_about_knet,
 )
 from unisono._base.config.settings import (
@@ -40,22 +39,22 @@ from unisono._base.wire.compression import MODELS, missing_package
 _BROADCAST: Final = "255.255.255.255"
 _CLUSTER_ID_MASK: Final = 0xFFFF
 _UDP_PORT_MIN: Final = 2
-"""udp sends from the port below."""
+"""The lowest port for udp, which sends from `mcastport` - 1."""
 _MTU_MIN: Final = 1280
 _MTU_MAX: Final = 65_535
-"""knet_mtu: what every IPv6 path carries (RFC 8200), and the largest IPv4 packet."""
+"""The bounds of `knet_mtu`: the minimum IPv6 MTU (RFC 8200) and the maximum IPv4 packet size."""
 
 
 def check_transport(keys: KeyMap, kind: str) -> None:
-    """Refuse what the transport cannot do, and say what it does not protect."""
+    """Reject options that the transport does not support, and warn if it is insecure."""
     totem = keys.section("totem")
-    if "transport" in totem.refused:
+    if "transport" in totem.invalid:
         return
     if kind == UST:
-        check_crypto(totem)
+        check_ust_crypto(totem)
         check_cluster_name(totem)
         if totem.has("netmtu"):
-            reason = f"is ignored by transport {UST}, which finds out what each link carries"
+            reason = f"ignored by transport {UST}, which discovers the MTU of each link"
             totem.warning("netmtu", reason)
         return
     port = keys.link(0).number("mcastport")
@@ -68,21 +67,21 @@ def check_transport(keys: KeyMap, kind: str) -> None:
         "transport",
         f"{kind} has no authentication: any host that can reach port {port} can inject messages",
     )
-    refuse_crypto(totem, kind)
+    reject_crypto(totem, kind)
 
 
 def _check_compression(totem: Block) -> None:
-    """Who cannot compress like the others cannot read what they send either."""
+    """Check that the compression model is available, since it is also needed for receiving."""
     model, level = totem.text("knet_compression_model"), totem.number("knet_compression_level")
     if model == "none":
         return
     levels = MODELS.get(model)
     if levels is None:
         allowed = ", ".join(("none", *MODELS))
-        reason = f"found {model}, which Unisono cannot read; allowed on all nodes: {allowed}"
+        reason = f"{model} is not supported; use one of these on all nodes: {allowed}"
         totem.error("knet_compression_model", reason)
     elif package := missing_package(model):
-        reason = f"found {model}, which needs the Python package {package}; install it"
+        reason = f"{model} requires the Python package {package}, which is not installed"
         totem.error("knet_compression_model", reason)
     elif level not in levels:
         allowed = f"allowed with {model}: {levels[0]}..{levels[-1]}"
@@ -90,25 +89,25 @@ def _check_compression(totem: Block) -> None:
 
 
 def linked_settings(
-    keys: KeyMap, choice: TransportChoice, found: NodeList | None, key_file: str
+    keys: KeyMap, choice: TransportChoice, node_list: NodeList | None, key_file: str
 ) -> TransportSettings:
-    """Settings of ust or knet; `key_file` is the cluster key's file when totem.key is not it."""
+    """Return the settings of ust or knet. `key_file` is used unless `totem.key` holds the key."""
     totem, kind = keys.section("totem"), choice.kind
-    addresses = found.local.addresses if found else ()
-    if found:
-        used = {link for node in found.nodes for link in _links(node.addresses)}
+    addresses = node_list.local.addresses if node_list else ()
+    if node_list:
+        used = {link for node in node_list.nodes for link in _link_numbers(node.addresses)}
         check_interfaces(keys, kind, used)
-    links = link_settings(keys, _links(addresses), token_ms(keys), kind)
+    links = link_settings(keys, _link_numbers(addresses), token_ms(keys), kind)
     mtu = totem.number("knet_mtu")
     if mtu and not _MTU_MIN <= mtu <= _MTU_MAX:
         allowed = f"0 or {_MTU_MIN}..{_MTU_MAX} bytes"
         totem.error("knet_mtu", f"found {mtu}; allowed with transport {kind}: {allowed}")
     secure, knet = None, None
-    common = {"key_file": key_file, "key": secret_of(totem), "links": links}
+    common = {"key_file": key_file, "key": inline_key(totem), "links": links}
     if kind == UST:
-        private = found.private_key_file if found else ""
+        private_key_file = node_list.private_key_file if node_list else ""
         secure = keys.settings(
-            SecureSettings, cipher=cipher_of(totem), private_key_file=private, **common
+            SecureSettings, cipher=ust_cipher(totem), private_key_file=private_key_file, **common
         )
     else:
         crypto = knet_crypto(totem)._asdict()
@@ -117,36 +116,36 @@ def linked_settings(
         kind=kind,
         bind_address=addresses[links[0].number] if links else "",
         port=links[0].port if links else 0,
-        block_unlisted_ips=totem.switch("block_unlisted_ips"),
+        block_unlisted_ips=totem.is_enabled("block_unlisted_ips"),
         secure=secure,
         knet=knet,
         reason=choice.reason,
     )
 
 
-def _links(addresses: tuple[str, ...]) -> list[int]:
+def _link_numbers(addresses: tuple[str, ...]) -> list[int]:
     return [link for link, address in enumerate(addresses) if address]
 
 
 def transport_settings(
     keys: KeyMap, choice: TransportChoice, bind_address: str, resolver: Resolver
 ) -> TransportSettings:
-    """Settings of link 0; `bind_address` is the local node's, empty while it is unknown."""
+    """Return the settings of udp or udpu. `bind_address` is "" if the local node is unknown."""
     kind = choice.kind
     check_interfaces(keys, kind, {0})
     link = keys.link(0)
-    broadcast = link.switch("broadcast") and kind == UDP
+    broadcast = link.is_enabled("broadcast") and kind == UDP
     multicast = ""
     if broadcast:
         multicast = _BROADCAST
         if ":" in bind_address:
-            reason = f"found yes; allowed: no, because {bind_address} is an IPv6 address"
+            reason = f"broadcast requires IPv4, but the local address is {bind_address}"
             link.error("broadcast", reason)
     elif kind == UDP and bind_address:
         multicast = _multicast_address(keys, link, bind_address, resolver)
     port = link.number("mcastport")
     if kind == UDP and port < _UDP_PORT_MIN:
-        allowed = f"{_UDP_PORT_MIN}..65535 (it sends from the one below)"
+        allowed = f"{_UDP_PORT_MIN}..65535 (packets are sent from mcastport - 1)"
         link.error("mcastport", f"found {port}; allowed with udp: {allowed}")
     return keys.settings(
         TransportSettings,
@@ -160,34 +159,34 @@ def transport_settings(
 
 
 def _multicast_address(keys: KeyMap, link: Block, bind_address: str, resolver: Resolver) -> str:
-    """`mcastaddr`, else an address made from `cluster_name`, in the family of `bind_address`."""
+    """Return `mcastaddr`, or derive it from `cluster_name`, in the family of `bind_address`."""
     bound = ipaddress.ip_address(bind_address)
     if not link.has("mcastaddr"):
         totem = keys.section("totem")
-        if "cluster_name" in totem.given:
+        if "cluster_name" in totem.explicit:
             return cluster_address(totem.text("cluster_name"), bound.version)
-        reason = "not set, and no totem.cluster_name to make it from; allowed with udp: one of them"
+        reason = "required with transport udp unless totem.cluster_name is set"
         keys.report.error(None, "totem.interface.mcastaddr", reason)
         return ""
-    text, ip_version = link.text("mcastaddr"), ip_version_of(keys, UDP)
-    found = resolve_address(text, ip_version, resolver)
-    address = numeric(found) if found else None
+    text, ip_version = link.text("mcastaddr"), effective_ip_version(keys, UDP)
+    resolved = resolve_address(text, ip_version, resolver)
+    address = parse_address(resolved) if resolved else None
     if address is None or not address.is_multicast or address.version != bound.version:
         link.error(
             "mcastaddr",
-            f"found {shown(text)}; allowed: an IPv{bound.version} multicast address "
-            f"(this node is {bind_address}) under ip_version {ip_version}",
+            f"found {printable(text)}; allowed: an IPv{bound.version} multicast address (local "
+            f"address {bind_address}, ip_version {ip_version})",
         )
         return ""
     return str(address)
 
 
 def cluster_address(cluster_name: str, version: int) -> str:
-    """Multicast address that Corosync makes from a cluster's name, for IP `version` 4 or 6."""
+    """Derive an IPv4 or IPv6 multicast address from the cluster name, as Corosync does."""
     value = 0
     for byte in cluster_name.encode("utf-8", "surrogateescape"):
-        signed = byte - 0x100 if byte >= 0x80 else byte  # a C char on x86
+        signed = byte - 0x100 if byte >= 0x80 else byte  # char is signed on x86
         value = (value * 2 + signed) & _CLUSTER_ID_MASK
     if version == 4:
-        return f"239.192.{value >> 8}.{value % 255}"  # 255, not 256: the original's own choice
+        return f"239.192.{value >> 8}.{value % 255}"  # Corosync uses 255, not 256
     return str(ipaddress.IPv6Address(f"ff15::{value:x}"))

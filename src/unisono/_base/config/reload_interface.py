@@ -1,8 +1,8 @@
-"""The reload interface: what services and readers of the configuration say to each other.
+"""The events that services and the daemon exchange during a reload.
 
-Interface:   effects of the services `ReadConfiguration`, `SettingsChanged`, `CryptoStepDue`;
-             requests to them `ConfigurationRead`, `ReloadAsked`.
-Invariants:  services never read files, and the daemon decides nothing about a reload.
+Services emit the effects `ReadConfiguration`, `SettingsChanged` and `CryptoStepDue`, and receive
+the requests `ConfigurationRead` and `ReloadRequested`. Services make all decisions about a reload,
+and the daemon does all file I/O.
 """
 
 from collections.abc import Mapping
@@ -16,19 +16,24 @@ from unisono._base.event import event
 
 @event
 class ReadConfiguration:
-    """Effect: read the files again and submit `ConfigurationRead` with the same ticket."""
+    """An effect that asks the daemon to reread the configuration.
+
+    The daemon responds with a `ConfigurationRead` that has the same ticket.
+    """
 
     ticket: int
     written: Mapping[str, str | None] = field(default_factory=dict)
-    """Goes before the files: keys that clients have set, as text, or deleted (None)."""
+    """Keys that clients have set (as text) or deleted (None). They override the files."""
     running: Settings | None = None
-    """What holds, if nothing but `written` is to change: files may have been edited meanwhile, key
-    files be new, and names have no address now."""
+    """The current settings, if only `written` is to be applied.
+
+    This keeps edited files, replaced key files and failing name lookups from affecting the result.
+    """
 
 
 @event
 class ConfigurationRead:
-    """Request: what was read; without `changes` the `problems` say why it cannot be used."""
+    """The result of `ReadConfiguration`. If `changes` is None, `problems` lists the errors."""
 
     ticket: int
     changes: Changes | None
@@ -36,28 +41,28 @@ class ConfigurationRead:
 
 
 @event
-class ReloadAsked:
-    """Request: the administrator of this node wants a reload, and reads the log."""
+class ReloadRequested:
+    """A reload request from the local administrator. Its outcome is reported in the log."""
 
 
 @event
 class SettingsChanged:
-    """Effect: from here on these settings hold; `changes.applied` may be empty."""
+    """An effect that activates new settings. `changes.applied` may be empty."""
 
     changes: Changes
 
 
 class CryptoStep(IntEnum):
-    """What follows on all nodes after other keys or ciphers of knet are in their configurations."""
+    """A cluster-wide step in changing the key or cipher of knet after a reload."""
 
     SWITCH = 1
-    """Send under the new ones: all nodes read packets under either."""
+    """Start sending with the new configuration. At this point, all nodes accept both."""
     FINISH = 2
-    """Forget the former ones: nobody sends under them any more."""
+    """Discard the old configuration, which no node uses for sending any more."""
 
 
 @event
 class CryptoStepDue:
-    """Effect: the transport takes this step at this place of the order."""
+    """An effect that makes the transport perform `step` at this point in the total order."""
 
     step: CryptoStep

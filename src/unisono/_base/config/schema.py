@@ -1,9 +1,9 @@
-"""The schema: every directive of corosync.conf(5), one row each, from which all else follows.
+"""The schema of corosync.conf(5): the type, default, bounds and unit of every directive.
 
-Interface:   `SECTIONS`; `find` and `directive` look rows up. A new directive is a row here and the
-             field of config.settings that it sets.
-See also:    man corosync.conf(5), votequorum(5), corosync-qdevice(8); corosync exec/totemconfig.c.
-Invariants:  the only place that knows a default, a bound, a unit, a type or a choice.
+Validation, the configuration reference and the man page are all derived from `SECTIONS`. To add a
+directive, add a row here and the field that it sets in config.settings.
+
+See also votequorum(5), corosync-qdevice(8) and Corosync's exec/totemconfig.c.
 """
 
 from typing import Final
@@ -14,14 +14,14 @@ from unisono._base.config.directive import (
     U16,
     U64,
     Directive,
-    SectionRow,
+    SectionSchema,
     Status,
     count,
+    keyword,
     number,
     section,
     text,
     timer,
-    word,
 )  # fmt: skip
 from unisono._base.limits import (
     BLACKBOX_BYTES_MAX,
@@ -32,11 +32,11 @@ from unisono._base.limits import (
 )
 
 _HOLD_MS_MIN: Final = 14
-"""MINIMUM_TIMEOUT_HOLD: the least time-out * 0.8 - 10."""
+"""Corosync's MINIMUM_TIMEOUT_HOLD: the minimum timeout * 0.8 - 10."""
 _DIGITS_MAX: Final = 9
-_LATER: Final = Status.LATER
+_UNIMPLEMENTED: Final = Status.UNIMPLEMENTED
 _OBSOLETE: Final = Status.OBSOLETE
-_OTHERS: Final = Status.OTHERS
+_EXTERNAL: Final = Status.EXTERNAL
 _FACILITIES: Final = (
     "auth authpriv cron daemon ftp kern lpr mail news syslog user uucp "
     "local0 local1 local2 local3 local4 local5 local6 local7"
@@ -44,357 +44,416 @@ _FACILITIES: Final = (
 _PRIORITIES: Final = "alert crit debug emerg err error info notice warning"
 
 
-def link_of(key: str) -> int | None:
-    """The link that `ringN_addr` is about, None for another key."""
+def parse_link_number(key: str) -> int | None:
+    """Return N if `key` has the form `ringN_addr`, otherwise None."""
     digits = key.removeprefix("ring").removesuffix("_addr")
     if not (digits.isascii() and digits.isdigit() and len(digits) <= _DIGITS_MAX):
         return None
     return int(digits) if key == f"ring{int(digits)}_addr" else None
 
 
-def _resource(path: str, meaning: str) -> SectionRow:
+def _resource(path: str, description: str) -> SectionSchema:
     return section(
         path,
-        meaning,
-        number("poll_period", 3000, "Interval between checks.", _LATER, kind=U64, unit="ms"),
-        text("max", "Highest allowed value.", _LATER),
-        text("recovery", "Action above it: none, watchdog, reboot, ...", _LATER),
+        description,
+        number(
+            "poll_period", 3000, "Interval between checks.", _UNIMPLEMENTED, kind=U64, unit="ms"
+        ),
+        text("max", "Upper limit for the resource.", _UNIMPLEMENTED),
+        text(
+            "recovery",
+            "Action to take when the limit is exceeded, such as none, watchdog or reboot.",
+            _UNIMPLEMENTED,
+        ),
     )
 
 
-def _host_resource(path: str, meaning: str, highest: str) -> SectionRow:
+def _host_resource(path: str, description: str, limit_description: str) -> SectionSchema:
     return section(
         path,
-        meaning,
+        description,
         number("poll_period", 3000, "Interval between checks.", kind=U64, unit="ms", low=500,
             high=120_000),
-        text("max", f"Highest allowed value, {highest}."),
-        word("recovery", "none", "none watchdog quit reboot",
-            "What follows above it; all but none let the watchdog reset the node.",
-            later="shutdown"),
+        text("max", f"Upper limit for the resource, {limit_description}."),
+        keyword("recovery", "none", "none watchdog quit reboot",
+            "Action to take when the limit is exceeded. With any value except none, the watchdog "
+            "resets the node.", unimplemented_choice="shutdown"),
     )  # fmt: skip
 
 
 # fmt: off
 _LOG_TARGETS: Final = (
-    word("to_stderr", "yes", "yes no on off", "Log to standard error.", reload=True),
-    word("to_syslog", "yes", "yes no on off", "Log to syslog.", reload=True),
-    word("to_logfile", "no", "yes no on off", "Log to logfile.", reload=True),
-    text("logfile", "Path of the log file; opened with to_logfile only.", reload=True),
-    word("debug", "off", "on off trace",
-        "Log debug messages; on and trace override the priorities.", reload=True),
-    word("syslog_facility", "daemon", _FACILITIES, "Syslog facility; the same for all subsystems.",
+    keyword("to_stderr", "yes", "yes no on off", "Log to standard error.", reload=True),
+    keyword("to_syslog", "yes", "yes no on off", "Log to syslog.", reload=True),
+    keyword("to_logfile", "no", "yes no on off", "Log to the file named by logfile.", reload=True),
+    text("logfile", "Path of the log file. It is used only if to_logfile is enabled.", reload=True),
+    keyword("debug", "off", "on off trace",
+        "Log debug messages. The values on and trace override the minimum levels.", reload=True),
+    keyword("syslog_facility", "daemon", _FACILITIES, "Syslog facility, shared by all subsystems.",
         reload=True),
-    word("syslog_priority", "info", _PRIORITIES, "Minimum level for syslog.", any_case=True,
+    keyword("syslog_priority", "info", _PRIORITIES, "Minimum level for syslog.", ignore_case=True,
         reload=True),
-    word("logfile_priority", "info", _PRIORITIES, "Minimum level for logfile and standard error.",
-        any_case=True, reload=True),
-    word("to_file", None, "yes no on off", "to_logfile of 1.x.", _OBSOLETE),
-    word("syslog_level", None, _PRIORITIES, "syslog_priority of 1.x.", _OBSOLETE, any_case=True),
+    keyword("logfile_priority", "info", _PRIORITIES,
+        "Minimum level for the log file and standard error.", ignore_case=True, reload=True),
+    keyword("to_file", None, "yes no on off", "Corosync 1.x name of to_logfile.", _OBSOLETE),
+    keyword("syslog_level", None, _PRIORITIES, "Corosync 1.x name of syslog_priority.", _OBSOLETE,
+        ignore_case=True),
 )
-"""Valid at the top of logging and for one subsystem, which has the top's values by default."""
+"""Directives that are valid both in `logging` and in its subsections, which inherit them."""
 
-SECTIONS: Final[dict[str, SectionRow]] = {each.path: each for each in (
+SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
     section(
-        "totem", "The cluster protocol.",
-        number("version", None, "Version of this file's format; required.", low=2, high=2),
+        "totem", "Settings of the Totem protocol and its transport.",
+        number("version", None, "Version of the file format. Required.", low=2, high=2),
         text("cluster_name",
-            "Name of the cluster, the same on all nodes: ust derives its keys from it, udp its "
-            "multicast address. To change it, stop all nodes, then start them.", common=True),
-        text("cluster_uuid", "Written and read by pcs.", _OTHERS),
-        word("transport", None, "ust knet udpu udp",
-            "How packets travel. ust: between Unisono nodes, always encrypted. The others: also to "
-            "Corosync nodes; of them, knet can encrypt. Without this line it is knet if the file "
-            "has ip_version, link_mode or a key that begins with knet_, or if the daemon was "
-            "started as corosync; else ust.", derived="ust or knet", common=True),
-        word("ip_version", None, "ipv4 ipv6 ipv4-6 ipv6-4",
-            "Address family that names resolve to; the first is preferred. Default ipv4 with udp, "
-            "else ipv6-4."),
+            "Cluster name, which must be the same on all nodes. Transport ust derives its keys "
+            "from it, and udp its multicast address. To change it, stop all nodes first.",
+            must_match=True),
+        text("cluster_uuid", "Cluster identifier, maintained by pcs.", _EXTERNAL),
+        keyword("transport", None, "ust knet udpu udp",
+            "Network transport. ust connects Unisono nodes only and is always encrypted. The "
+            "other transports interoperate with Corosync, and only knet supports encryption. The "
+            "default is knet if the file sets ip_version, link_mode or a key that starts with "
+            "knet_, or if the daemon was started as corosync. Otherwise it is ust.",
+            derived_default="ust or knet", must_match=True),
+        keyword("ip_version", None, "ipv4 ipv6 ipv4-6 ipv6-4",
+            "Address families to use when resolving names, in order of preference. The default is "
+            "ipv4 with udp, otherwise ipv6-4."),
         number("config_version", 0,
-            "Version of the configuration; a node that joins with an older one stops.", kind=U64,
-            reload=True),
+            "Revision number of the configuration. A node that joins with an older revision exits.",
+            kind=U64, reload=True),
         number("netmtu", 1500,
-            "Largest IP packet of the ring, IPv4 or IPv6 (udpu, udp); largest message before it is "
-            f"cut into packets (knet, default {KNET_FRAME_BYTES_MAX}); ust detects it.",
-            low=256, high=65_536, unit="bytes", zero_is_default=True),
-        word("clear_node_high_bit", "no", "yes no", "Clear the top bit of generated node ids."),
-        word("block_unlisted_ips", "yes", "yes no",
+            "Maximum IP packet size (udpu, udp), or maximum message size before fragmentation "
+            f"(knet, default {KNET_FRAME_BYTES_MAX}). Transport ust discovers the MTU "
+            "automatically.", low=256, high=65_536, unit="bytes", zero_is_default=True),
+        keyword("clear_node_high_bit", "no", "yes no",
+            "Clear the most significant bit of generated node IDs."),
+        keyword("block_unlisted_ips", "yes", "yes no",
             "Drop datagrams from addresses that are not in the node list (udpu)."),
-        timer("token", 3000,
-            "Token timeout: how long without a token before a failure is assumed."),
+        timer("token", 3000, "Time without receiving the token after which it is considered lost."),
         number("token_coefficient", 650, "Added to the token timeout for each node beyond two.",
             unit="ms", reload=True),
         number("token_warning", 75,
-            "Warn when this share of the token timeout has passed; 0: never.", high=100, unit="%",
-            reload=True),
+            "Log a warning after this percentage of the token timeout. 0 disables the warning.",
+            high=100, unit="%", reload=True),
         count("token_retransmits_before_loss_const", 4,
-            "Token retransmissions before the token timeout."),
+            "Number of token retransmissions before the token timeout expires."),
         timer("token_retransmit", None, "Token retransmission timeout.",
-            derived="token / (token_retransmits_before_loss_const + 0.2)"),
-        timer("hold", None, "Token hold time when idle.", low=_HOLD_MS_MIN,
-            derived="token_retransmit * 0.8 - 10"),
+            derived_default="token / (token_retransmits_before_loss_const + 0.2)"),
+        timer("hold", None, "Time for which the token is held when the ring is idle.",
+            low=_HOLD_MS_MIN, derived_default="token_retransmit * 0.8 - 10"),
         timer("join", 50, "Interval between join messages."),
         number("send_join", 0, "Maximum random delay before a join message.", unit="ms",
             reload=True),
-        timer("consensus", None, "Timeout for agreement on a membership; at least join.",
-            derived="1.2 * token"),
-        timer("merge", 200, "Interval between merge detection messages when idle."),
-        timer("downcheck", 1000, "Interval between checks of an interface that is down.", _LATER),
-        count("fail_recv_const", 2500, "Rotations without an expected message before regrouping."),
-        count("seqno_unchanged_const", 30, "Idle rotations before the token is held."),
-        count("miss_count_const", 5, "Token visits before a missing message is requested."),
-        count("window_size", 50, "Maximum of messages per token rotation, all nodes."),
-        count("max_messages", 17, "Maximum of messages per token visit, one node."),
-        word("cancel_token_hold_on_retransmit", "no", "yes no",
+        timer("consensus", None,
+            "Timeout for reaching consensus on a new membership. Must not be less than join.",
+            derived_default="1.2 * token"),
+        timer("merge", 200, "Interval between merge detect messages when the ring is idle."),
+        timer("downcheck", 1000, "Interval between checks of an interface that is down.",
+            _UNIMPLEMENTED),
+        count("fail_recv_const", 2500,
+            "Number of token rotations without an expected message before a new ring is formed."),
+        count("seqno_unchanged_const", 30,
+            "Number of idle token rotations before the token is held."),
+        count("miss_count_const", 5,
+            "Number of token visits before retransmission of a missing message is requested."),
+        count("window_size", 50,
+            "Maximum number of messages that all nodes together send per token rotation."),
+        count("max_messages", 17,
+            "Maximum number of messages that one node sends per token visit."),
+        keyword("cancel_token_hold_on_retransmit", "no", "yes no",
             "Do not hold the token while retransmissions are requested.", reload=True),
-        number("heartbeat_failures_allowed", 0, "Heartbeats that may fail; 0 is off.", _LATER),
-        timer("max_network_delay", 50, "Delay of one packet, for heartbeats.", _LATER),
-        word("crypto_model", "nss", "nss openssl gcrypt",
-            "Crypto library of Corosync nodes (knet); all have the same packets.", _OTHERS),
-        word("crypto_cipher", None, "none aes128 aes192 aes256 chacha20",
+        number("heartbeat_failures_allowed", 0,
+            "Number of missed heartbeats to tolerate. 0 disables heartbeats.", _UNIMPLEMENTED),
+        timer("max_network_delay", 50, "Maximum one-way network delay, used for heartbeat timing.",
+            _UNIMPLEMENTED),
+        keyword("crypto_model", "nss", "nss openssl gcrypt",
+            "Crypto library that Corosync nodes use (knet). It does not affect the wire format.",
+            _EXTERNAL),
+        keyword("crypto_cipher", None, "none aes128 aes192 aes256 chacha20",
             "Cipher: aes256 or chacha20 (ust); none, aes128, aes192 or aes256 (knet); none (udpu, "
-            "udp).", derived="aes256 (ust), none (knet, udpu, udp)", common=True, knet_reload=True),
-        word("crypto_hash", None, "none md5 sha1 sha256 sha384 sha512",
-            "Message authentication (knet), needed with a cipher; the ciphers of ust include it.",
-            derived="sha256 (ust), none (knet, udpu, udp)", common=True, knet_reload=True),
-        word("secauth", None, "on off", "Short for aes256 and sha256 (knet); ust is never off.",
-            derived="on (ust), off (knet, udpu, udp)", common=True, knet_reload=True),
-        text("keyfile", "Path of the shared key (ust, knet).", default="/etc/corosync/authkey",
+            "udp).", derived_default="aes256 (ust), none (knet, udpu, udp)", must_match=True,
             knet_reload=True),
-        text("key", "The shared key itself (ust, knet); keyfile takes precedence.", is_secret=True,
-            common=True, knet_reload=True),
+        keyword("crypto_hash", None, "none md5 sha1 sha256 sha384 sha512",
+            "Message authentication algorithm (knet). Required if a cipher is set. The ciphers of "
+            "ust have built-in authentication.",
+            derived_default="sha256 (ust), none (knet, udpu, udp)", must_match=True,
+            knet_reload=True),
+        keyword("secauth", None, "on off",
+            "Shorthand for crypto_cipher aes256 and crypto_hash sha256 (knet). Transport ust is "
+            "always encrypted.", derived_default="on (ust), off (knet, udpu, udp)", must_match=True,
+            knet_reload=True),
+        text("keyfile", "Path of the cluster key file (ust, knet).",
+            default="/etc/corosync/authkey", knet_reload=True),
+        text("key", "The cluster key as an inline value (ust, knet). Ignored if keyfile is set.",
+            is_secret=True, must_match=True, knet_reload=True),
         text("ust_private_key_file",
-            "Path of this node's private key (ust), when the node list has public keys.",
+            "Path of this node's private key (ust). Used if the node list contains public keys.",
             default="/etc/corosync/ust_private_key"),
-        word("link_mode", "passive", "passive active rr", "Use of several links (ust, knet).",
-            reload=True),
-        number("knet_mtu", 0, "MTU of all links (ust, knet); 0: detected.", unit="bytes",
-            knet_reload=True),
+        keyword("link_mode", "passive", "passive active rr",
+            "How traffic is distributed over multiple links (ust, knet).", reload=True),
+        number("knet_mtu", 0, "MTU of all links (ust, knet). 0 enables path MTU discovery.",
+            unit="bytes", knet_reload=True),
         number("knet_pmtud_interval", 30, "Interval between MTU probes (ust, knet).", unit="s",
             zero_is_default=True, knet_reload=True),
-        word("knet_compression_model", "none", "none zlib lz4 lz4hc lzo2 lzma bzip2 zstd",
-            "Compression of messages (knet). Not lzo2; lz4 and zstd need packages.",
-            knet_reload=True),
+        keyword("knet_compression_model", "none", "none zlib lz4 lz4hc lzo2 lzma bzip2 zstd",
+            "Compression algorithm (knet). lzo2 is not supported; lz4 and zstd require additional "
+            "Python packages.", knet_reload=True),
         number("knet_compression_threshold", 0,
-            "Messages up to this size are not compressed (knet); 0: 100.", unit="bytes",
+            "Messages up to this size are not compressed (knet). 0 means 100.", unit="bytes",
             knet_reload=True),
         number("knet_compression_level", 0,
-            "Compression level (knet), as the library has it; 0: its own choice.",
+            "Compression level, on the scale of the algorithm (knet). 0 selects its default.",
             kind=I32, knet_reload=True),
-        text("ip_dscp", "Service class of the packets.", _LATER, default="0"),
-        number("nodeid", None, "Node id; use nodelist.node instead.", _OBSOLETE),
-        number("threads", 0, "Threads of 1.x.", _OBSOLETE),
-        text("rrp_mode", "Redundant rings of 1.x and 2.x.", _OBSOLETE),
-        number("rrp_token_expired_timeout", None, "Redundant rings.", _OBSOLETE, unit="ms"),
-        number("rrp_problem_count_timeout", None, "Redundant rings.", _OBSOLETE, unit="ms"),
-        number("rrp_problem_count_threshold", None, "Redundant rings.", _OBSOLETE),
-        number("rrp_problem_count_mcast_threshold", None, "Redundant rings.", _OBSOLETE),
-        number("rrp_autorecovery_check_timeout", None, "Redundant rings.", _OBSOLETE, unit="ms"),
-        text("vsftype", "Virtual synchrony filter of 1.x.", _OBSOLETE),
+        text("ip_dscp", "DSCP value of outgoing packets.", _UNIMPLEMENTED, default="0"),
+        number("nodeid", None, "Local node ID. Use nodelist.node.nodeid instead.", _OBSOLETE),
+        number("threads", 0, "Number of sending threads in Corosync 1.x.", _OBSOLETE),
+        text("rrp_mode", "Redundant ring mode of Corosync 1.x and 2.x.", _OBSOLETE),
+        number("rrp_token_expired_timeout", None, "Redundant ring option.", _OBSOLETE, unit="ms"),
+        number("rrp_problem_count_timeout", None, "Redundant ring option.", _OBSOLETE, unit="ms"),
+        number("rrp_problem_count_threshold", None, "Redundant ring option.", _OBSOLETE),
+        number("rrp_problem_count_mcast_threshold", None, "Redundant ring option.", _OBSOLETE),
+        number("rrp_autorecovery_check_timeout", None, "Redundant ring option.", _OBSOLETE,
+            unit="ms"),
+        text("vsftype", "Virtual synchrony filter of Corosync 1.x.", _OBSOLETE),
     ),
     section(
         "totem.interface",
-        f"One link: 0..{LINKS_MAX - 1} (ust, knet); udpu and udp have link 0 only.",
+        f"Settings of one link. Transports ust and knet support links 0..{LINKS_MAX - 1}; udpu and "
+        "udp support only link 0.",
         number("linknumber", 0, "Number of the link.", kind=U8, knet_reload=True),
-        text("bindnetaddr", "Own address or its network (udp); the nodelist takes precedence."),
-        text("mcastaddr", "Multicast address of udp; default from cluster_name.", common=True),
-        word("broadcast", "no", "yes no", "Use broadcast instead of multicast (udp, IPv4).",
-            common=True),
+        text("bindnetaddr",
+            "Local address or network to bind to (udp). The nodelist takes precedence."),
+        text("mcastaddr", "Multicast address (udp). The default is derived from cluster_name.",
+            must_match=True),
+        keyword("broadcast", "no", "yes no", "Use broadcast instead of multicast (udp, IPv4).",
+            must_match=True),
         number("mcastport", 5405,
-            "UDP port; udp sends from the port below. Default of link N (ust, knet): 5405 + N.",
-            kind=U16, zero_is_default=True, common=True),
-        number("ttl", 1, "Hops of multicast packets (udp).", kind=U8),
+            "UDP port. Transport udp also sends from this port minus one. With ust and knet, the "
+            "default for link N is 5405 + N.", kind=U16, zero_is_default=True, must_match=True),
+        number("ttl", 1, "Time to live of multicast packets (udp).", kind=U8),
         number("knet_link_priority", 1,
-            "Priority of the link (ust, knet); the highest working one is used.", kind=U8,
-            reload=True),
+            "Link priority (ust, knet). In passive mode, the working link with the highest "
+            "priority is used.", kind=U8, reload=True),
         number("knet_ping_interval", 0,
-            "Heartbeat interval (ust, knet); with ust while a link is in use, and at most a third "
-            "of token. 0: token / (2 * knet_pong_count), with ust at most 100.", unit="ms",
-            reload=True),
+            "Heartbeat interval (ust, knet). With ust, it applies while the link is in use and is "
+            "capped at a third of token. 0 means token / (2 * knet_pong_count), which ust caps at "
+            "100.", unit="ms", reload=True),
         number("knet_ping_timeout", 0,
-            "Heartbeat timeout (ust, knet), with ust also the interval while a link is idle. 0: "
-            "token / knet_pong_count, with ust at most 400.", unit="ms", reload=True),
-        number("knet_ping_precision", 2048, "Samples of the mean latency (knet).", reload=True,
+            "Heartbeat timeout (ust, knet). With ust, it is also the heartbeat interval of an "
+            "idle link. 0 means token / knet_pong_count, which ust caps at 400.", unit="ms",
+            reload=True),
+        number("knet_ping_precision", 2048,
+            "Number of samples used to compute the average latency (knet).", reload=True,
             zero_is_default=True),
-        number("knet_pong_count", 2, "Answers in a row before a link is up again (ust, knet).",
+        number("knet_pong_count", 2,
+            "Number of consecutive heartbeat replies before a link is considered up (ust, knet).",
             high=255, zero_is_default=True, reload=True),
-        word("knet_transport", "udp", "udp sctp", "Transport of the link: only udp."),
-        number("ringnumber", 0, "linknumber of 2.x.", _OBSOLETE),
+        keyword("knet_transport", "udp", "udp sctp",
+            "Transport protocol of the link. Only udp is supported."),
+        number("ringnumber", 0, "Corosync 2.x name of linknumber.", _OBSOLETE),
         repeated=True,
     ),
     section(
-        "totem.interface.member", "Members in version 1.x; replaced by the nodelist.",
+        "totem.interface.member", "Member list of Corosync 1.x. Use nodelist instead.",
         text("memberaddr", "Address of a member.", _OBSOLETE),
         repeated=True,
-        closed=True,
+        is_strict=True,
     ),
-    section("nodelist", "Every node of the cluster."),
+    section("nodelist", "The nodes of the cluster."),
     section(
-        "nodelist.node", "One node.",
+        "nodelist.node", "Settings of one node.",
         text("ringN_addr",
-            f"Address or name on link N: 0..{LINKS_MAX - 1} (ust, knet), 0 (udpu, udp).",
-            matches=lambda name: link_of(name) is not None, reload=True),
+            f"IP address or host name on link N, where N is 0..{LINKS_MAX - 1} (ust, knet) or 0 "
+            "(udpu, udp).", matches=lambda name: parse_link_number(name) is not None, reload=True),
         number("nodeid", None,
-            "Node id; default the IPv4 address as a number. Required with knet: 1..65535.", low=1),
-        text("name", "Name of the node; finds the local node by host name.", reload=True),
-        number("quorum_votes", 1, "Votes of the node.", reload=True),
+            "Node ID. The default is the IPv4 address as an integer. With knet, it is required "
+            "and must be in 1..65535.", low=1),
+        text("name", "Node name. It is compared with the host name to identify the local node.",
+            reload=True),
+        number("quorum_votes", 1, "Number of votes that the node has.", reload=True),
         text("ust_pubkey",
-            "Public key of the node (ust), base64 or hexadecimal; for all nodes or none."),
+            "Public key of the node in base64 or hexadecimal (ust). Set it for all nodes or for "
+            "none."),
         repeated=True,
     ),
     section(
-        "quorum", "Quorum: see votequorum(5).",
-        word("provider", None, "corosync_votequorum",
-            "Quorum algorithm; without it, every partition is quorate."),
-        number("expected_votes", None, "Votes of the whole cluster; default from the node list.",
+        "quorum", "Quorum settings. See votequorum(5).",
+        keyword("provider", None, "corosync_votequorum",
+            "Quorum algorithm. If it is not set, every partition is quorate."),
+        number("expected_votes", None,
+            "Total number of votes in the cluster. The default is computed from the node list.",
             reload=True),
         number("two_node", 0,
-            "In a cluster of two, one node is enough; 1: on. Off with more than two nodes.",
-            kind=U8, reload=True),
+            "Set to 1 to let one node of a two-node cluster be quorate. Disabled if there are "
+            "more than two nodes.", kind=U8, reload=True),
         number("wait_for_all", None,
-            "Quorum, at first or after a loss, needs all nodes; 1: on. Default as two_node.",
-            kind=U8, reload=True),
-        number("votes", None, "Votes of this node; the nodelist takes precedence.", _OBSOLETE),
+            "Set to 1 to require all nodes before quorum is gained or regained. The default is "
+            "the value of two_node.", kind=U8, reload=True),
+        number("votes", None, "Votes of the local node. Use nodelist.node.quorum_votes instead.",
+            _OBSOLETE),
         number("last_man_standing", 0,
-            "When nodes are lost and the others keep the quorum, expected votes fall; 1: on. Use "
-            "it with wait_for_all.", kind=U8),
-        number("last_man_standing_window", 10_000, "Delay before expected votes fall.", unit="ms"),
+            "Set to 1 to lower the expected votes when nodes are lost and the rest remain "
+            "quorate. Use it together with wait_for_all.", kind=U8),
+        number("last_man_standing_window", 10_000,
+            "Delay before last_man_standing lowers the expected votes.", unit="ms"),
         number("auto_tie_breaker", 0,
-            "Half of the votes keeps the quorum when the tie breaker is in it; 1: on.", kind=U8),
-        text("auto_tie_breaker_node", "The tie breaker: lowest, highest or a list of node ids.",
+            "Set to 1 to let a partition with exactly half of the votes stay quorate if it "
+            "contains the tie breaker node.", kind=U8),
+        text("auto_tie_breaker_node", "Tie breaker node: lowest, highest or a list of node IDs.",
             default="lowest"),
         number("allow_downscale", 0,
-            "A node that stops cleanly lowers the expected votes, down to the configured ones; "
-            "1: on.", kind=U8),
+            "Set to 1 to lower the expected votes, down to the configured value, when a node "
+            "shuts down cleanly.", kind=U8),
         number("expected_votes_tracking", 0,
-            "Remember the highest expected votes when the daemon stops; 1: on. Always with "
+            "Set to 1 to persist the highest expected votes across restarts. Implied by "
             "allow_downscale.", kind=U8),
-        number("leaving_timeout", None, "Stored and never used.", _OBSOLETE, unit="ms"),
+        number("leaving_timeout", None, "Stored in CMAP but never used.", _OBSOLETE, unit="ms"),
     ),
     section(
-        "quorum.device", "Quorum device: corosync-qdevice(8).",
-        text("model", "Kind of device, for instance net; without it there is none.", reload=True),
-        number("timeout", 10_000, "Without a poll for so long, the device has no vote.", unit="ms",
+        "quorum.device", "Quorum device settings. See corosync-qdevice(8).",
+        text("model", "Device model, such as net. If it is not set, there is no quorum device.",
             reload=True),
-        number("sync_timeout", 30_000, "How long a membership change waits for a poll.", unit="ms",
+        number("timeout", 10_000, "Time without a poll after which the device loses its vote.",
+            unit="ms", reload=True),
+        number("sync_timeout", 30_000,
+            "Maximum time that a membership change waits for a poll from the device.", unit="ms",
             reload=True),
-        number("votes", None, "Votes of the device.", reload=True, derived="nodes - 1"),
-        number("master_wins", 0, "The partition with the vote of the device wins.", _OTHERS,
+        number("votes", None, "Number of votes that the device has.", reload=True,
+            derived_default="nodes - 1"),
+        number("master_wins", 0,
+            "Set to 1 to make the partition that has the device's vote quorate.", _EXTERNAL,
             kind=U8, reload=True),
     ),
     section(
-        "quorum.device.net", "Quorum device over TCP; read by corosync-qdevice.",
-        text("host", "Host of corosync-qnetd.", _OTHERS, reload=True),
-        number("port", 5403, "Its port.", _OTHERS, kind=U16, reload=True),
-        word("tls", "on", "on off required", "Encryption.", _OTHERS, reload=True),
-        word("algorithm", None, "test ffsplit 2nodelms lms",
-            "Algorithm that decides who gets the vote.", _OTHERS, reload=True),
-        text("tie_breaker", "lowest, highest or a node id.", _OTHERS, default="lowest",
+        "quorum.device.net", "Settings of the network quorum device, read by corosync-qdevice.",
+        text("host", "Host that runs corosync-qnetd.", _EXTERNAL, reload=True),
+        number("port", 5403, "TCP port of corosync-qnetd.", _EXTERNAL, kind=U16, reload=True),
+        keyword("tls", "on", "on off required", "Use TLS for the connection.", _EXTERNAL,
             reload=True),
-        number("connect_timeout", None, "Connection timeout.", _OTHERS, unit="ms", reload=True),
-        word("force_ip_version", "0", "0 4 6", "Address family.", _OTHERS, reload=True),
-        word("keep_active_partition_tie_breaker", "on", "on off",
-            "Prefer the partition that is active.", _OTHERS, reload=True),
-        as_text=True,
+        keyword("algorithm", None, "test ffsplit 2nodelms lms",
+            "Algorithm that decides which partition gets the vote.", _EXTERNAL, reload=True),
+        text("tie_breaker", "Tie breaker node: lowest, highest or a node ID.", _EXTERNAL,
+            default="lowest", reload=True),
+        number("connect_timeout", None, "Connection timeout.", _EXTERNAL, unit="ms", reload=True),
+        keyword("force_ip_version", "0", "0 4 6", "IP version to use. 0 allows both.", _EXTERNAL,
+            reload=True),
+        keyword("keep_active_partition_tie_breaker", "on", "on off",
+            "Prefer the currently active partition in a tie.", _EXTERNAL, reload=True),
+        stores_strings=True,
     ),
     section(
-        "quorum.device.heuristics", "Checks that the quorum device runs; read by corosync-qdevice.",
-        word("mode", "off", "on sync off", "When they run.", _OTHERS, reload=True),
-        number("timeout", None, "Timeout of the checks.", _OTHERS, unit="ms", reload=True),
-        number("sync_timeout", None, "Timeout during a membership change.", _OTHERS, unit="ms",
+        "quorum.device.heuristics",
+        "Health checks that the quorum device runs, read by corosync-qdevice.",
+        keyword("mode", "off", "on sync off", "When to run the checks.", _EXTERNAL, reload=True),
+        number("timeout", None, "Timeout of the checks.", _EXTERNAL, unit="ms", reload=True),
+        number("sync_timeout", None, "Timeout during a membership change.", _EXTERNAL, unit="ms",
             reload=True),
-        number("interval", None, "Interval between runs.", _OTHERS, unit="ms", reload=True),
-        text("exec_NAME", "Command line.", _OTHERS,
+        number("interval", None, "Interval between runs.", _EXTERNAL, unit="ms", reload=True),
+        text("exec_NAME", "Command line of a check.", _EXTERNAL,
             matches=lambda name: name[:5] == "exec_" != name, reload=True),
-        as_text=True,
+        stores_strings=True,
     ),
     section(
-        "logging", "Log targets.",
+        "logging", "Logging settings.",
         *_LOG_TARGETS,
-        word("timestamp", "hires", "off on hires", "Timestamp of each line.", reload=True),
-        word("fileline", "off", "on off", "Add source file and line; for events, their number.",
+        keyword("timestamp", "hires", "off on hires", "Add a timestamp to each line.", reload=True),
+        keyword("fileline", "off", "on off",
+            "Add the source file and line to each message, or the event number for log events.",
             reload=True),
-        word("function_name", "off", "on off", "Add the function name; for events, their name.",
+        keyword("function_name", "off", "on off",
+            "Add the function name to each message, or the event name for log events.",
             reload=True),
-        word("format", "text", "text json",
-            "Format of logfile and standard error: text, or one JSON object per line.",
+        keyword("format", "text", "text json",
+            "Format of the log file and standard error: text, or one JSON object per line.",
             reload=True),
-        word("blackbox", "on", "on off", "Blackbox."),
-        number("blackbox_bytes", 4 * MIB, "Memory of the blackbox.", low=BLACKBOX_BYTES_MIN,
+        keyword("blackbox", "on", "on off", "Record recent events in the blackbox."),
+        number("blackbox_bytes", 4 * MIB, "Size of the blackbox buffer.", low=BLACKBOX_BYTES_MIN,
             high=BLACKBOX_BYTES_MAX, unit="bytes"),
     ),
     section(
-        "logging.logger_subsys",
-        "Settings of one subsystem, where they differ from those of logging.",
-        text("subsys", "Name of the subsystem; required.", reload=True),
+        "logging.logger_subsys", "Overrides of the logging settings for one subsystem.",
+        text("subsys", "Name of the subsystem. Required.", reload=True),
         *_LOG_TARGETS,
         repeated=True,
     ),
     section(
         "logging.logging_daemon",
-        "Settings of one daemon, and of one of its subsystems; in effect when name is corosync.",
-        text("name", "Name of the daemon; required.", reload=True),
+        "Overrides for one daemon or one of its subsystems. They apply to unisonod if name is "
+        "corosync.",
+        text("name", "Name of the daemon. Required.", reload=True),
         text("subsys", "Name of the subsystem.", reload=True),
         *_LOG_TARGETS,
         repeated=True,
     ),
     section(
-        "uidgid", "Users and groups that may connect, besides root and the daemon's user.",
-        text("uid", "User, name or number.", reload=True),
-        text("gid", "Group, name or number.", reload=True),
+        "uidgid",
+        "Users and groups that may connect, in addition to root and the daemon's own user.",
+        text("uid", "User name or UID.", reload=True),
+        text("gid", "Group name or GID.", reload=True),
         repeated=True,
-        closed=True,
+        is_strict=True,
     ),
     section(
-        "system", "The process.",
-        word("qb_ipc_type", "native", "native shm socket", "Local connections; native is shm."),
-        word("sched_rr", "no", "yes no", "Real-time scheduling (default of Corosync: yes)."),
-        text("state_dir", "Directory of the state.", default="/var/lib/corosync"),
-        text("priority", "Nice value, max or min.", _LATER, default="0"),
-        word("move_to_root_cgroup", "auto", "yes no auto", "Leave the unit's cgroup.", _LATER),
-        word("allow_knet_handle_fallback", "no", "yes no",
-            "Whether Corosync uses knet without privileges; Unisono needs none.", _OTHERS),
+        "system", "Settings of the daemon process.",
+        keyword("qb_ipc_type", "native", "native shm socket",
+            "IPC mechanism for local clients. native is the same as shm."),
+        keyword("sched_rr", "no", "yes no", "Use real-time scheduling. Corosync's default is yes."),
+        text("state_dir", "Directory for persistent state.", default="/var/lib/corosync"),
+        text("priority", "Process priority: a nice value, max or min.", _UNIMPLEMENTED,
+            default="0"),
+        keyword("move_to_root_cgroup", "auto", "yes no auto",
+            "Move the process to the root cgroup.", _UNIMPLEMENTED),
+        keyword("allow_knet_handle_fallback", "no", "yes no",
+            "Let Corosync fall back to an unprivileged knet handle. Unisono does not need "
+            "privileges for knet.", _EXTERNAL),
     ),
     section(
-        "nozzle", "A network device over knet.",
-        text("name", "Name of the device.", _LATER),
-        text("ipaddr", "Address; its low part becomes the node id.", _LATER),
-        text("ipprefix", "Length of its prefix.", _LATER),
-        text("macaddr", "Hardware address; its low part becomes the node id.", _LATER),
+        "nozzle", "A virtual network device on top of knet.",
+        text("name", "Name of the device.", _UNIMPLEMENTED),
+        text("ipaddr", "IP address. Its low-order part is replaced by the node ID.",
+            _UNIMPLEMENTED),
+        text("ipprefix", "Prefix length of the address.", _UNIMPLEMENTED),
+        text("macaddr", "MAC address. Its low-order part is replaced by the node ID.",
+            _UNIMPLEMENTED),
     ),
     section(
         "resources", "Watchdog and monitored resources.",
-        text("watchdog_device", "Path of the watchdog; off is none.", default="off"),
-        number("watchdog_timeout", 6, "Time after which it resets the node.", low=2, high=120,
-            unit="s"),
+        text("watchdog_device", "Path of the watchdog device, or off to disable it.",
+            default="off"),
+        number("watchdog_timeout", 6, "Timeout after which the watchdog resets the node.", low=2,
+            high=120, unit="s"),
     ),
     _resource("resources.system", "Resources of the host."),
-    _host_resource("resources.system.memory_used", "Memory in use, caches excepted.",
-        "above 0 and at most 100 percent"),
-    _host_resource("resources.system.load_15min", "Load of 15 minutes.", "such as 12.5"),
+    _host_resource("resources.system.memory_used", "Memory usage, excluding caches.",
+        "as a percentage above 0 and at most 100"),
+    _host_resource("resources.system.load_15min", "The 15-minute load average.", "such as 12.5"),
     _resource("resources.process", "Resources of a process."),
-    _resource("resources.process.memory_used", "Memory in use of a process."),
+    _resource("resources.process.memory_used", "Memory usage of a process."),
     section(
         "pload", "Load generator.",
-        number("count", None, "Messages.", _LATER),
-        number("size", None, "Bytes of a message.", _LATER, unit="bytes"),
-        as_text=True,
+        number("count", None, "Number of messages.", _UNIMPLEMENTED),
+        number("size", None, "Size of each message.", _UNIMPLEMENTED, unit="bytes"),
+        stores_strings=True,
     ),
 )}
-"""The table."""
+"""All sections, by dotted path."""
 # fmt: on
 
 
 def find(path: str, name: str) -> Directive | None:
-    """The row of a key as it is written in a file (`ring3_addr` finds `ringN_addr`), or None."""
+    """Return the directive for a key in section `path`, or None if the key is unknown.
+
+    Patterns are matched too, so `ring3_addr` finds `ringN_addr`.
+    """
     keys = SECTIONS[path].keys if path in SECTIONS else {}
-    found = keys.get(name)
-    if found is not None and found.matches is None:
-        return found
+    exact = keys.get(name)
+    if exact is not None and exact.matches is None:
+        return exact
     return next((row for row in keys.values() if row.matches and row.matches(name)), None)
 
 
 def directive(path: str) -> Directive:
-    """The row of `section.key`, spelt as there; it must exist."""
-    before, _, name = path.rpartition(".")
-    return SECTIONS[before].keys[name]
+    """Return the directive with the exact name `section.key`. Raise KeyError if there is none."""
+    section_path, _, name = path.rpartition(".")
+    return SECTIONS[section_path].keys[name]

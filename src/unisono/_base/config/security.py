@@ -1,8 +1,8 @@
-"""Security: cipher, cluster key and public keys, as the configuration asks for them.
+"""Validation of the cipher, the cluster key and the nodes' public keys.
 
-Corosync:    corosync exec/totemconfig.c, totem_get_crypto, totem_config_keyread.
-Invariants:  nothing is silently weaker than what was asked for; no message shows key bytes.
-Must not:    reads a key file (runtime.key_files).
+Security is never silently weaker than configured, and messages never contain secret key material.
+Key files are read elsewhere. Compare totem_get_crypto and totem_config_keyread in Corosync's
+exec/totemconfig.c.
 """
 
 import base64
@@ -10,7 +10,7 @@ import binascii
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from unisono._base.config.grammar import shown
+from unisono._base.config.grammar import printable
 from unisono._base.config.key_map import Block
 from unisono._base.config.settings import KNET, UST
 
@@ -18,44 +18,46 @@ CIPHERS: Final = ("aes256", "chacha20")
 KNET_CIPHERS: Final = ("none", "aes128", "aes192", "aes256")
 KEY_BYTES_MIN: Final = 128
 KEY_BYTES_MAX: Final = 4096
-"""Sizes of an authkey, as libknet demands (KNET_MIN_KEY_LEN, KNET_MAX_KEY_LEN)."""
+"""The size limits of an authkey, from libknet's KNET_MIN_KEY_LEN and KNET_MAX_KEY_LEN."""
 PUBLIC_KEY_BYTES: Final = 32
-_OPEN: Final = {"crypto_cipher": "none", "crypto_hash": "none", "secauth": "off"}
-"""The words that ask for no protection."""
-_REMEDY: Final = {
+_DISABLED_VALUES: Final = {"crypto_cipher": "none", "crypto_hash": "none", "secauth": "off"}
+"""For each crypto key, the value that disables protection."""
+_SECURE_VALUES: Final = {
     "crypto_cipher": "aes256, chacha20",
     "crypto_hash": "sha256",
     "secauth": "on",
 }
 
 
-def refuse_crypto(totem: Block, kind: str) -> None:
-    """udpu and udp protect nothing. crypto_* win over secauth, each for itself, as in Corosync."""
+def reject_crypto(totem: Block, kind: str) -> None:
+    """Reject crypto options for udp and udpu. As in Corosync, each crypto_* overrides secauth."""
     ciphers = ("crypto_cipher", "crypto_hash")
-    for culprit in dict.fromkeys(name if name in totem.given else "secauth" for name in ciphers):
-        found = totem.text(culprit)
-        if culprit in totem.given and found != _OPEN[culprit]:
-            allowed = f"allowed with transport {kind}: {_OPEN[culprit]}"
-            totem.error(culprit, f"found {shown(found)}; {allowed}")
+    for key_name in dict.fromkeys(
+        name if name in totem.explicit else "secauth" for name in ciphers
+    ):
+        value = totem.text(key_name)
+        if key_name in totem.explicit and value != _DISABLED_VALUES[key_name]:
+            allowed = f"allowed with transport {kind}: {_DISABLED_VALUES[key_name]}"
+            totem.error(key_name, f"found {printable(value)}; {allowed}")
 
 
 class KnetCrypto(NamedTuple):
-    """What protects the packets of knet: words of `crypto_cipher` and `crypto_hash`."""
+    """The effective `crypto_cipher` and `crypto_hash` of knet."""
 
     cipher: str
     hash: str
 
 
 def knet_crypto(totem: Block) -> KnetCrypto:
-    """Cipher and hash in force with knet: crypto_* win over secauth, each for itself."""
-    is_on = totem.text_given("secauth") == "on"
-    cipher = totem.text_given("crypto_cipher") or ("aes256" if is_on else "none")
-    digest = totem.text_given("crypto_hash") or ("sha256" if is_on else "none")
+    """Return the cipher and hash for knet. Each crypto_* key overrides secauth separately."""
+    has_secauth = totem.explicit_text("secauth") == "on"
+    cipher = totem.explicit_text("crypto_cipher") or ("aes256" if has_secauth else "none")
+    digest = totem.explicit_text("crypto_hash") or ("sha256" if has_secauth else "none")
     return KnetCrypto(cipher, digest)
 
 
 def check_knet_crypto(totem: Block) -> None:
-    """What libknet refuses, we refuse."""
+    """Reject the ciphers and cipher/hash combinations that libknet rejects."""
     cipher, digest = knet_crypto(totem)
     if cipher not in KNET_CIPHERS:
         allowed = f"allowed with transport {KNET}: {', '.join(KNET_CIPHERS)}"
@@ -66,61 +68,65 @@ def check_knet_crypto(totem: Block) -> None:
 
 
 def warn_about_knet(totem: Block, crypto: KnetCrypto, port: int) -> None:
-    """One line about what the packets are not protected from."""
+    """Emit one warning about the attacks that this knet configuration does not prevent."""
     if crypto.hash == "none":
         reason = (
             f"{KNET} without crypto_cipher and crypto_hash has no authentication: any host that "
-            f"can reach port {port} can inject messages; write crypto_cipher: aes256 and "
+            f"can reach port {port} can inject messages; set crypto_cipher: aes256 and "
             "crypto_hash: sha256 on all nodes"
         )
     else:
-        readers = "" if crypto.cipher != "none" else "everybody on the network can read them, and "
+        cleartext_note = "" if crypto.cipher != "none" else "packets are not encrypted, and "
         reason = (
-            f"{KNET} is for clusters with Corosync nodes: {readers}who records packets can send "
-            f"them again; between Unisono nodes, `transport: {UST}` protects from that"
+            f"{KNET} is intended for clusters with Corosync nodes: {cleartext_note}captured "
+            f"packets can be replayed; if all nodes run Unisono, use `transport: {UST}`"
         )
     totem.warning("transport", reason)
 
 
-def check_crypto(totem: Block) -> None:
-    """The secure transport protects always, and with its own ciphers."""
-    asked: list[str] = [name for name in ("crypto_cipher", "crypto_hash") if name in totem.given]
-    if "crypto_cipher" not in asked and "secauth" in totem.given:  # which they win over
-        asked.append("secauth")
-    for name in asked:
-        if totem.text(name) != _OPEN[name]:
+def check_ust_crypto(totem: Block) -> None:
+    """Validate the crypto options for ust, which always encrypts and has its own ciphers."""
+    configured: list[str] = [
+        name for name in ("crypto_cipher", "crypto_hash") if name in totem.explicit
+    ]
+    if (
+        "crypto_cipher" not in configured and "secauth" in totem.explicit
+    ):  # crypto_cipher overrides it
+        configured.append("secauth")
+    for name in configured:
+        if totem.text(name) != _DISABLED_VALUES[name]:
             continue
-        if "transport" not in totem.given:  # as in the file that Debian installs
-            _warn(totem, name, "it always encrypts")
+        if "transport" not in totem.explicit:  # as in Debian's default corosync.conf
+            _warn_ignored(totem, name, "encryption is always enabled")
         else:
             totem.error(
                 name,
-                f"found {totem.text(name)}, but transport {UST} is always encrypted; "
-                f"allowed: {_REMEDY[name]}; choose `transport: udpu` to run without",
+                f"found {totem.text(name)}, but transport {UST} is always encrypted; allowed: "
+                f"{_SECURE_VALUES[name]}; use `transport: udpu` to disable encryption",
             )
-    cipher = totem.text_given("crypto_cipher")
+    cipher = totem.explicit_text("crypto_cipher")
     if cipher not in ("", "none", *CIPHERS):
         allowed = f"allowed with transport {UST}: {', '.join(CIPHERS)}"
         totem.error("crypto_cipher", f"found {cipher}; {allowed}")
-    if totem.text_given("crypto_hash") not in ("", "none", "sha256"):
-        _warn(totem, "crypto_hash", "its cipher authenticates every packet")
-    if "crypto_model" in totem.given:
-        _warn(totem, "crypto_model", "it has one library")
+    if totem.explicit_text("crypto_hash") not in ("", "none", "sha256"):
+        _warn_ignored(totem, "crypto_hash", "the cipher already authenticates every packet")
+    if "crypto_model" in totem.explicit:
+        _warn_ignored(totem, "crypto_model", "the crypto library is not configurable")
 
 
-def _warn(totem: Block, name: str, reason: str) -> None:
-    totem.warning(name, f"is ignored by transport {UST}: {reason}")
+def _warn_ignored(totem: Block, name: str, reason: str) -> None:
+    totem.warning(name, f"ignored by transport {UST}: {reason}")
 
 
-def cipher_of(totem: Block) -> str:
-    """The cipher in force with the secure transport."""
-    cipher = totem.text_given("crypto_cipher")
+def ust_cipher(totem: Block) -> str:
+    """Return the effective cipher for ust."""
+    cipher = totem.explicit_text("crypto_cipher")
     return cipher if cipher in CIPHERS else CIPHERS[0]
 
 
-def secret_of(totem: Block) -> str:
-    """`totem.key` when it is the key in force: `totem.keyfile` goes before it; empty otherwise."""
-    if "key" not in totem.given or totem.text_given("keyfile"):
+def inline_key(totem: Block) -> str:
+    """Return `totem.key`, or "" if it is not set or is overridden by `totem.keyfile`."""
+    if "key" not in totem.explicit or totem.explicit_text("keyfile"):
         return ""
     secret = totem.text("key")
     size = len(secret.encode("utf-8", "surrogateescape"))
@@ -130,60 +136,68 @@ def secret_of(totem: Block) -> str:
 
 
 def check_cluster_name(totem: Block) -> None:
-    """The cluster's name is part of every key, so all must read it alike."""
+    """Check that the cluster name is valid UTF-8, since every node derives its keys from it."""
     name = totem.text("cluster_name")
-    if any(0xDC80 <= ord(character) <= 0xDCFF for character in name):  # bytes that did not decode
-        totem.error("cluster_name", f"found {shown(name)}; allowed with transport {UST}: UTF-8")
+    if any(0xDC80 <= ord(character) <= 0xDCFF for character in name):  # surrogate escapes
+        totem.error(
+            "cluster_name", f"{printable(name)} is not valid UTF-8, which transport {UST} requires"
+        )
 
 
-# -- level 2: a key pair for each node -------------------------------------------------------------
+# -- per-node key pairs ----------------------------------------------------------------------------
 
 
 def public_keys(totem: Block, nodes: Sequence[Block]) -> tuple[tuple[bytes, ...], str]:
-    """Each node's public key, and the path of the own private key; empty on level 1."""
-    having = [node for node in nodes if "ust_pubkey" in node.given]
-    for node in nodes if having else ():
-        if "ust_pubkey" not in node.given:
-            there = having[0].place_of("ust_pubkey")
-            reason = f"not set, but {there} has one; allowed: for all nodes or for none"
+    """Return each node's public key and the path of the local private key, all empty if unused."""
+    nodes_with_key = [node for node in nodes if "ust_pubkey" in node.explicit]
+    for node in nodes if nodes_with_key else ():
+        if "ust_pubkey" not in node.explicit:
+            other_location = nodes_with_key[0].location_of("ust_pubkey")
+            reason = (
+                f"not set for this node, but set at {other_location}; set it for all nodes or for "
+                "none"
+            )
             node.error("ust_pubkey", reason)
-    if not having and "ust_private_key_file" in totem.given:
-        reason = "given, but no node has a ust_pubkey; allowed: both or neither"
+    if not nodes_with_key and "ust_private_key_file" in totem.explicit:
+        reason = "requires a ust_pubkey for every node, but no node has one"
         totem.error("ust_private_key_file", reason)
     first: dict[bytes, Block] = {}
     keys = tuple(map(_public_key, nodes))
     for node, key in zip(nodes, keys, strict=True):
         if key and key in first:
-            there = first[key].place_of("ust_pubkey")
-            node.error("ust_pubkey", f"found the key of {there}; allowed: one for each node")
+            other_location = first[key].location_of("ust_pubkey")
+            node.error(
+                "ust_pubkey",
+                f"duplicate public key (first used at {other_location}); each node needs its own",
+            )
         first.setdefault(key, node)
-    return keys, totem.text("ust_private_key_file") if having else ""
+    return keys, totem.text("ust_private_key_file") if nodes_with_key else ""
 
 
 def _public_key(node: Block) -> bytes:
     text = node.text("ust_pubkey")
-    key = decode_public_key(text) if "ust_pubkey" in node.given else b""
+    key = decode_public_key(text) if "ust_pubkey" in node.explicit else b""
     if key is None:
         node.error(
             "ust_pubkey",
-            f"found {shown(text)}; allowed: {PUBLIC_KEY_BYTES} bytes in "
-            "base64 or hexadecimal, as `unisono keygen --node` prints them",
+            f"found {printable(text)}; allowed: {PUBLIC_KEY_BYTES} bytes in base64 or "
+            "hexadecimal, as printed by `unisono keygen --node`",
         )
     return key or b""
 
 
 def decode_public_key(text: str) -> bytes | None:
-    """A public key from base64 or hexadecimal digits, None when it is neither."""
+    """Decode a base64 or hexadecimal public key. Return None if it is malformed."""
     try:
         if len(text) == 2 * PUBLIC_KEY_BYTES:
             key = binascii.unhexlify(text)
         else:
             key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-    except ValueError:  # binascii.Error is one, and text beyond ASCII raises it, too
+    except ValueError:  # covers binascii.Error and non-ASCII input
         return None
     return key if len(key) == PUBLIC_KEY_BYTES else None
 
 
 def encode_public_key(key: bytes) -> str:
-    """A public key as configuration files have it: base64."""
+    """Encode a public key as base64, for use in a configuration file."""
     return base64.b64encode(key).decode("ascii")

@@ -1,8 +1,8 @@
-"""Timers: the ring's time-outs and constants from the totem section and the number of nodes.
+"""Derivation of the Totem timeouts and constants from the configuration.
 
-Corosync:    corosync exec/totemconfig.c, totem_volatile_config_read and _validate.
-Invariants:  milliseconds in, nanoseconds out; derived values are cut to whole milliseconds in the
-             order and precision of the original, so that all members of a ring agree.
+Timeouts are configured in milliseconds and returned in nanoseconds. Derived values are truncated in
+the same order and with the same precision as in Corosync, so that all members of a mixed ring
+agree. See totem_volatile_config_read and totem_volatile_config_validate in exec/totemconfig.c.
 """
 
 from struct import Struct
@@ -25,35 +25,37 @@ from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX, U
 _FLOAT_LAYOUT: Final = Struct("=f")
 assert _FLOAT_LAYOUT.size == 4
 _RETRANSMIT_SLACK: Final = 0.2
-_HOLD_PART: Final = 0.8
+_HOLD_FACTOR: Final = 0.8
 _HOLD_TICK_MS: Final = 10
-_CONSENSUS_PART: Final = 1.2
+_CONSENSUS_FACTOR: Final = 1.2
 _IPV6_HEADER_EXTRA_BYTES: Final = 20
-"""Corosync fills packets as if they travelled over IPv4; over IPv6 they would be fragmented."""
-_SESSIONS_NS: Final = 100 * MS
-"""Over ust nodes hear each other once they have a session: who does not wait is alone first."""
-_SCALED_FROM: Final = 2
-"""Nodes that the token time-out is meant for; each further one adds the coefficient."""
+"""The extra size of an IPv6 header. Corosync ignores it, so its full packets get fragmented."""
+_SESSION_SETUP_NS: Final = 100 * MS
+"""The start delay that lets sessions be established, so a node does not first form a ring alone."""
+_BASE_NODE_COUNT: Final = 2
+"""The cluster size above which each node adds `token_coefficient` to the token timeout."""
 
 
 def token_ms(keys: KeyMap) -> int:
-    """Token time-out in force: scaled beyond two nodes, also when it is set by hand."""
+    """Return the effective token timeout. Even an explicit value scales with the cluster size."""
     totem = keys.section("totem")
-    extra = max(0, len(keys.nodes) - _SCALED_FROM) * totem.number("token_coefficient")
+    extra = max(0, len(keys.nodes) - _BASE_NODE_COUNT) * totem.number("token_coefficient")
     return totem.number("token") + extra
 
 
 def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
-    """Derive every timer for transport `kind`, and check the bounds."""
+    """Derive the ring settings for a transport, and report values that are out of bounds."""
     totem = keys.section("totem")
     has_frames = kind in LINKED
     window = SECURE_WINDOW_SIZE if has_frames else ALL_UNISONO_WINDOW_SIZE
-    visit = SECURE_MAX_MESSAGES if has_frames else ALL_UNISONO_MAX_MESSAGES
+    max_messages = SECURE_MAX_MESSAGES if has_frames else ALL_UNISONO_MAX_MESSAGES
     token = token_ms(keys)
-    losses = totem.number("token_retransmits_before_loss_const")
-    retransmit = _given_or(totem, "token_retransmit", int(token / (losses + _RETRANSMIT_SLACK)))
-    hold = _given_or(totem, "hold", int(retransmit * _HOLD_PART - _HOLD_TICK_MS))
-    consensus = _given_or(totem, "consensus", _single_precision(_CONSENSUS_PART * token))
+    retransmit_count = totem.number("token_retransmits_before_loss_const")
+    retransmit = _configured_or(
+        totem, "token_retransmit", int(token / (retransmit_count + _RETRANSMIT_SLACK))
+    )
+    hold = _configured_or(totem, "hold", int(retransmit * _HOLD_FACTOR - _HOLD_TICK_MS))
+    consensus = _configured_or(totem, "consensus", _single_precision(_CONSENSUS_FACTOR * token))
     join = totem.number("join")
     _check_bounds(
         totem,
@@ -67,28 +69,28 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
         },
     )
     if consensus < join:
-        totem.error("consensus", f"found {consensus} ms; allowed: at least join, {join} ms")
+        totem.error("consensus", f"{consensus} ms must not be less than join ({join} ms)")
     return keys.settings(
         RingSettings,
         token_timeout_ns=token * MS,
         token_retransmit_ns=retransmit * MS,
         hold_ns=hold * MS,
         consensus_ns=consensus * MS,
-        all_unisono_window_size=_given_or(totem, "window_size", window),
-        all_unisono_max_messages=_given_or(totem, "max_messages", visit),
+        all_unisono_window_size=_configured_or(totem, "window_size", window),
+        all_unisono_max_messages=_configured_or(totem, "max_messages", max_messages),
         net_mtu_bytes=_net_mtu_bytes(totem, kind, is_ipv6=is_ipv6),
-        start_delay_ns=_SESSIONS_NS if has_frames else START_DELAY_NS,
-        # Corosync has no such time, and is never on a ring over ust.
+        start_delay_ns=_SESSION_SETUP_NS if has_frames else START_DELAY_NS,
+        # Corosync has no such timeout, but it can never be a member of a ust ring.
         forming_retransmit_ns=min(join, retransmit) * MS if kind == UST else 0,
     )
 
 
 def _net_mtu_bytes(totem: Block, kind: str, *, is_ipv6: bool) -> int:
-    """Over ust and knet datagrams are cut into packets on their way."""
+    """Return the maximum datagram size. It is large for ust and knet, which fragment datagrams."""
     if kind == UST:
         return SECURE_FRAME_BYTES_MAX
     if kind in LINKED:
-        return _given_or(totem, "netmtu", KNET_FRAME_BYTES_MAX)
+        return _configured_or(totem, "netmtu", KNET_FRAME_BYTES_MAX)
     net_mtu = totem.number("netmtu")
     if net_mtu > UDP_PAYLOAD_BYTES_MAX:
         allowed = f"allowed with transport {kind}: 256..{UDP_PAYLOAD_BYTES_MAX} bytes"
@@ -96,25 +98,28 @@ def _net_mtu_bytes(totem: Block, kind: str, *, is_ipv6: bool) -> int:
     return net_mtu - is_ipv6 * _IPV6_HEADER_EXTRA_BYTES
 
 
-def _given_or(totem: Block, name: str, derived: int) -> int:
+def _configured_or(totem: Block, name: str, derived: int) -> int:
     return totem.number(name) if totem.has(name) else derived
 
 
 def _single_precision(value: float) -> int:
-    """Cut to a whole number after rounding to a C float, as the original does for consensus."""
+    """Round to a C float and then truncate, as Corosync does when it derives `consensus`."""
     (rounded,) = _FLOAT_LAYOUT.unpack(_FLOAT_LAYOUT.pack(value))
     return int(rounded)
 
 
-def _check_bounds(totem: Block, times: dict[str, int]) -> None:
-    """Every time in force has a least value; a derived one is blamed on what it comes from."""
-    for name, value in times.items():
+def _check_bounds(totem: Block, timeouts: dict[str, int]) -> None:
+    """Check each timeout's minimum. Errors in derived values point to the `token` line."""
+    for name, value in timeouts.items():
         low = totem.row(name).low
         if value >= low:
             continue
         if totem.has(name) or name == "token":
             totem.error(name, f"found {value} ms; allowed: at least {low} ms")
         else:
-            token = times["token"]
-            reason = f"comes to {value} ms for a token of {token} ms; allowed: at least {low} ms"
-            totem.report.error(totem.place_of("token"), f"totem.{name}", reason)
+            token = timeouts["token"]
+            reason = (
+                f"derived value {value} ms (from a token timeout of {token} ms) is below the "
+                f"minimum of {low} ms"
+            )
+            totem.report.error(totem.location_of("token"), f"totem.{name}", reason)

@@ -1,11 +1,11 @@
-"""Watchdog: the resources section to settings.
+"""Conversion of the resources section to watchdog settings.
 
-Corosync:    corosync exec/wd.c, exec/mon.c; man page corosync.conf(5), resources.
+See corosync.conf(5), and Corosync's exec/wd.c and exec/mon.c.
 """
 
 from typing import Final
 
-from unisono._base.config.grammar import shown
+from unisono._base.config.grammar import printable
 from unisono._base.config.key_map import Block, KeyMap
 from unisono._base.config.settings import WatchdogSettings
 
@@ -14,30 +14,32 @@ _LOAD_MAX: Final = 1_000_000
 
 
 def watchdog_settings(keys: KeyMap) -> WatchdogSettings:
-    """Work the sections out; errors and warnings go to the report."""
+    """Return the watchdog settings, reporting any errors and warnings."""
     resources = keys.section("resources")
     memory = keys.section("resources.system.memory_used")
     load = keys.section("resources.system.load_15min")
     device = resources.text("watchdog_device")
     device = "" if device == "off" else device
     if device and not device.startswith("/"):
-        resources.error("watchdog_device", f"found {shown(device)}; allowed: off, or a whole path")
+        resources.error(
+            "watchdog_device", f"found {printable(device)}; allowed: off or an absolute path"
+        )
     for limit in (memory, load):
         if not limit.has("max") and limit.has("recovery"):
-            limit.warning("recovery", "is without effect, because max is not set")
+            limit.warning("recovery", "has no effect because max is not set")
         elif limit.text("recovery") != "none" and not device:
-            limit.warning("recovery", "is without effect, because there is no watchdog_device")
+            limit.warning("recovery", "has no effect because watchdog_device is not set")
     return keys.settings(
         WatchdogSettings,
         device=device,
-        memory_max_percent=_maximum(memory, _PERCENT_MAX),
-        load_max=_maximum(load, _LOAD_MAX),
+        memory_max_percent=_parse_limit(memory, _PERCENT_MAX),
+        load_max=_parse_limit(load, _LOAD_MAX),
     )
 
 
-def _maximum(limit: Block, highest: float) -> float:
-    """The limit of a resource; 0 when there is none."""
-    text = limit.text_given("max")
+def _parse_limit(limit: Block, highest: float) -> float:
+    """Parse the `max` key of a resource. Return 0 if it is not set or invalid."""
+    text = limit.explicit_text("max")
     if not text:
         return 0.0
     try:
@@ -46,5 +48,5 @@ def _maximum(limit: Block, highest: float) -> float:
         number = 0.0
     if 0 < number <= highest:
         return number
-    limit.error("max", f"found {shown(text)}; allowed: a number above 0, up to {highest:g}")
+    limit.error("max", f"found {printable(text)}; allowed: a number above 0, up to {highest:g}")
     return 0.0

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, Final, Protocol
 
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     AnswerClients,
@@ -63,7 +63,7 @@ _SERVICE_REQUESTS: Final = frozenset(
         DumpReport,
         KeysChanged,
         ConfigurationRead,
-        ReloadAsked,
+        ReloadRequested,
         ReadersBehind,
         Leave,
     )

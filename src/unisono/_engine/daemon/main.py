@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import KNET, UDP, UDPU, UST, TransportSettings
 from unisono._base.version import VERSION
 from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
@@ -119,7 +119,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     return daemon.serve(serve, settings.logging, node_id=settings.node_id)
 
 
-def _report_test(loaded: Loaded, file: str, instance: Instance) -> int:
+def _report_test(loaded: LoadedConfig, file: str, instance: Instance) -> int:
     for warning in loaded.warnings:
         print(f"{warning} (warning)", file=sys.stderr)
     if errors := find_startup_errors(loaded.settings, instance, Path(file)):
@@ -133,7 +133,7 @@ def _describe(transport: TransportSettings) -> str:
     return f"{transport.kind}: {transport.reason}"
 
 
-async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Running) -> int:
+async def _serve(loaded: LoadedConfig, files: Files, instance: Instance, running: Running) -> int:
     """Run the node until it stops and return its exit status.
 
     Raises:
@@ -146,7 +146,7 @@ async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Runn
             Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {error_text}"
         )
     log.write(Level.NOTICE, "MAIN", f"Unisono Cluster Engine {VERSION} starting up")
-    for choice in loaded.choices:
+    for choice in loaded.paths:
         log.write(Level.DEBUG, "MAIN", f"Using {choice}")
     for warning in loaded.warnings:
         log.write(Level.WARNING, "MAIN", warning)

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.changes import RESTART_TOGETHER, must_agree
-from unisono._base.config.reload_interface import ReloadAsked, SettingsChanged
+from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
+from unisono._base.config.reload_interface import ReloadRequested, SettingsChanged
 from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Nanos
@@ -266,7 +266,7 @@ class Node:
     def on_sighup(self) -> None:
         """Handle SIGHUP: reopen the log files and reload the configuration on all members."""
         self._reopen_logs()
-        self._driver.submit(ReloadAsked())
+        self._driver.submit(ReloadRequested())
 
     def _reopen_logs(self) -> None:
         self._log.reopen()
@@ -283,10 +283,10 @@ class Node:
         changes = effect.changes
         settings = self._settings = changes.settings
         for change in changes.applied:
-            self.on_log(Log(LogEvent.SETTING_CHANGED, text=change.words))
+            self.on_log(Log(LogEvent.SETTING_CHANGED, text=change.summary))
         for change in changes.refused:
-            advice = f"; {RESTART_TOGETHER}" if must_agree(change.directive) else ""
-            self.on_log(Log(LogEvent.SETTING_KEPT, text=change.words + advice))
+            advice = f"; {FULL_RESTART_ADVICE}" if must_agree(change.directive) else ""
+            self.on_log(Log(LogEvent.SETTING_KEPT, text=change.summary + advice))
         if changes.applied:
             self._log.configure(settings.logging)
             nodes = [node.node_id for node in settings.nodes]

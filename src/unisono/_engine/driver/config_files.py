@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.environment import PathSetting, choose
+from unisono._base.config.environment import PathSetting, resolve_path
 from unisono._base.config.key_map import CMAP
-from unisono._base.config.load import Loaded, load
+from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ReadConfiguration
-from unisono._base.config.settings import Settings, Texts, TransportSettings
+from unisono._base.config.settings import ConfigTexts, Settings, TransportSettings
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.start_checks import find_log_file_errors, find_startup_errors
 from unisono._runtime.host import SystemResolver, ThisHost, read_uidgid_files
@@ -32,7 +32,7 @@ def read_configuration(
     node_id: int | None = None,
     *,
     as_corosync: bool = False,
-) -> tuple[Loaded, str]:
+) -> tuple[LoadedConfig, str]:
     """Load the configuration and return it together with the path that it was read from.
 
     Args:
@@ -43,7 +43,7 @@ def read_configuration(
     Raises:
         ConfigErrors: If the file is unreadable or invalid.
     """
-    file = choose(PathSetting.MAIN_FILE, os.environ, argument=argument).path
+    file = resolve_path(PathSetting.MAIN_FILE, os.environ, argument=argument).path
     try:
         with Path(file).open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX)
@@ -73,7 +73,7 @@ def make_config_loader(
 ) -> Load:
     """Return a function that reloads the configuration and rejects one that could not start."""
 
-    def read(request: ReadConfiguration) -> Loaded:
+    def read(request: ReadConfiguration) -> LoadedConfig:
         if request.running is not None:
             loaded = _apply_cmap_writes(
                 request.running, request.written, file, as_corosync=as_corosync
@@ -90,7 +90,7 @@ def make_config_loader(
 
 def _apply_cmap_writes(
     running: Settings, written: Mapping[str, str | None], file: Path, *, as_corosync: bool
-) -> Loaded:
+) -> LoadedConfig:
     """Return the running configuration with the CMAP keys in `written` applied.
 
     Files and host names are not read again; changes to them take effect on the next reload.
@@ -99,7 +99,7 @@ def _apply_cmap_writes(
         ConfigErrors: If the resulting configuration is invalid.
     """
     host = _RunningHost(running)
-    main, extra = running.texts or Texts("", ())
+    main, extra = running.texts or ConfigTexts("", ())
     loaded = load(
         main,
         str(file),
@@ -138,7 +138,7 @@ class _RunningHost(SystemResolver, ThisHost):
         return self._hosts.get(name) or super().resolve(name, ip_version)
 
 
-def with_absolute_paths(loaded: Loaded, directory: Path) -> Loaded:
+def with_absolute_paths(loaded: LoadedConfig, directory: Path) -> LoadedConfig:
     """Return `loaded` with its key file paths resolved against `directory`."""
     transport = loaded.settings.transport
     secure, knet = transport.secure, transport.knet
@@ -154,7 +154,7 @@ def with_absolute_paths(loaded: Loaded, directory: Path) -> Loaded:
     return _with_transport(loaded, replace(transport, secure=secure, knet=knet))
 
 
-def with_knet_key(loaded: Loaded, config_file: Path) -> Loaded:
+def with_knet_key(loaded: LoadedConfig, config_file: Path) -> LoadedConfig:
     """Return `loaded` with the knet key read into the settings, so that a reload can change it.
 
     Raises:
@@ -169,5 +169,5 @@ def with_knet_key(loaded: Loaded, config_file: Path) -> Loaded:
     return _with_transport(loaded, replace(transport, knet=knet))
 
 
-def _with_transport(loaded: Loaded, transport: TransportSettings) -> Loaded:
+def _with_transport(loaded: LoadedConfig, transport: TransportSettings) -> LoadedConfig:
     return replace(loaded, settings=replace(loaded.settings, transport=transport))

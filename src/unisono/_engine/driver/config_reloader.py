@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import Loaded
+from unisono._base.config.load import LoadedConfig
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
-from unisono._base.config.running_nodes import conflicts
+from unisono._base.config.running_nodes import find_conflicts
 from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
@@ -24,7 +24,7 @@ from unisono._engine.limits import RELOADS_WAITING_MAX
 
 RELOAD_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a reload fails. A result that arrives later is discarded."""
-Load: TypeAlias = Callable[[ReadConfiguration], Loaded]
+Load: TypeAlias = Callable[[ReadConfiguration], LoadedConfig]
 """A blocking function that loads and validates the configuration.
 
 It may raise ConfigErrors, UnisonoError or OSError.
@@ -32,7 +32,7 @@ It may raise ConfigErrors, UnisonoError or OSError.
 
 
 class _LoadResult(NamedTuple):
-    loaded: Loaded | None
+    loaded: LoadedConfig | None
     problems: tuple[str, ...]
 
 
@@ -158,7 +158,7 @@ class ConfigReloader:
         changes, problems = None, result.problems
         if result.loaded is not None:
             running, reloaded = self._running(), result.loaded.settings
-            problems = conflicts(running, reloaded, self._members())
+            problems = find_conflicts(running, reloaded, self._members())
             changes = None if problems else compare(running, reloaded)
             for warning in result.loaded.warnings:
                 self._warn(warning)
@@ -172,6 +172,6 @@ def _can_share_reload(first: ReadConfiguration, other: ReadConfiguration) -> boo
     return first.written == other.written and first.running is other.running
 
 
-def no_config_file(_request: ReadConfiguration) -> Loaded:
+def no_config_file(_request: ReadConfiguration) -> LoadedConfig:
     """Fail a reload. This is the `Load` function of a node without a configuration file."""
     raise UnisonoError("cannot reload: this node was started without a configuration file")

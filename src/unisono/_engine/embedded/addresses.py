@@ -7,7 +7,7 @@ import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self, TypeAlias
 
-from unisono._base.config.hosts import is_host_name, is_loopback, numeric
+from unisono._base.config.hosts import is_host_name, is_loopback, parse_address
 from unisono._base.errors import UsageError
 from unisono._linux.interfaces import interface_of
 from unisono._linux.sockets import family_of
@@ -30,7 +30,7 @@ class Peer(NamedTuple):
         """
         host, colon, port = str(text).rpartition(":")
         unbracketed = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-        address, name = numeric(unbracketed), host.lower().removesuffix(".")
+        address, name = parse_address(unbracketed), host.lower().removesuffix(".")
         is_host = (
             is_host_name(name) if address is None else (":" in unbracketed) == (unbracketed != host)
         )
@@ -51,7 +51,7 @@ class Peer(NamedTuple):
     @property
     def is_name(self) -> bool:
         """Whether the host is a name that must be resolved."""
-        return numeric(self.host) is None
+        return parse_address(self.host) is None
 
     @property
     def packed(self) -> bytes:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from struct import error as StructError
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import AccessSettings, Settings
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import ClientId, Nanos
@@ -56,7 +56,7 @@ Request: TypeAlias = (
     | KeysChanged
     | ReadersBehind
     | ConfigurationRead
-    | ReloadAsked
+    | ReloadRequested
     | RingLost
     | Leave
 )

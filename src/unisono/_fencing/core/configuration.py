@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import Directive, Status
-from unisono._base.config.grammar import Entry, Parsed, Place, Section, shown
-from unisono._base.config.key_map import nearest, read_key_map
+from unisono._base.config.grammar import Entry, Location, ParsedFile, Section, printable
+from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
 from unisono._fencing.core.grammar import Node, Value, parse
@@ -60,7 +60,7 @@ def load(text: str, file: str) -> Loaded:
     report = Diagnostics(file)
     settings = _Reader(root, report).read()
     if report.errors:
-        report.refuse()
+        report.raise_errors()
     return Loaded(settings, report.warnings)
 
 
@@ -73,9 +73,9 @@ class _Block:
         self.label = node.label if node else ""
         self.report = report
         self.given: dict[str, int | str] = {}
-        self.all: list[tuple[str, str, Place]] = []
+        self.all: list[tuple[str, str, Location]] = []
         """All (key, text, location) entries, for sections whose keys may be repeated."""
-        self._locations: dict[str, Place] = {}
+        self._locations: dict[str, Location] = {}
         for value in node.values if node else ():
             self._add(value)
 
@@ -83,16 +83,16 @@ class _Block:
         subject = f"{self.path}.{value.name}"
         row = find_row(self.path, value.name)
         if row is None:
-            hint = nearest(value.name, SECTIONS[self.path].keys)
+            hint = suggest_name(value.name, SECTIONS[self.path].keys)
             self.report.warning(value.location, subject, f"unknown key is ignored{hint}")
             return
-        found = row.read(value.text)
+        found = row.parse(value.text)
         if found is None:
-            reason = f"found {shown(value.text)}; allowed: {row.allowed}"
+            reason = f"found {printable(value.text)}; allowed: {row.allowed}"
             self.report.error(value.location, subject, reason)
             return
         if row.status is Status.OBSOLETE:
-            self.report.warning(value.location, subject, f"has no effect: {row.meaning}")
+            self.report.warning(value.location, subject, f"has no effect: {row.description}")
         self.given[value.name] = found
         self.all.append((value.name, value.text, value.location))
         self._locations[value.name] = value.location
@@ -179,8 +179,8 @@ class _Reader:
                 names = [name.rpartition(".")[2] for name in SECTIONS]
                 self._report.warning(
                     child.location,
-                    shown(inner),
-                    f"unknown section is ignored{nearest(child.name, names)}",
+                    printable(inner),
+                    f"unknown section is ignored{suggest_name(child.name, names)}",
                 )
                 continue
             if (winner := last[child.name, child.label]) is not child:
@@ -189,7 +189,9 @@ class _Reader:
             self._warn_about_ignored(child, inner)
         if not path:
             for value in node.values:
-                self._report.warning(value.location, shown(value.name), "unknown key is ignored")
+                self._report.warning(
+                    value.location, printable(value.name), "unknown key is ignored"
+                )
 
     # -- Listeners and backends --------------------------------------------------------------------
 
@@ -215,7 +217,8 @@ class _Reader:
             kind = node.name if node else name.lower()
             if kind not in kinds:
                 reason = (
-                    f"found {shown(name)}; allowed: {', '.join(kinds)}, or the label of a section"
+                    f"found {printable(name)}; allowed: {', '.join(kinds)}, or the label of a "
+                    "section"
                 )
                 self._daemon.error(key, reason)
                 continue
@@ -229,7 +232,10 @@ class _Reader:
         for listener in listeners:
             other = locations.setdefault(listener.location, listener.name)
             if other != listener.name:
-                reason = f"{shown(listener.name)} listens on the same address as {shown(other)}; "
+                reason = (
+                    f"{printable(listener.name)} listens on the same address as "
+                    f"{printable(other)}; "
+                )
                 self._daemon.error(
                     "listener", f"{reason}use one listener, with second_key_file for a second key"
                 )
@@ -241,7 +247,7 @@ class _Reader:
         locations = block.numbered(key)
         if not locations:
             block.error(
-                key, f"not set; allowed: {block._row(key).meaning.removesuffix('; required.')}"
+                key, f"not set; allowed: {block._row(key).description.removesuffix('; required.')}"
             )
             return None
         if kind == "cpg":
@@ -260,7 +266,7 @@ class _Reader:
         except ValueError:
             is_command = False
         if not is_command:
-            block.error("confirm_command", f"found {shown(command)}; allowed: a command line")
+            block.error("confirm_command", f"found {printable(command)}; allowed: a command line")
         return ClusterSettings(
             host_name=block.text("host_name"),
             hosts=block.number("hosts"),
@@ -331,12 +337,14 @@ class _Reader:
         for node in parent.nodes if parent else ():
             if node.name != "key":
                 self._report.warning(
-                    node.location, f"keys.{shown(node.name)}", "unknown section is ignored"
+                    node.location, f"keys.{printable(node.name)}", "unknown section is ignored"
                 )
                 continue
             block = self._block("keys.key", node)
             if not node.label or node.label in found:
-                subject = "no label" if not node.label else f"duplicate label {shown(node.label)}"
+                subject = (
+                    "no label" if not node.label else f"duplicate label {printable(node.label)}"
+                )
                 block.error("", f'found {subject}; allowed: key = "name of the machine" {{ ... }}')
             elif not block.text("key_file"):
                 block.error("key_file", "not set; allowed: the path of a file")
@@ -354,7 +362,7 @@ class _Reader:
         found = []
         for node in parent.nodes:
             if node.name != "group":
-                subject = f"groups.{shown(node.name)}"
+                subject = f"groups.{printable(node.name)}"
                 self._report.warning(node.location, subject, "unknown section is ignored")
                 continue
             found.append(self._group(self._block("groups.group", node), known_keys))
@@ -365,17 +373,21 @@ class _Reader:
         for name, text, location in block.all:
             given[name].append(text)
             if name == "key" and text not in known_keys:
-                reason = f"found {shown(text)}; allowed: the label of a section keys.key"
+                reason = f"found {printable(text)}; allowed: the label of a section keys.key"
                 self._report.error(location, "groups.group.key", reason)
             if name == "ip" and not (text.isdecimal() or _network(text)):
-                reason = f"{shown(text)} is not an IP address or context ID and will never match"
+                reason = (
+                    f"{printable(text)} is not an IP address or context ID and will never match"
+                )
                 self._report.warning(location, "groups.group.ip", reason)
         networks = []
         for text in given["ip"]:
             if "/" in text and (network := _network(text)) is not None:
                 networks.append(network)
             elif "/" in text:
-                block.error("ip", f"found {shown(text)}; allowed: a network such as 192.0.2.0/24")
+                block.error(
+                    "ip", f"found {printable(text)}; allowed: a network such as 192.0.2.0/24"
+                )
         return GroupSettings(
             name=block.text("name") or block.label,
             sources=frozenset(normalize_address(text) for text in given["ip"] if "/" not in text),
@@ -388,8 +400,8 @@ class _Reader:
 
     def _logging(self) -> LoggingSettings:
         """Read the `logging` section, which has the same keys as in unisonod's configuration."""
-        location = Place(self._report.file, 1)
-        parsed = Parsed(Section("", location, []))
+        location = Location(self._report.file, 1)
+        parsed = ParsedFile(Section("", location, []))
         node = self._root.last("logging")
         if node is not None:
             parsed.sections += _sections(node, "logging")
@@ -438,7 +450,7 @@ def _address(block: _Block, default: str, *, is_multicast: bool) -> str:
     ):
         kind = "a multicast address" if is_multicast else "a unicast address"
         block.error(
-            "address", f"found {shown(text)}; allowed: {kind} (IPv{default_address.version})"
+            "address", f"found {printable(text)}; allowed: {kind} (IPv{default_address.version})"
         )
         return default
     return str(found)
@@ -455,7 +467,9 @@ def _networks(block: _Block) -> Iterator[Network]:
     for word in block.words("callback_networks"):
         network = _network(word)
         if network is None:
-            reason = f"found {shown(word)}; allowed: comma-separated networks such as 192.0.2.0/24"
+            reason = (
+                f"found {printable(word)}; allowed: comma-separated networks such as 192.0.2.0/24"
+            )
             block.error("callback_networks", reason)
         else:
             yield network
@@ -466,7 +480,7 @@ def _ports(block: _Block) -> Iterator[range]:
         low, dash, high = word.partition("-")
         numbers = [int(end) for end in (low, high if dash else low) if end.isdecimal()]
         if len(numbers) != 2 or not _PORTS[0] <= numbers[0] <= numbers[1] <= _PORTS[-1]:
-            reason = f"found {shown(word)}; allowed: ports and ranges such as 1229,32768-60999"
+            reason = f"found {printable(word)}; allowed: ports and ranges such as 1229,32768-60999"
             block.error("callback_ports", reason)
         else:
             yield range(numbers[0], numbers[1] + 1)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.grammar import Place, shown
+from unisono._base.config.grammar import Location, printable
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._fencing.limits import FENCING_SECTION_DEPTH_MAX
 
@@ -27,7 +27,7 @@ class Value(NamedTuple):
 
     name: str
     text: str
-    location: Place
+    location: Location
 
 
 class Node(NamedTuple):
@@ -36,7 +36,7 @@ class Node(NamedTuple):
     name: str
     label: str
     """The quoted string between `=` and `{`, which fence_virtd ignores."""
-    location: Place
+    location: Location
     values: list[Value]
     nodes: list["Node"]
 
@@ -91,16 +91,16 @@ class _Parser:
         if self._token.text == "=":
             self._take()
             if self._token.kind != "value":
-                self._fail(f"a double-quoted string as the value of {shown(name)}")
+                self._fail(f"a double-quoted string as the value of {printable(name)}")
             label = self._take().text[1:-1]
             if self._token.text == ";":
                 self._take()
                 node.values.append(Value(name, label, location))
                 return
             if self._token.text != "{":
-                self._fail(f'";" after the value of {shown(name)}')
+                self._fail(f'";" after the value of {printable(name)}')
         elif self._token.text != "{":
-            self._fail(f'"=" or "{{" after {shown(name)}')
+            self._fail(f'"=" or "{{" after {printable(name)}')
         self._take()
         if depth >= FENCING_SECTION_DEPTH_MAX:
             self._fail(f"at most {FENCING_SECTION_DEPTH_MAX} levels of nested sections")
@@ -113,11 +113,11 @@ class _Parser:
         taken, self._token = self._token, next(self._tokens)
         return taken
 
-    def _location(self) -> Place:
-        return Place(self._file, self._token.line)
+    def _location(self) -> Location:
+        return Location(self._file, self._token.line)
 
     def _fail(self, expected: str) -> None:
-        found = "the end of the file" if self._token.kind == "end" else shown(self._token.text)
+        found = "the end of the file" if self._token.kind == "end" else printable(self._token.text)
         raise ConfigErrors([f"{self._location()}: found {found}; expected {expected}"])
 
     def _split(self, text: str) -> Iterator[_Token]:
@@ -129,13 +129,13 @@ class _Parser:
                 fault = "an empty string" if empty else "an unterminated string"
                 expected = "at least one character between two double quotes"
                 raise ConfigErrors(
-                    [f"{Place(self._file, line)}: found {fault}; expected {expected}"]
+                    [f"{Location(self._file, line)}: found {fault}; expected {expected}"]
                 )
             kind = found.lastgroup or ""
             if kind == "name" and "\r" in found.group():
                 expected = "Unix line endings: convert the file with dos2unix"
                 raise ConfigErrors(
-                    [f"{Place(self._file, line)}: found a carriage return; expected {expected}"]
+                    [f"{Location(self._file, line)}: found a carriage return; expected {expected}"]
                 )
             if kind != "skipped":
                 yield _Token(kind, found.group(), line)

@@ -8,12 +8,12 @@ from typing import Final
 
 from unisono._base.config.directive import (
     Directive,
-    SectionRow,
+    SectionSchema,
     Status,
+    keyword,
     number,
     section,
     text,
-    word,
 )
 from unisono._base.limits import NODES_MAX
 from unisono._fencing.limits import FENCING_REQUESTS_MAX
@@ -28,43 +28,44 @@ _OBSOLETE: Final = Status.OBSOLETE
 _HASHES: Final = "none sha1 sha256 sha512"
 
 
-def _numbered(name: str, meaning: str) -> tuple[Directive, Directive]:
+def _numbered(name: str, description: str) -> tuple[Directive, Directive]:
     """Return the directives for `name` and for its numbered variants `name1`, `name2` and so on."""
 
     def matches(key: str) -> bool:
         return key.startswith(name) and key.removeprefix(name).isdecimal() and key.isascii()
 
-    return text(name, meaning), text(f"{name}N", f"Additional values: {name}1, {name}2 and so on.",
+    return text(name, description), text(f"{name}N",
+        f"Additional values: {name}1, {name}2 and so on.",
         matches=matches)  # fmt: skip
 
 
-def _port(meaning: str) -> Directive:
-    return number("port", PORT, meaning, low=1, high=65_535)
+def _port(description: str) -> Directive:
+    return number("port", PORT, description, low=1, high=65_535)
 
 
 _KEYS: Final = (
     text("key_file", "Path of the key shared with the agents.",
-        derived=f"{DEFAULT_KEY_FILE}; none if per-VM keys are configured"),
+        derived_default=f"{DEFAULT_KEY_FILE}; none if per-VM keys are configured"),
     text("second_key_file", "Path of a second key that is also accepted, for key rotation."),
-    word("hash", "sha256", _HASHES, "Weakest hash accepted for request signatures.",
-        any_case=True),
-    word("auth", "sha256", _HASHES, "Hash for mutual challenge-response authentication.",
-        any_case=True),
+    keyword("hash", "sha256", _HASHES, "Weakest hash accepted for request signatures.",
+        ignore_case=True),
+    keyword("auth", "sha256", _HASHES, "Hash for mutual challenge-response authentication.",
+        ignore_case=True),
 )  # fmt: skip
-_FAMILY: Final = word("family", "ipv4", "ipv4 ipv6", "Address family.", any_case=True)
+_FAMILY: Final = keyword("family", "ipv4", "ipv4 ipv6", "Address family.", ignore_case=True)
 
 # fmt: off
-SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
+SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
     section(
         "fence_virtd", "General daemon settings. `listener` and `backend` are required.",
         text("listener", "Comma-separated names or labels of the sections in listeners to use."),
         text("backend", "Comma-separated names or labels of the sections in backends to use."),
-        word("unknown", "fail", "fail off silent",
+        keyword("unknown", "fail", "fail off silent",
             "Response for an unknown VM. fail: report failure. off: report the status as off "
             "and fail other actions, as fence_virtd does. silent: do not respond, for hosts "
             "that share a multicast address."),
-        word("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
-        word("insecure", "no", "yes no", "Allow `none` for hash and auth."),
+        keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
+        keyword("insecure", "no", "yes no", "Allow `none` for hash and auth."),
         text("state_dir", "Directory in which the replay cache is stored.",
             default="/var/lib/unisono-fenced"),
         number("requests_max", 2048,
@@ -90,12 +91,12 @@ SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
         "listeners.multicast",
             "Accepts multicast requests and connects back to the agent over TCP.",
         *_KEYS, _FAMILY,
-        text("address", "Multicast address.", derived=f"{GROUP_IPV4}, {GROUP_IPV6}"),
+        text("address", "Multicast address.", derived_default=f"{GROUP_IPV4}, {GROUP_IPV6}"),
         _port("UDP port."),
-        text("interface", "Network interface.", derived="all"),
+        text("interface", "Network interface.", derived_default="all"),
         text("callback_networks",
             "Comma-separated networks in which agents may be called back, such as 192.0.2.0/24.",
-            derived="the interface's networks, excluding loopback"),
+            derived_default="the interface's networks, excluding loopback"),
         text("callback_ports",
             "Ports on which agents may be called back, such as 1229,32768-60999.",
             default="1-65535"),
@@ -104,7 +105,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
     section(
         "listeners.tcp", "Accepts requests over TCP.",
         *_KEYS, _FAMILY,
-        text("address", "Local address to listen on.", derived="127.0.0.1, ::1"),
+        text("address", "Local address to listen on.", derived_default="127.0.0.1, ::1"),
         _port("TCP port."),
         repeated=True,
     ),
@@ -117,9 +118,9 @@ SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
         "listeners.serial",
             "Accepts requests on the serial ports or channels of libvirt VMs. No key is needed, "
             "because the hypervisor identifies the VM.",
-        text("uri", "URI of the hypervisor whose VMs are served.", derived="libvirt's"),
-        text("path", "Directory that contains the device sockets.", derived="any"),
-        word("mode", "serial", "serial vmchannel", "Device type.", any_case=True),
+        text("uri", "URI of the hypervisor whose VMs are served.", derived_default="libvirt's"),
+        text("path", "Directory that contains the device sockets.", derived_default="any"),
+        keyword("mode", "serial", "serial vmchannel", "Device type.", ignore_case=True),
         text("key_file", "Serial listeners use no key.", _OBSOLETE),
         repeated=True,
     ),
@@ -154,18 +155,18 @@ SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
             "Enables cluster mode, in which the hosts respond jointly. A VM on a lost host is "
             "reported as off once that host is confirmed as fenced. Requires unisonod or "
             "Corosync with quorum on the hosts.",
-        text("host_name", "Name of this host in its cluster manager.", derived="uname -n"),
+        text("host_name", "Name of this host in its cluster manager.", derived_default="uname -n"),
         number("hosts", 0,
             "Number of hosts that run unisono-fenced. All must have joined before the first "
             "request is answered. 0 means all configured cluster nodes.", high=NODES_MAX),
-        word("pacemaker", "yes", "yes no",
+        keyword("pacemaker", "yes", "yes no",
             "Whether to use Pacemaker's fencing history, if available, to confirm that a lost "
             "host was fenced."),
         text("confirm_command",
             "Program that confirms fencing. It is called with a host's name and node ID, and "
             "prints the Unix time at which the host was last fenced, or nothing."),
         text("instance", "Instance directory of the unisonod to connect to.",
-            derived="the system-wide daemon"),
+            derived_default="the system-wide daemon"),
         text("group", "Name of the hosts' process group.", default="unisono-fenced"),
         text("fence_virtd_group",
             "Process group of hosts that still run fence_virtd with the cpg backend, such as "

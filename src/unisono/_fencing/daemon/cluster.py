@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.config.grammar import shown
+from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result
 from unisono._fencing.core.decision import Decision, Step
@@ -143,7 +143,9 @@ class ClusterBackend:
             elif decision.step is Step.WAIT:
                 if last_logged != decision.reason:
                     last_logged = decision.reason
-                    group.log(f"delaying the response for {shown(inquiry.target)}: {last_logged}")
+                    group.log(
+                        f"delaying the response for {printable(inquiry.target)}: {last_logged}"
+                    )
                 await group.next_change(RETRY_SECONDS)
 
     async def _monitor_status(self, *, is_preview: bool) -> Result:

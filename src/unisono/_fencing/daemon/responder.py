@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from unisono._base.config.grammar import shown
+from unisono._base.config.grammar import printable
 from unisono._base.ids import SECOND
 from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.backend import Backend, Machine, Outcome, Result, find
@@ -159,7 +159,7 @@ class Responder:
 
 def _describe(request: Request) -> str:
     action = ACTION_NAMES.get(request.action, f"action {request.action}")
-    return f"{action} of {shown(request.domain)}" if request.domain else action
+    return f"{action} of {printable(request.domain)}" if request.domain else action
 
 
 def _request_key(request: Request) -> str:

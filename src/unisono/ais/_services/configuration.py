@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Final
 
 from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import Parsed, Place, Section, parse, shown
-from unisono._base.config.key_map import nearest, read_key_map
+from unisono._base.config.grammar import Location, ParsedFile, Section, parse, printable
+from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
@@ -31,7 +31,7 @@ def load(text: str | bytes, file: str, accounts: Accounts) -> tuple[DaemonSettin
     report.errors.extend(parsed.errors)
     settings = _Reader(parsed, report, accounts).read()
     if report.errors:
-        report.refuse()
+        report.raise_errors()
     return settings, report.warnings
 
 
@@ -54,22 +54,22 @@ class _Block:
         self._path = path
         self._report = report
         self._values: dict[str, int | str] = {}
-        self._occurrences: dict[str, list[tuple[str, Place]]] = {}
+        self._occurrences: dict[str, list[tuple[str, Location]]] = {}
 
     def add(self, section: Section) -> None:
         """Merge another occurrence of this section."""
         for entry in section.entries:
-            key_path = f"{self._path}.{shown(entry.key)}"
+            key_path = f"{self._path}.{printable(entry.key)}"
             row = self._rows.get(entry.key)
             if row is None:
-                hint = nearest(entry.key, self._rows)
-                self._report.error(entry.place, key_path, f"unknown key{hint}")
-            elif (value := row.read(entry.value)) is None:
-                reason = f"found {shown(entry.value)}; allowed: {row.allowed}"
-                self._report.error(entry.place, key_path, reason)
+                hint = suggest_name(entry.key, self._rows)
+                self._report.error(entry.location, key_path, f"unknown key{hint}")
+            elif (value := row.parse(entry.value)) is None:
+                reason = f"found {printable(entry.value)}; allowed: {row.allowed}"
+                self._report.error(entry.location, key_path, reason)
             else:
                 self._values[entry.key] = value
-                self._occurrences.setdefault(entry.key, []).append((entry.value, entry.place))
+                self._occurrences.setdefault(entry.key, []).append((entry.value, entry.location))
 
     def text(self, name: str) -> str:
         """Return the key's value or default as a string."""
@@ -84,11 +84,13 @@ class _Block:
         default: tuple[Entry, ...]) -> tuple[Entry, ...]:  # fmt: skip
         """Parse all values of a repeatable key as policy entries."""
         entries_read = []
-        for text, place in self._occurrences.get(name, ()):
+        for text, location in self._occurrences.get(name, ()):
             try:
                 entries_read.append(read(text, accounts))
             except ValueError as error:
-                self._report.error(place, f"{self._path}.{name}", f"found {shown(text)}: {error}")
+                self._report.error(
+                    location, f"{self._path}.{name}", f"found {printable(text)}: {error}"
+                )
         if len(entries_read) > AIS_POLICY_ENTRIES_MAX:
             reason = f"too many entries: {len(entries_read)} (maximum {AIS_POLICY_ENTRIES_MAX})"
             self._report.error(self._occurrences[name][-1][1], f"{self._path}.{name}", reason)
@@ -96,10 +98,10 @@ class _Block:
 
 
 class _Reader:
-    def __init__(self, parsed: Parsed, report: Diagnostics, accounts: Accounts) -> None:
+    def __init__(self, parsed: ParsedFile, report: Diagnostics, accounts: Accounts) -> None:
         self._report = report
         self._accounts = accounts
-        self._logging = Parsed(Section("", parsed.sections[0].place, []))
+        self._logging = ParsedFile(Section("", parsed.sections[0].location, []))
         self._blocks = {path: _Block(path, report) for path in ("ais", "quota")}
         self._namespaces: dict[bytes, Namespace] = {}
         self._rules: dict[int, NodeRule] = {}
@@ -116,10 +118,10 @@ class _Reader:
         elif section.path == "node":
             self._add_node(section)
         elif section.path:
-            hint = nearest(section.path, [*SECTIONS, LOGGING])
-            self._report.error(section.place, shown(section.path), f"unknown section{hint}")
+            hint = suggest_name(section.path, [*SECTIONS, LOGGING])
+            self._report.error(section.location, printable(section.path), f"unknown section{hint}")
         for entry in section.entries if not section.path else ():
-            self._report.error(entry.place, shown(entry.key), "key outside of any section")
+            self._report.error(entry.location, printable(entry.key), "key outside of any section")
 
     def _add_namespace(self, section: Section) -> None:
         block = _Block(section.path, self._report)
@@ -127,10 +129,10 @@ class _Reader:
         prefix = block.text("prefix").encode(errors="surrogateescape")
         if not 0 < len(prefix) <= AIS_NAME_BYTES_MAX:
             reason = f"found {len(prefix)} bytes; allowed: 1..{AIS_NAME_BYTES_MAX}"
-            self._report.error(section.place, "namespace.prefix", reason)
+            self._report.error(section.location, "namespace.prefix", reason)
         if prefix in self._namespaces:
             self._report.error(
-                section.place,
+                section.location,
                 "namespace.prefix",
                 "duplicate prefix: another namespace section already uses it",
             )
@@ -146,7 +148,9 @@ class _Reader:
         block.add(section)
         node = block.number("nodeid")
         if node in self._rules:
-            self._report.error(section.place, "node.nodeid", f"duplicate section for node {node}")
+            self._report.error(
+                section.location, "node.nodeid", f"duplicate section for node {node}"
+            )
         trust = Trust[block.text("trust").upper()]
         has_names = block.text("users") == "names"
         self._rules[node] = NodeRule(node, block.number("realm"), has_names, trust)

@@ -9,11 +9,11 @@ from typing import Final
 from unisono._base.config.directive import (
     U32_MAX,
     Directive,
-    SectionRow,
+    SectionSchema,
+    keyword,
     number,
     section,
     text,
-    word,
 )
 from unisono._base.limits import NODES_MAX
 from unisono.ais._wire.objects import LIMITS, Quota
@@ -31,14 +31,14 @@ _MEANINGS: Final = {
 
 
 def _quota(quota: Quota) -> tuple[Directive, Directive]:
-    name, meaning, limit = quota.name.lower(), _MEANINGS[quota], LIMITS[quota]
+    name, description, limit = quota.name.lower(), _MEANINGS[quota], LIMITS[quota]
     return (
-        number(f"{name}_per_user", limit.per_user, f"Per-user limit on {meaning}.", low=1),
-        number(f"{name}_total", limit.total, f"Cluster-wide limit on {meaning}.", low=1),
+        number(f"{name}_per_user", limit.per_user, f"Per-user limit on {description}.", low=1),
+        number(f"{name}_total", limit.total, f"Cluster-wide limit on {description}.", low=1),
     )
 
 
-SECTIONS: Final[dict[str, SectionRow]] = {
+SECTIONS: Final[dict[str, SectionSchema]] = {
     row.path: row
     for row in (
         section(
@@ -57,7 +57,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "admit",
                 "Clients that may connect, given as `uid=` and `gid=` conditions. May be "
                 "repeated; the first matching entry decides.",
-                derived="uid=0",
+                derived_default="uid=0",
             ),
             text(
                 "key_file",
@@ -65,7 +65,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "FILE`.",
                 default="/etc/unisono-aisd.key",
             ),
-            word(
+            keyword(
                 "allow_insecure_ring",
                 "no",
                 "yes no",
@@ -75,7 +75,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {
             text(
                 "instance",
                 "Instance directory of the unisonod to use.",
-                derived="the host's default daemon",
+                derived_default="the host's default daemon",
             ),
             text(
                 "group", "Name of the process group that the daemons join.", default="unisono-aisd"
@@ -87,14 +87,14 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "first request is served. 0 means all configured nodes.",
                 high=NODES_MAX,
             ),
-            word(
+            keyword(
                 "permissive",
                 "no",
                 "yes no",
                 "Cluster-wide. Allow access that policies deny and record it in the audit log. "
                 "Useful for developing a policy.",
             ),
-            word(
+            keyword(
                 "find_deadlocks",
                 "yes",
                 "yes no",
@@ -111,15 +111,15 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "create",
                 "Clients that may create objects in the namespace. May be repeated; the first "
                 "matching entry decides.",
-                derived="every admitted client",
+                derived_default="every admitted client",
             ),
             text(
                 "policy",
                 "Policy entry for objects created without a policy: permissions followed by "
                 "conditions, such as `open,read gid=staff`. May be repeated.",
-                derived="all permissions for the creator's user and group",
+                derived_default="all permissions for the creator's user and group",
             ),
-            word(
+            keyword(
                 "hidden",
                 "no",
                 "yes no",
@@ -144,7 +144,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "Nodes in the same realm share their users. Users in different realms never match.",
                 high=65_535,
             ),
-            word(
+            keyword(
                 "users",
                 "numbers",
                 "numbers names",
@@ -152,7 +152,7 @@ SECTIONS: Final[dict[str, SectionRow]] = {
                 "a user's ID differs between nodes, and write `user=NAME` and `group=NAME` in "
                 "policies.",
             ),
-            word(
+            keyword(
                 "trust",
                 "full",
                 "full squash deny",

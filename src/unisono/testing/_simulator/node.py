@@ -14,7 +14,7 @@ from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoStepDue,
     ReadConfiguration,
-    ReloadAsked,
+    ReloadRequested,
     SettingsChanged,
 )
 from unisono._base.config.settings import RingSettings, TransportSettings
@@ -80,7 +80,7 @@ BUFFERED_MULTICASTS_MAX: Final = 512
 TRACED_EVENTS: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
 """The events between ring and services that the core exposes for the trace."""
 
-Notification: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
+Notification: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadRequested
 """Inputs that reach the services even while client requests are paused."""
 
 
@@ -467,7 +467,7 @@ class SimulatedNode:
     def request_reload(self) -> None:
         """Request a configuration reload (SIGHUP). This does nothing on a node without services."""
         if isinstance(self.services, ServiceManager):
-            self.post_notification(ReloadAsked())
+            self.post_notification(ReloadRequested())
 
     def withdraw(self, client: ClientId) -> None:
         """Discard the requests from `client` that the daemon has not read."""

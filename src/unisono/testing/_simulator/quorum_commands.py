@@ -87,7 +87,7 @@ def read_quorum(text: str, file: str) -> tuple[list[int], str]:
         if section.path == "nodelist.node":
             keys = {entry.key: entry.value for entry in section.entries}
             if not keys.get("nodeid", "").isdecimal():
-                raise ConfigError(f"{section.place}: the node has no nodeid")
+                raise ConfigError(f"{section.location}: the node has no nodeid")
             nodes.append(int(keys["nodeid"]))
             kept = [f"{key}: {keys[key]}" for key in _KEPT_KEYS if key in keys]
             lines += ["node {", *kept, f"ring0_addr: {_address(nodes[-1])}", "}"]

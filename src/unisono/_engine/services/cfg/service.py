@@ -12,7 +12,7 @@ from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoStep,
     CryptoStepDue,
-    ReloadAsked,
+    ReloadRequested,
 )
 from unisono._base.config.settings import NodeSettings
 from unisono._base.errors import CsError
@@ -90,7 +90,7 @@ class Cfg(Service):
         }
         self.reports = {
             ConfigurationRead: self.reload.on_configuration_read,
-            ReloadAsked: lambda _: self.reload.start(self._log_reload),
+            ReloadRequested: lambda _: self.reload.start(self._log_reload),
         }
 
     def status(self) -> "Status":

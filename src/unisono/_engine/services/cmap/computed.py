@@ -136,7 +136,7 @@ class ComputedKeys:
             is_new = path.startswith("totem.") and path not in emitted
             if is_new and (row := directive(path)).reload:
                 emitted.add(path)
-                unit = row.setting(1)  # the internal value of one unit in the file
+                unit = row.to_setting(1)  # the internal value of one unit in the file
                 yield prefix + path, U32, getattr(settings.ring, field.name) // unit
         if settings.transport.knet is not None:
             yield from _knet_constants(settings.transport.knet)

@@ -12,7 +12,7 @@ from json import dumps
 from typing import Final
 
 from unisono._base.config.directive import U8
-from unisono._base.config.key_map import written_row
+from unisono._base.config.key_map import runtime_directive
 from unisono._base.config.settings import AccessSettings
 from unisono._base.errors import CsError, WireError
 from unisono._base.ipc_interface import DumpAsked, DumpReport
@@ -205,7 +205,7 @@ class Cmap(ConfigVersion):
         if name == _CANCEL_WAIT_KEY and value is not None and value[1]:  # a trigger, never stored
             self.context.find(Votequorum).cancel_wait_for_all()
             return CsError.OK
-        row = written_row(name)
+        row = runtime_directive(name)
         if row is not None:
             if value is not None and value[0] is not row.kind:
                 return CsError.INVALID_PARAM
