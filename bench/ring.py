@@ -88,7 +88,7 @@ def measure(client: Client, row: Row) -> Figures:
     start = time.monotonic_ns() + START_DELAY_NS
     all_before, before = busy_seconds(), [processor_seconds(pid) for pid in daemons + clients]
     for member in members:
-        member.say(f"go {start}")
+        member.write_command(f"go {start}")
     lab.wait(row.name, lambda: all(c.last("result") for c in members), ROW_SECONDS_MAX)
     wall = (time.monotonic_ns() - start + START_DELAY_NS) / 1e9
     after = [processor_seconds(pid) for pid in daemons + clients]

@@ -1,11 +1,8 @@
-"""An attacker on the wire: it records what passes the bridge, and sends what it likes as anybody.
+"""Packet capture and source address spoofing for the security tests.
 
-Interface:   `Recorder(network)` and `Impostor(host)`; both deal in `Datagram`.
-See also:    packet(7), ip(7) IP_TRANSPARENT, udp(7) UDP_SEGMENT.
-Invariants:  the sockets live in the laboratory's namespaces, this process stays outside; a large
-             datagram that the kernel has not cut yet is recorded as the datagrams that it stands
-             for.
-Must not:    holds a key.
+The attacker has no key. Its sockets are created inside the lab's network namespaces, while the test
+process stays outside. A GSO packet that the kernel has not yet segmented is recorded as its
+individual datagrams. See packet(7), IP_TRANSPARENT in ip(7) and UDP_SEGMENT in udp(7).
 """
 
 import ctypes
@@ -33,28 +30,28 @@ _ETHERNET_BYTES: Final = 14
 _UDP: Final = Struct(">HHHH")
 _PROTOCOL_UDP: Final = 17
 _FRAGMENT: Final = 0x3FFF
-"""More-fragments and offset of an IPv4 header."""
+"""Mask for the more-fragments flag and fragment offset in an IPv4 header."""
 _PACKET_BYTES_MAX: Final = 1 << 17
 RECORD_BYTES_MAX: Final = 64 << 20
-"""What a recorder keeps; later datagrams are not recorded."""
+"""Capture buffer size. Datagrams that do not fit are dropped."""
 
 
 class Host(Protocol):
-    """Anything that knows a process inside a host, such as a Namespace."""
+    """A host, identified by the pid of a process in its namespaces."""
 
     @property
     def pid(self) -> int: ...
 
 
-class Wire(Protocol):
-    """Anything that knows where the bridge is, such as a Network."""
+class SwitchedNetwork(Protocol):
+    """A network that exposes the host containing its bridge."""
 
     @property
     def switch(self) -> Host: ...
 
 
 class Datagram(NamedTuple):
-    """One UDP datagram as it passed."""
+    """A captured UDP datagram."""
 
     source: Address
     target: Address
@@ -63,35 +60,35 @@ class Datagram(NamedTuple):
 
 @contextmanager
 def inside(host: Host) -> Iterator[None]:
-    """This thread makes its sockets in the network of that host, until the block ends."""
+    """Move the current thread into the host's network namespace for the duration of the block."""
     libc = ctypes.CDLL(None, use_errno=True)
 
     def enter(descriptor: int) -> None:
         if libc.setns(descriptor, _CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), "setns")
 
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
-        there = os.open(f"/proc/{host.pid}/ns/net", os.O_RDONLY)
+        target = os.open(f"/proc/{host.pid}/ns/net", os.O_RDONLY)
         try:
-            enter(there)
+            enter(target)
         finally:
-            os.close(there)
+            os.close(target)
         try:
             yield
         finally:
-            enter(home)
+            enter(original)
     finally:
-        os.close(home)
+        os.close(original)
 
 
 class Recorder:
-    """Keeps every UDP datagram over IPv4 that passes the bridge, from the start on."""
+    """Captures all IPv4 UDP datagrams that cross the bridge."""
 
-    def __init__(self, network: Wire, device: str = "side0") -> None:
+    def __init__(self, network: SwitchedNetwork, device: str = "side0") -> None:
         with inside(network.switch):
-            kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-            self._socket = socket.socket(socket.AF_PACKET, kind, 0)
+            socket_type = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+            self._socket = socket.socket(socket.AF_PACKET, socket_type, 0)
             index = socket.if_nametoindex(device)
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECORD_BYTES_MAX // 2)
         self._socket.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
@@ -103,14 +100,14 @@ class Recorder:
         return self._socket.fileno()
 
     def take(self) -> list[Datagram]:
-        """What has passed since the last call, in order."""
-        taken: list[Datagram] = []
+        """Return the datagrams captured since the previous call, in order."""
+        datagrams: list[Datagram] = []
         while True:
             try:
                 packet = self._socket.recv(_PACKET_BYTES_MAX)
             except BlockingIOError:
-                return taken
-            taken += parse(packet)
+                return datagrams
+            datagrams += parse(packet)
 
     def close(self) -> None:
         self._socket.close()
@@ -123,7 +120,7 @@ class Recorder:
 
 
 def parse(packet: bytes) -> list[Datagram]:
-    """The datagrams in what a packet socket with PACKET_VNET_HDR read; none if it is not UDP."""
+    """Extract the UDP datagrams, if any, from a packet read with PACKET_VNET_HDR."""
     segment_bytes = _VNET.unpack_from(packet)[3]
     ip = _VNET.size + _ETHERNET_BYTES
     fragment = int.from_bytes(packet[ip + 6 : ip + 8], "big") & _FRAGMENT
@@ -136,36 +133,37 @@ def parse(packet: bytes) -> list[Datagram]:
     data = packet[udp + _UDP.size : udp + length]
     step = segment_bytes or len(data)
     return [
-        Datagram(source, target, data[at : at + step]) for at in range(0, len(data), max(step, 1))
+        Datagram(source, target, data[offset : offset + step])
+        for offset in range(0, len(data), max(step, 1))
     ]
 
 
-class Impostor:
-    """Sends datagrams from one host with any source address; the host need not own it."""
+class Spoofer:
+    """Sends datagrams from a host with arbitrary source addresses."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._sockets: dict[Address, socket.socket] = {}
 
-    def as_source(self, source: Address) -> socket.socket:
-        """A UDP socket that sends as `source`; the receiver cannot tell it from the real one."""
+    def socket_for(self, source: Address) -> socket.socket:
+        """Return a UDP socket bound to the spoofed address `source`."""
         if source not in self._sockets:
             with inside(self._host):
-                made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-            self._sockets[source] = made
-            made.setsockopt(socket.SOL_IP, _IP_TRANSPARENT, 1)
-            made.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 8 << 20)
-            made.bind(source)
+                sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+            self._sockets[source] = sock
+            sock.setsockopt(socket.SOL_IP, _IP_TRANSPARENT, 1)
+            sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 8 << 20)
+            sock.bind(source)
         return self._sockets[source]
 
     def send(self, datagrams: Iterable[Datagram]) -> None:
-        """Send these as their recorded sources to their recorded targets."""
+        """Send each datagram from its recorded source to its recorded target."""
         for source, target, data in datagrams:
-            self.as_source(source).sendto(data, target)
+            self.socket_for(source).sendto(data, target)
 
     def close(self) -> None:
-        for each in self._sockets.values():
-            each.close()
+        for sock in self._sockets.values():
+            sock.close()
         self._sockets.clear()
 
     def __enter__(self) -> Self:

@@ -1,7 +1,7 @@
-/* A program that Debian's libcfg asks before the daemon ends, as it asks Pacemaker.
+/* A libcfg client that votes on daemon shutdown requests, as Pacemaker does.
  *
  * Usage: cfg_voter no | yes
- * Interface: stdout, "ready", then "asked FLAGS" each time; the argument is the answer.
+ * Prints "ready", then "asked FLAGS" for each request, which it answers with its argument.
  */
 #include <corosync/cfg.h>
 #include <corosync/corotypes.h>
@@ -42,7 +42,7 @@ int main(int argc, char **argv)
 	CHECK(corosync_cfg_trackstart(handle, 0));
 	printf("ready\n");
 	fflush(stdout);
-	/* Ends with the daemon. */
+	/* Runs until the daemon exits. */
 	corosync_cfg_dispatch(handle, CS_DISPATCH_BLOCKING);
 	printf("gone\n");
 	return 0;

@@ -1,4 +1,4 @@
-"""corosync.conf(5) texts for laboratory hosts: one text, read by both kinds of daemon."""
+"""Generates corosync.conf(5) files that both Corosync and Unisono accept."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -7,7 +7,7 @@ from tests.interop.netns import Network
 
 Section = Mapping[str, object]
 SECURE: Final = {"transport": "ust", "crypto_cipher": None, "crypto_hash": None}
-"""Of the totem section: our own transport, which needs a key."""
+"""Totem settings that select the secure transport, which requires an authkey."""
 AUTHKEY: Final = b"k3y!" * 64
 
 
@@ -34,11 +34,13 @@ def corosync_conf(
     logging: Section | None = None,
     quorum: str = "",
 ) -> str:
-    """One link, no encryption, votequorum; `totem`, `system` and `logging` add to or replace the
-    defaults; the value None leaves a key out. `quorum` has more lines for that section.
+    """Return a configuration with one link, no encryption and votequorum.
 
-    Over udp there is no interface section: the multicast address comes from the cluster name,
-    and both kinds of daemon must derive the same one.
+    `totem`, `system` and `logging` override the defaults of those sections, and a value of None
+    omits the key. `quorum` contains extra lines for the quorum section.
+
+    There is no interface section, so with udp both daemons must derive the same multicast address
+    from the cluster name.
     """
     ring = {
         "version": 2,

@@ -1,4 +1,4 @@
-"""Laboratory fixture: builds rings of real daemons, and says why when this machine cannot."""
+"""Fixtures for tests that run real daemons in network namespaces."""
 
 import shutil
 from collections.abc import Callable, Iterator
@@ -14,10 +14,10 @@ CPG_HEADER = Path("/usr/include/corosync/cpg.h")
 
 
 @pytest.fixture
-def laboratory() -> Iterator[Callable[..., Lab]]:
-    """Makes laboratories; each is taken down when the test ends."""
-    lacking = [tool for tool in TOOLS if not shutil.which(tool)]
-    if lacking or not CPG_HEADER.exists():
-        pytest.skip(f"make daemons, as root; not installed: {lacking or 'libcpg-dev'}")
+def make_lab() -> Iterator[Callable[..., Lab]]:
+    """Provide a factory for labs that are torn down when the test ends."""
+    missing = [tool for tool in TOOLS if not shutil.which(tool)]
+    if missing or not CPG_HEADER.exists():
+        pytest.skip(f"not installed: {missing or 'libcpg-dev'} (run `make daemons` as root)")
     with ExitStack() as stack:
         yield lambda *args, **keywords: stack.enter_context(Lab(*args, **keywords))

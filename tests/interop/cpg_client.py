@@ -1,7 +1,7 @@
-"""A client process in a laboratory host: commands down its stdin, JSON lines up its stdout.
+"""Controls a CPG client process that reads commands from stdin and prints JSON events.
 
-Interface:   the commands of cpg_node.c and py_node.py.
-Invariants:  no threads; `feed()` reads what is there, the laboratory decides when to wait.
+See cpg_node.c and py_node.py for the commands. No threads are used: the lab waits for output and
+then calls `feed()`, which never blocks.
 """
 
 import hashlib
@@ -18,25 +18,25 @@ Event = dict[str, Any]
 
 
 def build(source: Path = HERE / "cpg_node.c", *flags: str) -> Path:
-    """Compile a libcpg program once per content of its source; returns the executable."""
+    """Compile a libcpg program, cached by source hash, and return the executable's path."""
     text = source.read_bytes() + (HERE / "crc32.h").read_bytes() + repr(flags).encode()
     target = BUILD / f"{source.stem}-{hashlib.sha256(text).hexdigest()[:16]}"
     if not target.exists():
         BUILD.mkdir(parents=True, exist_ok=True)
-        draft = target.with_suffix(f".{os.getpid()}")
-        argv = ["gcc", "-O2", "-Wall", "-Wextra", "-Werror", f"-I{HERE}", "-o", str(draft)]
+        temporary = target.with_suffix(f".{os.getpid()}")
+        argv = ["gcc", "-O2", "-Wall", "-Wextra", "-Werror", f"-I{HERE}", "-o", str(temporary)]
         subprocess.run([*argv, str(source), "-lcpg", *flags], check=True, timeout=120)
-        draft.rename(target)
+        temporary.rename(target)
     return target
 
 
 class CpgClient:
-    """One member of a process group on one host, and what it has reported so far."""
+    """A process group member running on one host, and the events it has reported."""
 
     def __init__(self, node: int, argv: list[str]) -> None:
         self.node = node
         self.events: list[Event] = []
-        self.sendings = 0
+        self.bursts = 0
         self._partial = b""
         self._process = subprocess.Popen(
             argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd="/", bufsize=0
@@ -53,22 +53,22 @@ class CpgClient:
     def pid(self) -> int:
         return self._process.pid
 
-    def say(self, command: str) -> None:
-        """Give one command."""
+    def write_command(self, command: str) -> None:
+        """Write a command line to the client's stdin."""
         self._stdin.write(command.encode() + b"\n")
 
     def send(self, count: int, size: int, gap_us: int = 0) -> None:
-        """Have `count` messages of `size` bytes sent, then the end `has_finished` looks for."""
-        self.sendings += 1
-        self.say(f"send {count} {size} {gap_us}")
+        """Start a burst of `count` messages of `size` bytes, followed by a "done" message."""
+        self.bursts += 1
+        self.write_command(f"send {count} {size} {gap_us}")
 
     def has_finished(self, sender: "CpgClient") -> bool:
-        """Whether the end of the newest sending of `sender` was delivered here."""
-        who = {"from": sender.node, "pid": sender.pid, "run": sender.sendings}
-        return not sender.sendings or self.last("done", **who) is not None
+        """Return True if this client has received the end of `sender`'s latest burst."""
+        fields = {"from": sender.node, "pid": sender.pid, "run": sender.bursts}
+        return not sender.bursts or self.last("done", **fields) is not None
 
     def feed(self) -> bool:
-        """Take in what the process has printed; False once it has closed its output."""
+        """Parse the available output into `events`. Return False at end of file."""
         data = self._stdout.read(1 << 20)
         if data is None:
             return True
@@ -77,7 +77,7 @@ class CpgClient:
         return bool(data)
 
     def last(self, kind: str, **fields: object) -> Event | None:
-        """The newest event of this kind with these fields."""
+        """Return the latest event of this kind with matching fields, or None."""
         return next(
             (
                 event
@@ -92,23 +92,23 @@ class CpgClient:
 
     @property
     def view(self) -> set[int]:
-        """Node ids of the process group's members, as last reported."""
+        """Node IDs in the latest group view."""
         event = self.last("view")
         return {member[0] for member in event["members"]} if event else set()
 
     @property
     def ring(self) -> tuple[int, ...]:
-        """Node ids of the ring, as last reported."""
+        """Node IDs in the latest ring."""
         event = self.last("ring")
         return tuple(event["members"]) if event else ()
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end."""
+        """Kill the process and wait for it to exit."""
         self._process.kill()
         self.close()
 
     def close(self, timeout: float = 60) -> None:
-        """End of file asks the client to leave and end; a client that does not is killed."""
+        """Close stdin so that the client leaves and exits, and kill it after `timeout` seconds."""
         self._stdin.close()
         try:
             self._process.wait(timeout)

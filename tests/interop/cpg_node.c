@@ -1,20 +1,20 @@
 /*
- * cpg_node - one member of a process group, driven by lines on stdin, reporting JSON lines on stdout.
+ * A process group member that reads commands from stdin and prints events as JSON lines.
  *
- * Uses the public libcpg API alone, so the same binary runs on a Corosync host and on a Unisono host.
+ * It uses only the public libcpg API, so the same binary works with Corosync and Unisono.
  *
  *   cpg_node GROUP
  *
  * commands                       effect
  *   send COUNT SIZE [GAP_US]     multicast COUNT messages of SIZE bytes, then an ordered "done"
- *   mark LABEL                   ordered mark: every member reports, then starts counting afresh
- *   report                       report now, not ordered with anything
+ *   mark LABEL                   ordered marker: every member reports and resets its counters
+ *   report                       report the local counters immediately
  *   members                      cpg_membership_get
- *   leave | quit                 (end of file is quit; Corosync has no second join per connection)
+ *   leave | quit                 EOF means quit; Corosync allows only one join per connection
  *
- * The rolling `crc` covers (node id, whole payload) of each data message in delivery order: equal
- * crc and count at two members is equal content in equal order. `bad` counts payloads that are not
- * what their header says, `gaps` counts messages of one sender that are missing or out of sequence.
+ * The rolling `crc` covers (node id, whole payload) of each data message in delivery order, so
+ * members with equal crc and count delivered the same sequence. `bad` counts payloads that do not
+ * match their header, and `gaps` counts missing or out-of-order messages from a sender.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -72,7 +72,7 @@ static uint64_t now_ns(void)
 	return (uint64_t)at.tv_sec * 1000000000u + (uint64_t)at.tv_nsec;
 }
 
-static void tally(void)
+static void print_counters(void)
 {
 	printf(",\"count\":%" PRIu64 ",\"bytes\":%" PRIu64 ",\"crc\":\"%08x\",\"bad\":%" PRIu64
 	       ",\"gaps\":%" PRIu64 ",\"t\":%" PRIu64 "}\n", count, bytes, crc, bad, gaps, now_ns());
@@ -82,7 +82,7 @@ static void tally(void)
 static void fail(const char *what, int code, int status)
 {
 	printf("{\"ev\":\"%s\",\"what\":\"%s\",\"code\":%d", status == 4 ? "lost" : "error", what, code);
-	tally();
+	print_counters();
 	exit(status);
 }
 
@@ -109,7 +109,7 @@ static void fill(struct head *head, size_t size)
 	}
 }
 
-static int is_whole(const struct head *head, size_t size, uint32_t node)
+static int is_intact(const struct head *head, size_t size, uint32_t node)
 {
 	const uint8_t *body = (const uint8_t *)(head + 1);
 	size_t left = size - sizeof *head;
@@ -127,7 +127,7 @@ static int is_whole(const struct head *head, size_t size, uint32_t node)
 	return 1;
 }
 
-static void follow(const struct head *head, uint32_t node, uint32_t pid)
+static void track_sequence(const struct head *head, uint32_t node, uint32_t pid)
 {
 	struct sender *who = senders;
 
@@ -169,19 +169,19 @@ static void on_deliver(cpg_handle_t h, const struct cpg_name *name, uint32_t nod
 		crc = crc_add(crc_add(crc, &node, sizeof node), message, size);
 		count++;
 		bytes += size;
-		if (!is_whole(head, size, node))
+		if (!is_intact(head, size, node))
 			bad++;
-		follow(&aligned, node, pid);
+		track_sequence(&aligned, node, pid);
 		return;
 	case DONE:
-		follow(&aligned, node, pid);
+		track_sequence(&aligned, node, pid);
 		printf("{\"ev\":\"done\",\"from\":%u,\"pid\":%u,\"run\":%u", node, pid, aligned.run);
-		tally();
+		print_counters();
 		return;
 	case MARK:
 		printf("{\"ev\":\"mark\",\"from\":%u,\"label\":\"%.*s\"", node,
 		       (int)(size - sizeof *head), (const char *)(head + 1));
-		tally();
+		print_counters();
 		crc = 0;
 		count = bytes = bad = gaps = 0;
 		return;
@@ -209,7 +209,7 @@ static void on_view(cpg_handle_t h, const struct cpg_name *name,
 	addresses("members", members, member_count);
 	addresses("left", left, left_count);
 	addresses("joined", joined, joined_count);
-	tally();
+	print_counters();
 }
 
 static void on_ring(cpg_handle_t h, struct cpg_ring_id ring, uint32_t member_count,
@@ -220,7 +220,7 @@ static void on_ring(cpg_handle_t h, struct cpg_ring_id ring, uint32_t member_cou
 	for (uint32_t i = 0; i < member_count; i++)
 		printf("%s%u", i ? "," : "", members[i]);
 	printf("]");
-	tally();
+	print_counters();
 }
 
 /* -- connection ----------------------------------------------------------------------------- */
@@ -249,7 +249,7 @@ static void connect_daemon(void)
 	if ((rc = cpg_fd_get(handle, &cpg_fd)) != CS_OK)
 		fail("cpg_fd_get", rc, 3);
 	printf("{\"ev\":\"connected\",\"node\":%u,\"pid\":%d", my_node, getpid());
-	tally();
+	print_counters();
 }
 
 static void join_or_leave(const char *what, cs_error_t (*call)(cpg_handle_t, const struct cpg_name *))
@@ -262,7 +262,7 @@ static void join_or_leave(const char *what, cs_error_t (*call)(cpg_handle_t, con
 	if (rc != CS_OK)
 		fail(what, rc, 3);
 	printf("{\"ev\":\"%s\"", what);
-	tally();
+	print_counters();
 }
 
 static void show_members(void)
@@ -277,7 +277,7 @@ static void show_members(void)
 		fail("cpg_membership_get", rc, 3);
 	printf("{\"ev\":\"members\"");
 	addresses("members", list, (size_t)n);
-	tally();
+	print_counters();
 }
 
 /* -- sending -------------------------------------------------------------------------------- */
@@ -290,7 +290,7 @@ static void reserve(size_t size)
 	}
 }
 
-/* 1 when the daemon took it, 0 when it asks to try again. */
+/* Return 1 if the message was accepted, or 0 on CS_ERR_TRY_AGAIN. */
 static int multicast(enum kind kind, uint32_t seq, size_t size)
 {
 	struct head *head = (struct head *)buffer;
@@ -308,7 +308,7 @@ static int multicast(enum kind kind, uint32_t seq, size_t size)
 	return 1;
 }
 
-/* Send what is due; the answer is how long the caller may sleep, in ms. */
+/* Send the messages that are due, and return the poll timeout in milliseconds. */
 static int send_some(void)
 {
 	for (int i = 0; i < BURST && to_send; i++) {
@@ -347,9 +347,9 @@ static void send_mark(const char *label)
 		usleep(1000);
 }
 
-/* -- the loop ------------------------------------------------------------------------------- */
+/* -- main loop ------------------------------------------------------------------------------ */
 
-static void obey(char *line)
+static void execute_command(char *line)
 {
 	if (!strncmp(line, "send ", 5))
 		start_sending(line + 5);
@@ -357,7 +357,7 @@ static void obey(char *line)
 		send_mark(line + 5);
 	else if (!strcmp(line, "report")) {
 		printf("{\"ev\":\"report\",\"sent\":%u", sent);
-		tally();
+		print_counters();
 	} else if (!strcmp(line, "members"))
 		show_members();
 	else if (!strcmp(line, "leave"))
@@ -384,7 +384,7 @@ static void read_commands(void)
 	text[used] = 0;
 	while ((end = strchr(start, '\n'))) {
 		*end = 0;
-		obey(start);
+		execute_command(start);
 		start = end + 1;
 	}
 	used -= (size_t)(start - text);

@@ -1,7 +1,7 @@
-"""A stream client that outlives its daemon, for test_crash.py: JSON lines on standard output.
+"""A stream client for test_crash.py that outlives its daemon and prints JSON events.
 
-crash_client.py aio|blocking GROUP: waits for events, says `lost` when the daemon is gone.
-crash_client.py load GROUP PER_SECOND: also sends messages of 64 B; says what was delivered.
+`crash_client.py aio|blocking GROUP` waits for events and prints `lost` when the daemon dies.
+`crash_client.py load GROUP PER_SECOND` also sends 64-byte messages and reports the delivery count.
 """
 
 import asyncio
@@ -19,22 +19,22 @@ REPORT_SECONDS = 0.1
 CONNECT_SECONDS_MAX = 60
 
 
-def say(kind: str, **fields: object) -> None:
+def emit(kind: str, **fields: object) -> None:
     print(json.dumps({"ev": kind, "t": time.monotonic_ns(), **fields}), flush=True)
 
 
 async def wait(name: str) -> None:
     async with unisono.connect(timeout=CONNECT_SECONDS_MAX) as node, node.group(name) as group:
-        say("ready")
+        emit("ready")
         try:
             async for _ in group:
                 pass
         except unisono.ConnectionLost:
-            say("lost")
+            emit("lost")
 
 
 def send(group: blocking.Group, per_second: int) -> None:
-    """At an even pace; a thread, because the loop's own timers are too coarse for it."""
+    """Send at a constant rate. This runs in a thread because event loop timers are too coarse."""
     due = time.monotonic()
     with suppress(unisono.ConnectionLost):
         while True:
@@ -50,15 +50,15 @@ def receive(group: blocking.Group) -> None:
             if isinstance(event, unisono.Batch):
                 delivered += len(event.payloads)
             if time.monotonic() >= due:
-                say("delivered", count=delivered)
+                emit("delivered", count=delivered)
                 due = time.monotonic() + REPORT_SECONDS
     except unisono.ConnectionLost:
-        say("lost", count=delivered)
+        emit("lost", count=delivered)
 
 
 def run(name: str, per_second: int = 0) -> None:
     with blocking.connect(timeout=CONNECT_SECONDS_MAX) as node, node.group(name) as group:
-        say("ready")
+        emit("ready")
         sender = threading.Thread(target=send, args=(group, per_second))
         if per_second:
             sender.start()

@@ -1,7 +1,7 @@
-"""Deaths under test: a daemon is killed, and everything about that moment is written down.
+"""Helpers that kill a daemon and record when it died and what it dumped.
 
-Interface:   `kill(lab, n, how)` -> Death; `CrashClient`s by `start_client`.
-Invariants:  the death is seen by a pidfd, on the clock that the recorder and the clients use.
+The exit is observed through a pidfd and timed with the monotonic clock, which the blackbox and the
+clients also use.
 """
 
 import os
@@ -24,8 +24,8 @@ STATE: Final = "/var/lib/corosync"
 SECONDS_MAX: Final = 60
 
 
-class Death(NamedTuple):
-    """Of a daemon: when the signal was sent, when the kernel called it dead, what it left."""
+class Crash(NamedTuple):
+    """A daemon crash: the times of the signal and of the exit, and the resulting dump."""
 
     killed_ns: int
     died_ns: int
@@ -34,13 +34,13 @@ class Death(NamedTuple):
 
 
 def children(pid: int) -> list[int]:
-    """Processes that this one has started and that still are."""
+    """Return the pids of a process's current children."""
     return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 @contextmanager
-def standing_still(pid: int) -> Iterator[None]:
-    """A process that does nothing until the block ends: whoever waited for it would wait on."""
+def suspended(pid: int) -> Iterator[None]:
+    """Suspend a process with SIGSTOP for the duration of the block."""
     os.kill(pid, signal.SIGSTOP)
     try:
         yield
@@ -48,49 +48,49 @@ def standing_still(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def await_end(watch: int) -> int:
-    """When a process that is watched by a pidfd had ended; closes it."""
+def wait_for_exit(pidfd: int) -> int:
+    """Wait for the process behind a pidfd to exit, close the pidfd and return the time."""
     try:
-        assert select.select([watch], [], [], SECONDS_MAX)[0], "it does not end"
+        assert select.select([pidfd], [], [], SECONDS_MAX)[0], "process did not exit"
         return time.monotonic_ns()
     finally:
-        os.close(watch)
+        os.close(pidfd)
 
 
-def signal_and_watch(pid: int, how: signal.Signals) -> tuple[int, int]:
-    """Send a signal that kills; when it was sent, and when the process was dead."""
-    watch = pidfd_open(pid)
+def signal_and_watch(pid: int, signum: signal.Signals) -> tuple[int, int]:
+    """Send a fatal signal and return the times of the signal and of the exit, in nanoseconds."""
+    pidfd = pidfd_open(pid)
     killed_ns = time.monotonic_ns()
-    pidfd_send_signal(watch, how)
-    return killed_ns, await_end(watch)
+    pidfd_send_signal(pidfd, signum)
+    return killed_ns, wait_for_exit(pidfd)
 
 
-def kill(lab: Lab, n: int, how: signal.Signals) -> Death:
-    """Kill the daemon of host `n` by `how`, and wait for the dump that its crash dumper writes."""
+def kill(lab: Lab, n: int, signum: signal.Signals) -> Crash:
+    """Kill the daemon on host `n` and wait for its crash dumper to write the dump."""
     daemon = lab.daemons.pop(n)
     (dumper,) = children(daemon.pid)
-    dumper_watch = pidfd_open(dumper)
-    killed_ns, died_ns = signal_and_watch(daemon.pid, how)
-    assert daemon.wait(SECONDS_MAX) == -how
-    await_end(dumper_watch)
+    dumper_pidfd = pidfd_open(dumper)
+    killed_ns, died_ns = signal_and_watch(daemon.pid, signum)
+    assert daemon.wait(SECONDS_MAX) == -signum
+    wait_for_exit(dumper_pidfd)
     file = max(lab.network.host(n).path(STATE).glob("blackbox-*.dump"))
-    return Death(killed_ns, died_ns, file, decode_dump(file.read_bytes()))
+    return Crash(killed_ns, died_ns, file, decode_dump(file.read_bytes()))
 
 
 def start_client(lab: Lab, n: int, *arguments: object) -> CpgClient:
-    """A crash_client.py on host `n`; the caller closes it."""
+    """Start crash_client.py on host `n`. The caller must close it."""
     return CpgClient(n, lab.network.host(n).command(sys.executable, CLIENT, *map(str, arguments)))
 
 
-def without_clients(lab: Lab) -> None:
-    """End the clients that a laboratory forms its ring with."""
+def close_clients(lab: Lab) -> None:
+    """Close the clients that the lab started while forming the ring."""
     for client in lab.clients.values():
         client.close()
     lab.clients.clear()
 
 
 def await_event(client: CpgClient, kind: str) -> int:
-    """Read what the client says until it has said `kind`; when that was, by its own clock."""
+    """Wait for the client to report an event of this kind, and return its timestamp."""
     end = time.monotonic() + SECONDS_MAX
     while (event := client.last(kind)) is None:
         left = end - time.monotonic()

@@ -21,7 +21,7 @@ static void crc_setup(void)
 					     crc_table[0][crc_table[k - 1][byte] & 0xFF];
 }
 
-/* Continue `crc` over `length` bytes (8 at a time; little-endian machines only). */
+/* Update `crc` with `length` bytes, eight at a time. Little-endian machines only. */
 static uint32_t crc_add(uint32_t crc, const void *data, size_t length)
 {
 	const uint8_t *at = data;

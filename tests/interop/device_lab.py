@@ -1,9 +1,7 @@
-"""Hosts with corosync-qdevice beside their daemons, and one more host with corosync-qnetd.
+"""A lab with corosync-qdevice(8) on each node and corosync-qnetd(8) on an extra host.
 
-Interface:   `DeviceLab("uu")`: hosts 1 and 2 are the cluster, host 3 has the arbiter; `cut`, `say`
-             and the programs in `devices` and `arbiter`.
-See also:    corosync-qdevice(8), corosync-qnetd(8).
-Invariants:  the nodes reach the arbiter whatever is cut between them; nothing is left behind.
+In `DeviceLab("uu")`, hosts 1 and 2 form the cluster and host 3 runs the arbiter, which stays
+reachable when the nodes are partitioned from each other.
 """
 
 import re
@@ -22,7 +20,7 @@ PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-c
 TIMEOUT_MS: Final = 2000
 SYNC_TIMEOUT_MS: Final = 6000
 HEALTHY: Final = "/run/healthy"
-"""The heuristics of a host pass while it has this file."""
+"""A host's heuristics pass while this file exists."""
 _DEVICE: Final = """\
   device {{
     model: net
@@ -45,7 +43,7 @@ _HEURISTICS: Final = f"""\
 
 
 class DeviceLab(Lab):
-    """A cluster with a quorum device; the last host is the arbiter's."""
+    """A cluster with a quorum device. The last host runs the arbiter."""
 
     def __init__(
         self,
@@ -57,14 +55,14 @@ class DeviceLab(Lab):
         secure: bool = False,
         sync_timeout_ms: int = SYNC_TIMEOUT_MS,
     ) -> None:
-        """`tls` is between device and arbiter; `secure` is our transport between the nodes."""
+        """Create the hosts. `tls` protects the arbiter connection, and `secure` the ring."""
         self.arbiter_host = len(kinds) + 1
         self.programs: dict[int, subprocess.Popen[bytes]] = {}
-        """corosync-qdevice of each host, and the arbiter."""
+        """The corosync-qdevice or corosync-qnetd process on each host."""
         device = _DEVICE.format(
             timeout=TIMEOUT_MS,
             sync_timeout=sync_timeout_ms,
-            # lms goes by the default: one vote less than the nodes have together.
+            # lms uses the default, which is the nodes' total votes minus one.
             votes="    votes: 1\n" if algorithm == "ffsplit" else "",
             arbiter=self.arbiter_host,
             algorithm=algorithm,
@@ -72,7 +70,7 @@ class DeviceLab(Lab):
             heuristics=_HEURISTICS if heuristics else "",
         )
         self._has_tls = tls
-        super().__init__(kinds, quorum=device, strangers=1, totem=SECURE if secure else None)
+        super().__init__(kinds, quorum=device, extra_hosts=1, totem=SECURE if secure else None)
         for n in self.nodes:
             host = self.network.host(n)
             host.path(HEALTHY).touch()
@@ -80,24 +78,24 @@ class DeviceLab(Lab):
             key.touch(0o400)
             key.write_bytes(AUTHKEY)
         if tls:
-            self._certify()
+            self._set_up_tls()
 
     def close(self) -> None:
-        """End these programs, too."""
+        """Kill the quorum device processes and tear down the lab."""
         for n in list(self.programs):
-            self.end_program(n)
+            self.stop_program(n)
         super().close()
 
-    def gather(self) -> None:
-        """Start the daemons, one after the other, until each counts the votes of all."""
+    def start_daemons(self) -> None:
+        """Start the daemons one at a time, waiting for each one's vote to be counted."""
         for count, n in enumerate(self.nodes, 1):
             self.start(n, client=False)
             self.wait_votes(count, self.nodes[:count])
 
-    # -- the device's programs ---------------------------------------------------------------------
+    # -- Quorum device processes -------------------------------------------------------------------
 
     def start_program(self, *hosts: int) -> None:
-        """Start corosync-qdevice, or at the arbiter's host corosync-qnetd."""
+        """Start corosync-qdevice or corosync-qnetd on these hosts (default: all)."""
         tls = "req" if self._has_tls else "off"
         for n in hosts or (self.arbiter_host, *self.nodes):
             argv = ["corosync-qdevice", "-f", "-d"]
@@ -110,20 +108,20 @@ class DeviceLab(Lab):
                     host.command(*argv), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
                 )
 
-    def end_program(self, n: int, how: signal.Signals = signal.SIGKILL) -> int:
-        """End the one of this host; returns its exit status."""
+    def stop_program(self, n: int, signum: signal.Signals = signal.SIGKILL) -> int:
+        """Signal the quorum device process on host `n` and return its exit status."""
         program = self.programs.pop(n)
-        program.send_signal(how)
+        program.send_signal(signum)
         program.send_signal(signal.SIGCONT)
         return program.wait(SECONDS_MAX)
 
     def restart_device(self, n: int) -> None:
-        """End corosync-qdevice of this host, which its daemon may have done, and start it anew."""
-        self.end_program(n)
+        """Restart corosync-qdevice on host `n`, whether or not it has already exited."""
+        self.stop_program(n)
         self.start_program(n)
 
-    def _certify(self) -> None:
-        """What corosync-qdevice-net-certutil(8) tells an administrator to type."""
+    def _set_up_tls(self) -> None:
+        """Set up TLS certificates as described in corosync-qdevice-net-certutil(8)."""
         net, name = "corosync-qdevice-net-certutil", "unison"
         arbiter = self.network.host(self.arbiter_host)
         arbiter.path("/etc/corosync/qnetd").mkdir()
@@ -147,21 +145,21 @@ class DeviceLab(Lab):
             host.path("/run/node.p12").write_bytes(pair)
             run(host.command(net, "-m", "-c", "/run/node.p12"))
 
-    # -- what happens to them ----------------------------------------------------------------------
+    # -- Fault injection ---------------------------------------------------------------------------
 
     def cut(self, n: int, others: Iterable[int] = ()) -> None:
-        """Host `n` hears nothing from these any more; without others it hears everybody again."""
+        """Drop all packets from `others` at host `n`, replacing any earlier filter."""
         sources = ", ".join(self.network.addresses(other)[0] for other in others)
         self.network.drop(n, f"ip saddr {{ {sources} }}" if sources else "")
 
     def split(self, *parts: Iterable[int]) -> None:
-        """The nodes of each part hear only each other, and all of them the arbiter."""
+        """Partition the nodes from each other, leaving the arbiter reachable."""
         for part in parts:
             for n in part:
                 self.cut(n, set(self.nodes) - set(part))
 
-    def make_healthy(self, n: int, is_healthy: bool) -> None:
-        """The heuristics of this host pass from now on, or fail."""
+    def set_healthy(self, n: int, is_healthy: bool) -> None:
+        """Make the heuristics on host `n` pass or fail."""
         file = self.network.host(n).path(HEALTHY)
         if is_healthy:
             file.touch()
@@ -169,43 +167,47 @@ class DeviceLab(Lab):
             file.unlink()
 
     def configure(self, text: str) -> None:
-        """Another corosync.conf on all nodes, in force."""
+        """Install a new corosync.conf on all nodes and reload it."""
         for n in self.nodes:
             self.network.host(n).path(CONF_PATH).write_text(text)
         done = self.run(1, "corosync-cfgtool", "-R")
         assert done.returncode == 0, done
 
-    # -- what is to be seen ------------------------------------------------------------------------
+    # -- Observation -------------------------------------------------------------------------------
 
-    def tool(self, n: int) -> tuple[int, str]:
-        """Exit status and text of `corosync-quorumtool -s`, without the time and the ring's id."""
+    def quorumtool(self, n: int) -> tuple[int, str]:
+        """Run `corosync-quorumtool -s`; return its status and output without date and ring ID."""
         done = self.run(n, "corosync-quorumtool", "-s")
         text = re.sub(r"^(Date|Ring ID): .*\n", "", done.stdout + done.stderr, flags=re.MULTILINE)
         return done.returncode, text
 
     def wait_votes(self, count: int, nodes: Iterable[int]) -> None:
-        """Until quorumtool counts so many on each of these hosts."""
+        """Wait until quorumtool reports `count` total votes on each of the nodes."""
         end = time.monotonic() + SECONDS_MAX
         while any(self.summary(n).split()[-1] != str(count) for n in nodes):
-            assert time.monotonic() < end, f"no {count} votes\n{self.describe()}"
+            assert time.monotonic() < end, f"timed out waiting for {count} votes\n{self.describe()}"
             time.sleep(0.1)
 
-    def wait_tool(self, what: str, expected: dict[int, str], timeout: float = SECONDS_MAX) -> None:
-        """Until quorumtool says so on each host: `yes 3` is quorate with 3 votes."""
+    def wait_summary(
+        self, what: str, expected: dict[int, str], timeout: float = SECONDS_MAX
+    ) -> None:
+        """Wait until each host's `summary` has the expected value."""
         end = time.monotonic() + timeout
         while (seen := {n: self.summary(n) for n in expected}) != expected:
             if time.monotonic() > end:
-                texts = "\n".join(self.tool(n)[1] + self.device_log(n) for n in expected)
-                raise AssertionError(f"{what}: {seen}, not {expected}\n{texts}\n{self.describe()}")
+                texts = "\n".join(self.quorumtool(n)[1] + self.device_log(n) for n in expected)
+                raise AssertionError(
+                    f"{what}: got {seen}, expected {expected}\n{texts}\n{self.describe()}"
+                )
             time.sleep(0.1)
 
     def summary(self, n: int) -> str:
-        """Quorate or not, and the votes."""
-        return self.summarize(*self.tool(n))
+        """Return the quorum state of host `n`. For example, `yes 3` is quorate with 3 votes."""
+        return self.summarize(*self.quorumtool(n))
 
     @staticmethod
     def summarize(status: int, text: str) -> str:
-        """The same of what `tool` has returned."""
+        """Reduce quorumtool's exit status and output to a `summary` string."""
         quorate, votes = (
             re.search(rf"^{key}:\s+(\w+)", text, re.MULTILINE) for key in ("Quorate", "Total votes")
         )
@@ -214,7 +216,7 @@ class DeviceLab(Lab):
         return f"{quorate[1].lower()} {votes[1]}"
 
     def device_log(self, n: int, last: int = 12) -> str:
-        """What the device's program printed last."""
+        """Return the last lines logged by the quorum device process on host `n`."""
         file: Path = self.network.host(n).path("/run/device.log")
         lines = file.read_text(errors="replace").splitlines() if file.exists() else []
         return "\n".join(lines[-last:])

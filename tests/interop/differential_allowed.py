@@ -1,7 +1,6 @@
-"""Where Corosync and Unisono differ on purpose: each difference by name, as narrow as it is.
+"""The intentional differences between Corosync and Unisono, each defined narrowly.
 
-See also:    docs/explanation/differences.md.
-Invariants:  a difference that a script does not name is a failure, whatever it is.
+A script fails on any difference that it does not list. See docs/explanation/differences.md.
 """
 
 from collections.abc import Collection
@@ -9,79 +8,79 @@ from copy import deepcopy
 from enum import Enum, auto
 from typing import Final
 
-from tests.interop.differential_judge import lacks
+from tests.interop.differential_checker import missed_messages
+from tests.interop.differential_driver import Event, Message, View
 from tests.interop.differential_script import Observation, Phase
-from tests.interop.differential_stage import Event, Message, View
 
 NODE_DOWN: Final = 3
 PROCESS_DOWN: Final = 5
 
 
 class Difference(Enum):
-    """What Corosync 3.1.7 does and Unisono does not."""
+    """Behaviours of Corosync 3.1.7 that Unisono does not reproduce."""
 
     TAIL = auto()
-    """A newcomer misses the message of which a part had been sent before it came."""
+    """A joining member misses a message whose first fragments were sent before it joined."""
     SAFE = auto()
-    """A safe message is delivered before all members have it."""
+    """A safe message is delivered before all members have received it."""
     STOP = auto()
-    """Clients of a daemon that ends cleanly leave the group one by one, as dead processes."""
+    """On a clean shutdown, the daemon's clients leave one by one, as if they had crashed."""
     AFTER_LEAVE = auto()
-    """A client that has left the group hears it until it disconnects."""
+    """A client that has left the group keeps receiving its events until it disconnects."""
 
 
-def shown(theirs: Observation) -> set[Difference]:
-    """The differences that Corosync's observation shows."""
-    found = {Difference.TAIL} if lacks(theirs) else set()
-    if any(_early_safe(phase, name) for phase in theirs.phases for name in phase.events):
+def differences_in(observation: Observation) -> set[Difference]:
+    """Return the known differences that occur in an observation of Corosync."""
+    found = {Difference.TAIL} if missed_messages(observation) else set()
+    if any(_early_safe(phase, name) for phase in observation.phases for name in phase.events):
         found.add(Difference.SAFE)
-    if any(_stopped_as_dead(phase) for phase in theirs.phases):
+    if any(_stopped_as_dead(phase) for phase in observation.phases):
         found.add(Difference.STOP)
-    if hears_after_leave(theirs):
+    if receives_after_leave(observation):
         found.add(Difference.AFTER_LEAVE)
     return found
 
 
-def hears_after_leave(observation: Observation) -> bool:
-    """Whether a client got messages or views of a group that it had left."""
+def receives_after_leave(observation: Observation) -> bool:
+    """Return True if any client received messages or views after leaving the group."""
     kinds = (Message, View)
     return any(isinstance(e, kinds) for events in observation.after_leave.values() for e in events)
 
 
-def without(theirs: Observation, permitted: Collection[Difference]) -> Observation:
-    """What Corosync would have shown if it did as Unisono does in what is permitted."""
-    changed = deepcopy(theirs)
+def normalize(observation: Observation, permitted: Collection[Difference]) -> Observation:
+    """Return a copy of the observation with the permitted differences normalised away."""
+    normalized = deepcopy(observation)
     if Difference.STOP in permitted:
-        for phase in changed.phases:
+        for phase in normalized.phases:
             _leave_as_node(phase)
     if Difference.SAFE in permitted:
-        for phase, following in zip(changed.phases, changed.phases[1:], strict=False):
+        for phase, next_phase in zip(normalized.phases, normalized.phases[1:], strict=False):
             for name in phase.events:
                 early = _early_safe(phase, name)
-                phase.events[name] = [each for each in phase.events[name] if each not in early]
-                following.events[name] = [*early, *following.events.get(name, ())]
-    return changed
+                phase.events[name] = [event for event in phase.events[name] if event not in early]
+                next_phase.events[name] = [*early, *next_phase.events.get(name, ())]
+    return normalized
 
 
 def _early_safe(phase: Phase, name: str) -> list[Message]:
-    """Safe messages that came although not every member could have them yet."""
+    """Return the safe messages delivered before every member could have received them."""
     if phase.is_settled:
         return []
     safe = {
         (sender, number)
-        for sender, sendings in phase.sent.items()
-        for each in sendings
-        if each.safe
-        for number in range(each.first, each.first + each.count)
+        for sender, bursts in phase.sent.items()
+        for item in bursts
+        if item.safe
+        for number in range(item.first, item.first + item.count)
     }
-    messages = [each for each in phase.events[name] if isinstance(each, Message)]
-    return [each for each in messages if (each.sender, each.number) in safe]
+    messages = [item for item in phase.events[name] if isinstance(item, Message)]
+    return [item for item in messages if (item.sender, item.number) in safe]
 
 
 def _stopped(phase: Phase) -> set[str]:
-    """The clients whose daemon was told to end in this phase."""
+    """Return the clients whose daemon was shut down during the phase."""
     nodes = {int(step.split()[1]) for step in phase.steps if step.startswith("stop ")}
-    return {name for name, node in phase.at_first.items() if node in nodes}
+    return {name for name, node in phase.at_start.items() if node in nodes}
 
 
 def _stopped_as_dead(phase: Phase) -> bool:
@@ -91,14 +90,16 @@ def _stopped_as_dead(phase: Phase) -> bool:
 
 
 def _leave_as_node(phase: Phase) -> None:
-    """Those who left one by one, dead, leave together, with their node."""
+    """Merge the views for a stopped daemon's clients into a single node-down view."""
     stopped = _stopped(phase)
     for name, events in phase.events.items():
-        changed: list[Event] = []
-        for each in events:
-            if isinstance(each, View) and {(who, PROCESS_DOWN) for who in stopped} >= {*each.left}:
-                each = each._replace(left=tuple((who, NODE_DOWN) for who, _ in each.left))
-                if changed and isinstance(changed[-1], View):
-                    each = each._replace(left=(*changed.pop().left, *each.left))
-            changed.append(each)
-        phase.events[name] = changed
+        normalized: list[Event] = []
+        for event in events:
+            if isinstance(event, View) and {(client, PROCESS_DOWN) for client in stopped} >= {
+                *event.left
+            }:
+                event = event._replace(left=tuple((client, NODE_DOWN) for client, _ in event.left))
+                if normalized and isinstance(normalized[-1], View):
+                    event = event._replace(left=(*normalized.pop().left, *event.left))
+            normalized.append(event)
+        phase.events[name] = normalized

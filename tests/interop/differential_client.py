@@ -1,13 +1,13 @@
-"""A libcpg program that reports every message, for comparisons; commands on stdin, JSON lines out.
+"""A libcpg client for differential tests that reports every event as a JSON line.
+
+It loads libcpg.so.4 with ctypes, so the same program runs against Corosync and Unisono. It executes
+commands from stdin in order and exits at end of file.
 
     differential_client.py NAME GROUP
 
-    send FIRST COUNT SIZE GAP_US agreed|safe   messages FIRST, FIRST + 1, ... of SIZE bytes
-    mark NUMBER                                an ordered mark, behind all that was sent before
+    send FIRST COUNT SIZE GAP_US agreed|safe   send messages FIRST, FIRST + 1, ... of SIZE bytes
+    mark NUMBER                                send a marker, ordered after all earlier messages
     leave                                      leave the group
-
-Interface:   libcpg.so.4 by ctypes, so the same program runs before Corosync and before Unisono.
-Invariants:  commands are carried out one after the other; end of file is the end.
 """
 
 import ctypes
@@ -32,7 +32,7 @@ RETRY_SECONDS: Final = 0.002
 
 
 def payload(name: str, kind: int, number: int, size: int = 0) -> bytes:
-    """The bytes of one message of client `name`; no two are equal."""
+    """Return the unique payload for one of client `name`'s messages."""
     head = HEAD.pack(MAGIC, name.encode(), kind, number, max(size, HEAD.size))
     pattern = (number * 2654435761 + 1 & 0xFFFF_FFFF).to_bytes(4, "little") + name.encode()
     left = max(size, HEAD.size) - HEAD.size
@@ -51,7 +51,7 @@ class RingId(ctypes.Structure):
     _fields_ = (("rep", ctypes.c_uint32), ("seq", ctypes.c_uint64))
 
 
-class Piece(ctypes.Structure):
+class IoVec(ctypes.Structure):
     _fields_ = (("base", ctypes.c_char_p), ("length", ctypes.c_size_t))
 
 
@@ -79,13 +79,13 @@ class Model(ctypes.Structure):
     )
 
 
-def say(kind: str, **fields: object) -> None:
+def emit(kind: str, **fields: object) -> None:
     print(json.dumps({"ev": kind, **fields}), flush=True)
 
 
-def end(what: str, status: int) -> None:
-    """The daemon is gone, or refuses: that is the last word."""
-    say("lost", what=what, code=status)
+def fail(what: str, status: int) -> None:
+    """Report a failed libcpg call and exit."""
+    emit("lost", what=what, code=status)
     raise SystemExit(4)
 
 
@@ -93,26 +93,26 @@ def on_message(_: int, __: object, node: int, pid: int, message: int, size: int)
     data = ctypes.string_at(message, size)
     _, name, kind, number, _ = HEAD.unpack_from(data)
     name = name.rstrip(b"\0").decode()
-    is_whole = data == payload(name, kind, number, size)
+    is_intact = data == payload(name, kind, number, size)
     event = "message" if kind == DATA else "mark"
-    say(event, sender=[node, pid], name=name, number=number, size=size, whole=is_whole)
+    emit(event, sender=[node, pid], name=name, number=number, size=size, whole=is_intact)
 
 
 def _addresses(entries: "ctypes._Pointer[Address]", count: int) -> list[list[int]]:
-    return [[each.node, each.pid, each.reason] for each in entries[:count]]
+    return [[entry.node, entry.pid, entry.reason] for entry in entries[:count]]
 
 
-def on_view(_: int, __: object, m: object, mn: int, l: object, ln: int, j: object, jn: int) -> None:  # noqa: E741  # members, left, joined: libcpg's order
+def on_view(_: int, __: object, m: object, mn: int, l: object, ln: int, j: object, jn: int) -> None:  # noqa: E741  # members, left, joined
     lists = {"members": _addresses(m, mn), "left": _addresses(l, ln), "joined": _addresses(j, jn)}
-    say("view", **lists)
+    emit("view", **lists)
 
 
 def on_ring(_: int, ring: RingId, count: int, members: "ctypes._Pointer[ctypes.c_uint32]") -> None:
-    say("ring", rep=ring.rep, seq=ring.seq, members=members[:count])
+    emit("ring", rep=ring.rep, seq=ring.seq, members=members[:count])
 
 
 class Client:
-    """One connection, one group, and the commands that wait."""
+    """A libcpg connection to one group, with a queue of pending commands."""
 
     def __init__(self, name: str, group: str) -> None:
         self.name = name
@@ -131,9 +131,9 @@ class Client:
         self._not_before = 0.0
 
     def connect(self) -> int:
-        """Connect and join; returns the descriptor to watch."""
-        self._until_ok("initialize", self._initialize, may_start=True)
-        self._until_ok("join", self._join)
+        """Connect, join the group and return the descriptor to poll."""
+        self._retry("initialize", self._initialize, may_be_starting=True)
+        self._retry("join", self._join)
         fd = ctypes.c_int()
         self._cpg.cpg_fd_get(self._handle, ctypes.byref(fd))
         return fd.value
@@ -148,24 +148,24 @@ class Client:
     def _leave(self) -> int:
         return self._cpg.cpg_leave(self._handle, ctypes.byref(self._group))
 
-    def _until_ok(self, what: str, call: Callable[[], int], *, may_start: bool = False) -> None:
-        """Repeat while the daemon says try again; `may_start`: whatever it says, it may start."""
+    def _retry(self, what: str, call: Callable[[], int], *, may_be_starting: bool = False) -> None:
+        """Retry `call` on CS_ERR_TRY_AGAIN, or on any error if the daemon may be starting."""
         limit = time.monotonic() + CONNECT_SECONDS_MAX
         while (status := call()) != CS_OK:
-            if time.monotonic() > limit or not (may_start or status == CS_ERR_TRY_AGAIN):
-                end(what, status)
+            if time.monotonic() > limit or not (may_be_starting or status == CS_ERR_TRY_AGAIN):
+                fail(what, status)
             time.sleep(RETRY_SECONDS)
 
     def run(self) -> None:
-        """Until the end of the input, or of the daemon."""
+        """Process commands and events until stdin is closed or the daemon exits."""
         fd = self.connect()
         while True:
-            pause = self._obey()
+            pause = self._execute_due()
             readable, _, _ = select.select([fd, 0], [], [], pause)
             if fd in readable:
                 status = self._cpg.cpg_dispatch(self._handle, DISPATCH_ALL)
                 if status not in (CS_OK, CS_ERR_TRY_AGAIN):
-                    end("dispatch", status)
+                    fail("dispatch", status)
             if 0 in readable and not self._read():
                 return
 
@@ -175,8 +175,8 @@ class Client:
         self._commands += [line.decode().split() for line in lines]
         return bool(data)
 
-    def _obey(self) -> float | None:
-        """Carry out what is due; returns how long to sleep, None for as long as it is quiet."""
+    def _execute_due(self) -> float | None:
+        """Execute the commands that are due. Return the poll timeout, or None if idle."""
         while self._commands:
             wait = self._not_before - time.monotonic()
             if wait > 0:
@@ -195,16 +195,16 @@ class Client:
                     if not self._multicast(payload(self.name, MARK, int(number)), 2):
                         return RETRY_SECONDS
                 case ["leave"]:
-                    self._until_ok("leave", self._leave)
+                    self._retry("leave", self._leave)
             self._commands.popleft()
         return None
 
     def _multicast(self, data: bytes, guarantee: int) -> bool:
-        """True when the daemon took it, False when it asks to try again."""
-        piece = Piece(data, len(data))
-        status = self._cpg.cpg_mcast_joined(self._handle, guarantee, ctypes.byref(piece), 1)
+        """Multicast a message. Return False on CS_ERR_TRY_AGAIN."""
+        iov = IoVec(data, len(data))
+        status = self._cpg.cpg_mcast_joined(self._handle, guarantee, ctypes.byref(iov), 1)
         if status not in (CS_OK, CS_ERR_TRY_AGAIN):
-            end("mcast", status)
+            fail("mcast", status)
         return status == CS_OK
 
 

@@ -1,7 +1,4 @@
-"""A laboratory as a stage: real daemons of either kind, libcpg programs, namespaces.
-
-Invariants:  waits end on what clients report; ends only the processes that it started.
-"""
+"""The differential test driver for real daemons and libcpg clients in a `Lab`."""
 
 import select
 import sys
@@ -12,15 +9,15 @@ from typing import Any, Final
 
 from tests.interop import netns
 from tests.interop.cpg_client import CpgClient
-from tests.interop.differential_stage import Event, Mark, Message, Ring, Sending, View
+from tests.interop.differential_driver import Burst, Event, Mark, Message, Ring, View
 from tests.interop.lab import Lab, LabError
 
 GROUP: Final = "choir"
 CLIENT: Final = str(Path(__file__).with_name("differential_client.py"))
 WAIT_SECONDS_MAX: Final = 60
 SMALL_BYTES_MAX: Final = 700
-"""Tokens are smaller; messages for whom `deafen` matters are larger."""
-_DEAF: Final = f"""
+"""UDP length above which `drop_multicasts` drops packets. Tokens are smaller."""
+_DROP_MULTICASTS: Final = f"""
 table inet lab {{
   chain input {{
     type filter hook input priority 0;
@@ -30,29 +27,29 @@ table inet lab {{
 """
 
 
-class RealStage:
-    """`kinds` as Lab takes them: c for Corosync, u for unisonod, one letter a host."""
+class RealDriver:
+    """Executes script steps on the daemons of a lab."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self._clients: dict[str, CpgClient] = {}
         self._events: dict[str, list[Event]] = {}
         self._names: dict[tuple[int, int], str] = {}
-        self._deaf: list[int] = []
+        self._filtered_nodes: list[int] = []
 
     def close(self) -> None:
-        """End the clients; the laboratory ends the rest."""
+        """Kill the clients. The daemons belong to the lab."""
         for client in self._clients.values():
             client.kill()
         self._clients.clear()
 
-    # -- what is reported -------------------------------------------------------------------------
+    # -- Events ------------------------------------------------------------------------------------
 
     def events(self, name: str) -> list[Event]:
         return self._events[name]
 
     def _feed(self, name: str) -> None:
-        """Take in what the client has printed; a client that ended is no longer read."""
+        """Decode a client's pending output, and remove the client if it has exited."""
         client = self._clients[name]
         is_open = client.feed()
         for raw in client.events:
@@ -65,9 +62,9 @@ class RealStage:
     def _decode(self, raw: dict[str, Any]) -> list[Event]:
         match raw["ev"]:
             case "view":
-                members = tuple(sorted(self._name(each) for each in raw["members"]))
-                joined = tuple((self._name(each), each[2]) for each in raw["joined"])
-                left = tuple((self._name(each), each[2]) for each in raw["left"])
+                members = tuple(sorted(self._name(entry) for entry in raw["members"]))
+                joined = tuple((self._name(entry), entry[2]) for entry in raw["joined"])
+                left = tuple((self._name(entry), entry[2]) for entry in raw["left"])
                 return [View(members, joined, left)]
             case "ring":
                 return [Ring((raw["rep"], raw["seq"]), tuple(sorted(raw["members"])))]
@@ -82,14 +79,14 @@ class RealStage:
     def _name(self, address: list[int]) -> str:
         return self._names[address[0], address[1]]
 
-    # -- verbs ------------------------------------------------------------------------------------
+    # -- Actions -----------------------------------------------------------------------------------
 
     def start(self, node: int) -> None:
         self.lab.start(node, client=False)
 
     def stop(self, node: int) -> None:
         status = self.lab.stop(node)
-        assert status == 0, f"daemon {node} ended with {status}"
+        assert status == 0, f"daemon {node} exited with status {status}"
 
     def kill(self, node: int) -> None:
         self.lab.kill(node)
@@ -101,56 +98,56 @@ class RealStage:
         self._events[name] = []
         self._names[node, client.pid] = name
 
-    def send(self, name: str, sending: Sending) -> None:
-        first, count, size, gap_us, safe = sending
+    def send(self, name: str, burst: Burst) -> None:
+        first, count, size, gap_us, safe = burst
         guarantee = "safe" if safe else "agreed"
-        self._clients[name].say(f"send {first} {count} {size} {gap_us} {guarantee}")
+        self._clients[name].write_command(f"send {first} {count} {size} {gap_us} {guarantee}")
 
     def mark(self, name: str, number: int) -> None:
-        self._clients[name].say(f"mark {number}")
+        self._clients[name].write_command(f"mark {number}")
 
     def leave(self, name: str) -> None:
-        self._clients[name].say("leave")
+        self._clients[name].write_command("leave")
 
     def die(self, name: str) -> None:
         self._clients.pop(name).kill()
 
     def cut(self, sides: list[list[int]]) -> None:
-        assert len(sides) == 2, "the laboratory has two bridges"
+        assert len(sides) == 2, "the lab supports only two partitions"
         self.lab.network.partition(*sides[1])
 
     def heal(self) -> None:
         self.lab.network.heal()
 
-    def deafen(self, node: int) -> None:
-        self._deaf.append(node)
-        netns.run([*self._nft(node), "-f", "-"], _DEAF)
+    def drop_multicasts(self, node: int) -> None:
+        self._filtered_nodes.append(node)
+        netns.run([*self._nft(node), "-f", "-"], _DROP_MULTICASTS)
 
-    def hear(self) -> None:
-        for node in self._deaf:
+    def restore_multicasts(self) -> None:
+        for node in self._filtered_nodes:
             netns.run([*self._nft(node), "flush", "ruleset"])
-        self._deaf.clear()
+        self._filtered_nodes.clear()
 
     def _nft(self, node: int) -> list[str]:
         return ["nsenter", "-t", str(self.lab.network.host(node).pid), "--net", "--", "nft"]
 
-    # -- time -------------------------------------------------------------------------------------
+    # -- Waiting -----------------------------------------------------------------------------------
 
-    def linger(self, ms: int) -> None:
+    def sleep(self, ms: int) -> None:
         end = time.monotonic() + ms / 1_000
         while (left := end - time.monotonic()) > 0:
             self._read(left)
 
-    def wait(self, what: str, is_true: Callable[[], bool]) -> None:
+    def wait(self, what: str, condition: Callable[[], bool]) -> None:
         end = time.monotonic() + WAIT_SECONDS_MAX
-        while not is_true():
+        while not condition():
             for node, daemon in self.lab.daemons.items():
                 if daemon.poll() is not None:
                     status = daemon.returncode
-                    raise LabError(f"daemon {node} exited {status}: {what}\n{self._describe()}")
+                    raise LabError(f"daemon {node} exited ({status}): {what}\n{self._describe()}")
             left = end - time.monotonic()
             if left <= 0:
-                raise LabError(f"never came to: {what}\n{self._describe()}")
+                raise LabError(f"timed out waiting for: {what}\n{self._describe()}")
             self._read(min(left, 0.5))
 
     def _read(self, seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""The scripts that every stage plays, and more of them drawn from a seed."""
+"""Hand-written and randomly generated scripts for the differential tests."""
 
 from random import Random
 from typing import Final
@@ -8,8 +8,8 @@ from tests.interop.differential_script import steps_of
 NODES: Final = (1, 2, 3)
 LARGE: Final = 300_000
 CHANGES: Final = (6, 8)
-PATIENCE: Final = 1_000_000
-"""totem.fail_recv_const: how many rotations take how long differs, see the docs."""
+FAIL_RECV_CONST: Final = 1_000_000
+"""A totem.fail_recv_const that is never reached, since the daemons' rotation rates differ."""
 _FORMED: Final = """
 start 1 2 3
 open ann 1
@@ -55,7 +55,7 @@ SCRIPTS: Final = {
         send ann,bea,cat 5
         settle
     """,
-    "goodbyes": _FORMED
+    "departures": _FORMED
     + """
         open dan 2
         settle
@@ -80,7 +80,7 @@ SCRIPTS: Final = {
         send ann,eve 3
         settle
     """,
-    "one after the other ends": _FORMED
+    "successive shutdowns": _FORMED
     + """
         open dan 2
         settle
@@ -91,7 +91,7 @@ SCRIPTS: Final = {
         send ann 3
         settle
     """,
-    "cut while all send": _FORMED
+    "partition under load": _FORMED
     + """
         send ann,bob,cat 300 gap=2000
         flow bob 100
@@ -100,7 +100,7 @@ SCRIPTS: Final = {
         heal
         settle
     """,
-    "crash while all send": _FORMED
+    "crash under load": _FORMED
     + """
         send ann,bob,cat 300 gap=2000
         flow bob 100
@@ -111,7 +111,7 @@ SCRIPTS: Final = {
         die cat
         settle
     """,
-    "large messages over changes": _FORMED
+    "large messages across ring changes": _FORMED
     + f"""
         send ann,bob 8 size={LARGE}
         flow bob 4
@@ -122,21 +122,21 @@ SCRIPTS: Final = {
         heal
         settle
     """,
-    "short cut": _FORMED
+    "brief partition": _FORMED
     + """
         send ann,bob,cat 200 gap=2000
         flow ann 50
         blink 200 1 | 2,3
         settle
     """,
-    "deaf to messages": _FORMED
+    "multicast loss": _FORMED
     + """
-        deafen 3
+        drop_multicasts 3
         send ann 1 size=1000
-        look 300
+        sleep 300
         send ann 1 size=1000 safe
-        look 300
-        hear
+        sleep 300
+        restore_multicasts
         settle
         send ann,bob,cat 2
         settle
@@ -144,13 +144,13 @@ SCRIPTS: Final = {
 }
 
 
-def draw(seed: int) -> str:
-    """A script of 6 to 8 changes, each followed by messages from all who are there."""
-    return _Drawing(Random(f"differential {seed}")).draw()
+def generate_script(seed: int) -> str:
+    """Generate a script of 6 to 8 membership changes, each followed by traffic."""
+    return _ScriptGenerator(Random(f"differential {seed}")).generate_script()
 
 
-class _Drawing:
-    """A script in the making, and the world as it leaves it."""
+class _ScriptGenerator:
+    """Builds a random script while tracking the resulting cluster state."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -159,17 +159,17 @@ class _Drawing:
         self.down: list[int] = []
         self.is_cut = False
 
-    def draw(self) -> str:
+    def generate_script(self) -> str:
         changes = {
             "cut": lambda: not self.is_cut,
             "heal": lambda: self.is_cut,
-            "end": lambda: len(self.down) < 2 and len(self.clients) > 1,
-            "return": lambda: bool(self.down),
+            "stop_node": lambda: len(self.down) < 2 and len(self.clients) > 1,
+            "restart_node": lambda: bool(self.down),
             "open": lambda: len(self.clients) < 5,
-            "part": lambda: len(self.clients) > 2,
+            "remove_client": lambda: len(self.clients) > 2,
         }
         for _ in range(self.random.randint(*CHANGES)):
-            possible = [name for name, may in changes.items() if may()]
+            possible = [name for name, is_possible in changes.items() if is_possible()]
             getattr(self, f"_{self.random.choice(possible)}")()
             self.lines.append("settle")
             if self.clients:
@@ -188,13 +188,15 @@ class _Drawing:
         self.lines.append("heal")
         self.is_cut = False
 
-    def _end(self) -> None:
+    def _stop_node(self) -> None:
         node = self.random.choice([node for node in NODES if node not in self.down])
         self.lines.append(f"{self.random.choice(('kill', 'stop'))} {node}")
         self.down.append(node)
-        self.clients = {name: at for name, at in self.clients.items() if at != node}
+        self.clients = {
+            name: client_node for name, client_node in self.clients.items() if client_node != node
+        }
 
-    def _return(self) -> None:
+    def _restart_node(self) -> None:
         node = self.down.pop(0)
         self.lines += [f"start {node}", "settle"]
         self._join(node)
@@ -207,7 +209,7 @@ class _Drawing:
         self.lines.append(f"open {name} {node}")
         self.clients[name] = node
 
-    def _part(self) -> None:
+    def _remove_client(self) -> None:
         name = self.random.choice(list(self.clients))
         self.lines.append(f"{self.random.choice(('leave', 'die'))} {name}")
         del self.clients[name]

@@ -42,11 +42,9 @@ START_SECONDS_MAX: Final = 4
 class FencingCluster:
     """A cluster with one ring daemon per letter of `kinds`, as in `Lab`, and an agent host."""
 
-    def __init__(
-        self, laboratory: Callable[..., Lab], kinds: str, virtd: int | None = None
-    ) -> None:
+    def __init__(self, make_lab: Callable[..., Lab], kinds: str, virtd: int | None = None) -> None:
         """Prepare the hosts. Host `virtd`, if given, runs fence_virtd instead of our daemon."""
-        self.lab = laboratory(kinds, strangers=1)
+        self.lab = make_lab(kinds, extra_hosts=1)
         self.network = self.lab.network
         self.agent = len(kinds) + 1
         self.machines: dict[tuple[str, int], subprocess.Popen[bytes]] = {}

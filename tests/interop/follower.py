@@ -1,4 +1,4 @@
-"""Programs that tell of changes until they are stopped, and the lines that they print."""
+"""Helpers for running monitoring tools and reading their output line by line."""
 
 import re
 import subprocess
@@ -11,8 +11,8 @@ from tests.interop.lab import Lab
 
 
 @contextmanager
-def following(lab: Lab, *program: str) -> Iterator["subprocess.Popen[str]"]:
-    """Such a program on host 1; its lines come one by one."""
+def monitoring(lab: Lab, *program: str) -> Iterator["subprocess.Popen[str]"]:
+    """Run a program on host 1 with line-buffered output, and kill it on exit."""
     command = lab.network.host(1).command("stdbuf", "-oL", *program)
     pipe = subprocess.PIPE
     with subprocess.Popen(
@@ -24,13 +24,13 @@ def following(lab: Lab, *program: str) -> Iterator["subprocess.Popen[str]"]:
             process.kill()
 
 
-def read_until(process: "subprocess.Popen[str]", *wanted: str) -> list[str]:
-    """The lines until each of these expressions has matched one."""
+def read_until(process: "subprocess.Popen[str]", *patterns: str) -> list[str]:
+    """Read and return lines until each regular expression has matched at least one."""
     assert process.stdout is not None
-    missing, found = set(wanted), []
+    missing, found = set(patterns), []
     for line in process.stdout:
         found.append(line.rstrip("\n"))
-        missing -= {each for each in missing if re.search(each, line)}
+        missing -= {pattern for pattern in missing if re.search(pattern, line)}
         if not missing:
             return found
     pytest.fail(f"ended without {missing}: {found}")

@@ -1,9 +1,10 @@
-"""An injector beside the path: it sees every frame and slips forged pieces in before the true ones.
+"""An on-path attacker that injects forged fragments ahead of the genuine ones.
 
-injector.py SWITCH_PID SECONDS      ends with its standard input, and prints what it did, as JSON
+Usage: injector.py SWITCH_PID SECONDS
 
-It stands at the switch, jumps the queue of the port that leads to the receiver, and overwrites the
-last pieces of every frame that was sealed as a whole.
+It runs on the switch, bypasses the queue of the receiver's port, and forges the last fragments of
+every frame that is encrypted as a whole. When stdin is closed, it prints its counters as JSON and
+exits.
 """
 
 import json
@@ -20,17 +21,17 @@ from unisono._base.errors import WireError
 from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType, decode_header
 
-SPOILED_PIECES: Final = 4
+FORGED_FRAGMENTS: Final = 4
 _SOL_PACKET, _PACKET_QDISC_BYPASS = 263, 20
 _IP: Final = Struct(">BBHHHBBH4s4s")
 _UDP: Final = Struct(">HHHH")
 _ETHERNET: Final = Struct(">6s6sH")
-_LEAD_BYTES: Final = HEADER_BYTES + FRAGMENT_HEADER_BYTES
-_NUMBER_AT: Final = HEADER_BYTES + 8
+_PREFIX_BYTES: Final = HEADER_BYTES + FRAGMENT_HEADER_BYTES
+_NUMBER_OFFSET: Final = HEADER_BYTES + 8
 
 
 class Switch(NamedTuple):
-    """What `inside` and Recorder want to know of the laboratory."""
+    """A minimal host and network for `inside` and `Recorder`."""
 
     pid: int
 
@@ -45,10 +46,10 @@ def _checksum(header: bytes) -> int:
     return ~(total + (total >> 16)) & 0xFFFF
 
 
-def enclose(
+def encapsulate(
     ethernet: bytes, source: tuple[str, int], target: tuple[str, int], data: bytes
 ) -> bytes:
-    """The Ethernet frame of one datagram over IPv4, without a UDP checksum."""
+    """Wrap data in an Ethernet frame with IPv4 and UDP headers, without a UDP checksum."""
     addresses = socket.inet_aton(source[0]), socket.inet_aton(target[0])
     size = _IP.size + _UDP.size + len(data)
     ip = _IP.pack(0x45, 0, size, 0, 0x4000, 64, socket.IPPROTO_UDP, 0, *addresses)
@@ -57,7 +58,7 @@ def enclose(
 
 
 def forge(packet: bytes) -> list[bytes]:
-    """Other last pieces for the frame of this piece; none if it is no piece that can be forged."""
+    """Return forgeries of the last fragments of this packet's frame, if it is fragmented."""
     try:
         header = decode_header(packet)
         if header.type is not PacketType.GROUP or not header.flags & Flag.FRAGMENT:
@@ -65,13 +66,13 @@ def forge(packet: bytes) -> list[bytes]:
         fragment = decode_fragment(packet[HEADER_BYTES:])
     except WireError:
         return []
-    lead = packet[:_NUMBER_AT]
-    rest = packet[_NUMBER_AT + 2 : _LEAD_BYTES]
+    prefix = packet[:_NUMBER_OFFSET]
+    rest = packet[_NUMBER_OFFSET + 2 : _PREFIX_BYTES]
     numbers = range(
-        max(fragment.number + 1, fragment.fragments - SPOILED_PIECES), fragment.fragments
+        max(fragment.number + 1, fragment.fragments - FORGED_FRAGMENTS), fragment.fragments
     )
     return [
-        lead
+        prefix
         + number.to_bytes(2, "big")
         + rest
         + os.urandom(min(fragment.step, fragment.total - number * fragment.step))
@@ -80,18 +81,18 @@ def forge(packet: bytes) -> list[bytes]:
 
 
 class Injector:
-    """Reads at the bridge, writes at its ports."""
+    """Captures packets on the bridge and injects forgeries into its ports."""
 
     def __init__(self, switch: Switch) -> None:
         self._switch = switch
         self._recorder = Recorder(switch)
         self._ports: dict[str, tuple[socket.socket, bytes]] = {}
         self._attacked: dict[tuple[str, bytes], None] = {}
-        """Receivers and frames that have had their share."""
+        """The (receiver, frame) pairs that have already been attacked."""
         self.frames = self.forged = self.seen = 0
 
     def run(self, seconds: float) -> None:
-        """Attack every frame, once for each receiver, for so long at most."""
+        """Attack each frame once per receiver, until stdin is closed or the time is up."""
         end = time.monotonic() + seconds
         while (left := end - time.monotonic()) > 0:
             ready, _, _ = select.select([self._recorder, sys.stdin], [], [], left)
@@ -110,27 +111,27 @@ class Injector:
             return
         port, ethernet = self._port(target[0])
         for packet in forged:
-            port.send(enclose(ethernet, source, target, packet))
+            port.send(encapsulate(ethernet, source, target, packet))
         self.frames += 1
         self.forged += len(forged)
 
     def _port(self, address: str) -> tuple[socket.socket, bytes]:
-        """The way to a host that jumps the queue, and the Ethernet header for it."""
+        """Return a raw socket that bypasses the queue to a host, and its Ethernet header."""
         if address not in self._ports:
             name = f"port{address.rpartition('.')[2]}"
             with inside(self._switch):
                 port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
                 port.bind((name, 0))
             port.setsockopt(_SOL_PACKET, _PACKET_QDISC_BYPASS, 1)
-            # To everybody: the host takes what is for its address, whatever the card's.
+            # Use the broadcast MAC address; the host accepts the packet by its IP address.
             self._ports[address] = port, _ETHERNET.pack(b"\xff" * 6, b"\2" + bytes(5), 0x0800)
         return self._ports[address]
 
 
 if __name__ == "__main__":
-    os.nice(-10)  # it must be there before the frame is
+    os.nice(-10)  # the forgeries must overtake the genuine fragments
     injector = Injector(Switch(int(sys.argv[1])))
     print("ready", flush=True)
     injector.run(float(sys.argv[2]))
-    told = {"seen": injector.seen, "frames": injector.frames, "forged": injector.forged}
-    print(json.dumps(told), flush=True)
+    counters = {"seen": injector.seen, "frames": injector.frames, "forged": injector.forged}
+    print(json.dumps(counters), flush=True)

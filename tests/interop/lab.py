@@ -1,8 +1,7 @@
-"""A laboratory: hosts with one daemon each, Corosync's or ours, and clients that tell their view.
+"""A test cluster in network namespaces, with one daemon and one client per host.
 
-Interface:   `Lab("cuc")`: hosts 1 and 3 run corosync, host 2 runs unisonod.
-Invariants:  waits end on client events, never on guessed times; every wait is bounded.
-Must not:    leaves a process or a namespace behind.
+In `Lab("cuc")`, hosts 1 and 3 run corosync and host 2 runs unisonod. Waits are driven by client
+events and always have a timeout. Closing the lab removes all of its processes and namespaces.
 """
 
 import os
@@ -25,26 +24,28 @@ DAEMONS: Final = {
     "u": (str(Path(sys.executable).with_name("unisonod")), "-f", "-c", CONF_PATH),
 }
 QUICK: Final = {"token": 1000, "token_coefficient": 0}
-"""Ring timers of most tests: a silent member is out after token + consensus = 2.2 s."""
-PATIENT: Final = {"token": 30_000, "token_retransmits_before_loss_const": 126}
-"""For rings that nobody may leave: a lost token is sent again as soon as with `QUICK`, and given up
-after 66 s, which is longer than anything is waited for.
+"""Default totem timeouts: a silent member is removed after token + consensus = 2.2 s."""
+LONG_TIMEOUTS: Final = {"token": 30_000, "token_retransmits_before_loss_const": 126}
+"""Totem timeouts for tests in which no member may be removed.
+
+Lost tokens are retransmitted as quickly as with `QUICK`, but removal takes 66 s, which exceeds
+`SECONDS_MAX`.
 """
 SECONDS_MAX: Final = 60.0
-"""When something is given up that comes within a few seconds where nothing else runs."""
+"""Default timeout for events that take a few seconds on an idle machine."""
 LOG_LINES_SHOWN: Final = 25
-ALL_ALIKE: Final = os.environ.get("UNISONO_LAB_ALL", "")
-"""`c` runs Corosync on every host, whatever a test asks for: that must pass, to prove the tests."""
+FORCED_KIND: Final = os.environ.get("UNISONO_LAB_ALL", "")
+"""Set to `c` to run Corosync on every host, which validates the tests themselves."""
 CAPTURE: Final = os.environ.get("UNISONO_LAB_PCAP", "")
-"""A file that receives the last laboratory's datagrams, for a diagnosis."""
+"""Path of a pcap file in which to capture the last lab's datagrams, for debugging."""
 
 
 class LabError(AssertionError):
-    """Something did not come about; the text holds what every client saw and the daemons' logs."""
+    """A wait failed. The message includes recent client events and daemon logs."""
 
 
 class Lab:
-    """A ring of hosts; `kinds` names each one's daemon, in order of node id, from 1."""
+    """A cluster of hosts. `kinds` has one letter per node, which selects its daemon."""
 
     def __init__(
         self,
@@ -57,11 +58,11 @@ class Lab:
         logging: Section | None = None,
         quorum: str = "",
         group: str = "choir",
-        strangers: int = 0,
+        extra_hosts: int = 0,
         mtu: int = 1500,
     ) -> None:
-        """`strangers` hosts more, numbered after the members, stay without a daemon."""
-        self.kinds = dict(enumerate(ALL_ALIKE * len(kinds) or kinds, 1))
+        """Create the hosts, followed by `extra_hosts` more that run no daemon."""
+        self.kinds = dict(enumerate(FORCED_KIND * len(kinds) or kinds, 1))
         self.nodes = tuple(self.kinds)
         self.clients: dict[int, CpgClient] = {}
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
@@ -76,7 +77,7 @@ class Lab:
             logging,
             quorum,
         )
-        self.network = Network(len(kinds) + strangers, mtu)
+        self.network = Network(len(kinds) + extra_hosts, mtu)
         self._capture = self.network.capture(Path(CAPTURE)) if CAPTURE else None
         for n in self.nodes:
             self.network.host(n).path(CONF_PATH).write_text(self.configuration)
@@ -88,7 +89,7 @@ class Lab:
         self.close()
 
     def close(self) -> None:
-        """End every process that this laboratory started and remove the namespaces."""
+        """Kill all processes that the lab started and remove the namespaces."""
         for client in self.clients.values():
             client.kill()
         for daemon in self.daemons.values():
@@ -99,14 +100,14 @@ class Lab:
             self._capture.wait(SECONDS_MAX)
         self.network.close()
 
-    # -- daemons and clients ------------------------------------------------------------------
+    # -- Daemons and clients -----------------------------------------------------------------------
 
     def log(self, n: int) -> Path:
-        """The file that holds what the daemon of host `n` printed; it goes with the host."""
+        """Return the path of host `n`'s daemon log, which exists until the lab is closed."""
         return self.network.host(n).path("/run/daemon.log")
 
     def start(self, *nodes: int, client: bool = True) -> None:
-        """Start the daemons of these hosts (default: all) and a client beside each."""
+        """Start the daemons on these hosts (default: all), and optionally a client on each."""
         for n in nodes or self.nodes:
             argv = self.network.host(n).command(*DAEMONS[self.kinds[n]])
             with self.log(n).open("ab") as log:
@@ -118,21 +119,21 @@ class Lab:
                 self.join(n)
 
     def form(self) -> None:
-        """Start all and wait for the full ring; at most one Corosync joins at a time."""
-        theirs = [n for n in self.nodes if self.kinds[n] == "c"]
-        started = [n for n in self.nodes if n not in theirs]
+        """Start all daemons and wait for the full ring, adding Corosync nodes one at a time."""
+        corosync_nodes = [n for n in self.nodes if self.kinds[n] == "c"]
+        started = [n for n in self.nodes if n not in corosync_nodes]
         if self._transport == "udpu" or not started:
-            started += theirs[:1]
+            started += corosync_nodes[:1]
         self.start(*started)
         self.wait_views(started)
-        for n in theirs:
+        for n in corosync_nodes:
             if n not in started:
                 started.append(n)
                 self.start(n)
                 self.wait_views(started)
 
     def join(self, n: int, argv: Iterable[str] = ()) -> CpgClient:
-        """Start the client of host `n`; a client that was there before is ended first."""
+        """Start a client on host `n`, replacing any existing one."""
         if n in self.clients:
             self.clients.pop(n).kill()
         command = [*(argv or [str(build())]), self._group]
@@ -142,7 +143,7 @@ class Lab:
     def run(
         self, n: int, *argv: str, timeout: float = SECONDS_MAX
     ) -> "subprocess.CompletedProcess[str]":
-        """Run a tool on host `n` to its end."""
+        """Run a command on host `n` and capture its output."""
         return subprocess.run(
             self.network.host(n).command(*argv),
             check=False,
@@ -154,104 +155,110 @@ class Lab:
         )
 
     def kill(self, n: int) -> None:
-        """SIGKILL the daemon of host `n`; its client finds out by itself and is removed."""
-        self._end(n, signal.SIGKILL)
+        """Kill the daemon on host `n` with SIGKILL and close its client."""
+        self._terminate(n, signal.SIGKILL)
 
     def stop(self, n: int) -> int:
-        """SIGTERM the daemon of host `n`, which leaves the ring; returns its exit status."""
-        return self._end(n, signal.SIGTERM)
+        """Shut down the daemon on host `n` with SIGTERM and return its exit status."""
+        return self._terminate(n, signal.SIGTERM)
 
-    def _end(self, n: int, how: signal.Signals) -> int:
+    def _terminate(self, n: int, signum: signal.Signals) -> int:
         daemon = self.daemons.pop(n)
-        daemon.send_signal(how)
+        daemon.send_signal(signum)
         status = daemon.wait(SECONDS_MAX)
         if n in self.clients:
             self.clients.pop(n).close()
         return status
 
     def freeze(self, n: int) -> None:
-        """SIGSTOP the daemon of host `n`."""
+        """Suspend the daemon on host `n` with SIGSTOP."""
         self.daemons[n].send_signal(signal.SIGSTOP)
 
     def thaw(self, n: int) -> None:
-        """SIGCONT the daemon of host `n`."""
+        """Resume the daemon on host `n` with SIGCONT."""
         self.daemons[n].send_signal(signal.SIGCONT)
 
-    # -- waiting ------------------------------------------------------------------------------
+    # -- Waiting -----------------------------------------------------------------------------------
 
-    def wait(self, what: str, is_true: Callable[[], bool], timeout: float = SECONDS_MAX) -> float:
-        """Read client events until `is_true`; returns the seconds taken, LabError when too long."""
+    def wait(self, what: str, condition: Callable[[], bool], timeout: float = SECONDS_MAX) -> float:
+        """Read client events until the condition holds, and return the elapsed seconds.
+
+        Raises:
+            LabError: On timeout, or if a daemon or client exits.
+        """
         start = time.monotonic()
         end = start + timeout
-        while not is_true():
+        while not condition():
             left = end - time.monotonic()
             self._check_daemons(what)
             if left <= 0:
-                raise LabError(f"after {timeout} s not so: {what}\n{self.describe()}")
+                raise LabError(
+                    f"timed out after {timeout} s waiting for: {what}\n{self.describe()}"
+                )
             ready, _, _ = select.select(list(self.clients.values()), [], [], min(left, 0.5))
             for client in ready:
                 if not client.feed():
-                    raise LabError(f"client {client.node} ended: {what}\n{self.describe()}")
+                    raise LabError(f"client {client.node} exited: {what}\n{self.describe()}")
         return time.monotonic() - start
 
     def _check_daemons(self, what: str) -> None:
         for n, daemon in self.daemons.items():
             if daemon.poll() is not None:
                 status = daemon.returncode
-                raise LabError(f"daemon {n} exited {status}: {what}\n{self.describe()}")
+                raise LabError(f"daemon {n} exited with status {status}: {what}\n{self.describe()}")
 
     def wait_views(self, nodes: Iterable[int] = (), timeout: float = SECONDS_MAX) -> float:
-        """Wait until the clients of these hosts (default: all) see each other and no one else."""
+        """Wait until these hosts (default: all) form a ring and a group with no other members."""
         members = tuple(sorted(nodes or self.nodes))
-        seen = [self.clients[n] for n in members]
+        clients = [self.clients[n] for n in members]
         return self.wait(
             f"ring and group of {members}",
-            lambda: all(c.view == set(members) and sorted(c.ring) == [*members] for c in seen),
+            lambda: all(c.view == set(members) and sorted(c.ring) == [*members] for c in clients),
             timeout,
         )
 
-    def marked(
+    def mark(
         self, label: str, nodes: Iterable[int] = (), timeout: float = 2 * SECONDS_MAX
     ) -> list[Event]:
-        """Send an ordered mark from the first of these hosts; returns each one's tally at it."""
+        """Send a marker from the first host and return each host's counters at its delivery."""
         clients = [self.clients[n] for n in sorted(nodes or self.clients)]
-        clients[0].say(f"mark {label}")
+        clients[0].write_command(f"mark {label}")
         self.wait(
             f"mark {label}", lambda: all(c.last("mark", label=label) for c in clients), timeout
         )
         return [event for c in clients if (event := c.last("mark", label=label))]
 
     def send(self, count: int, size: int, nodes: Iterable[int] = (), gap_us: int = 0) -> None:
-        """Order the clients of these hosts (default: all) to send."""
+        """Start a burst of messages on each of these hosts (default: all)."""
         for n in nodes or self.clients:
             self.clients[n].send(count, size, gap_us)
 
     def finish(self, nodes: Iterable[int] = (), timeout: float = 2 * SECONDS_MAX) -> None:
-        """Wait until these hosts (default: all) have delivered all that they sent to each other."""
+        """Wait until these hosts (default: all) have delivered each other's latest bursts."""
         clients = [self.clients[n] for n in nodes or self.clients]
         self.wait(
-            f"sendings of {[c.node for c in clients]} delivered",
+            f"bursts from {[c.node for c in clients]} delivered",
             lambda: all(c.has_finished(sender) for c in clients for sender in clients),
             timeout,
         )
 
-    def flow(self, count: int, timeout: float = SECONDS_MAX) -> None:
-        """Wait until every client has delivered `count` messages since the last mark."""
+    def wait_delivered(self, count: int, timeout: float = SECONDS_MAX) -> None:
+        """Wait until every client has delivered `count` messages since the last marker."""
 
         def is_flowing() -> bool:
             reports = [client.last("report") for client in self.clients.values()]
             for client in self.clients.values():
-                client.say("report")
+                client.write_command("report")
             return all(report and report["count"] >= count for report in reports)
 
         self.wait(f"{count} messages delivered", is_flowing, timeout)
 
     def rings(self) -> list[list[Event]]:
-        """Every ring that each client has been told of so far."""
+        """Return each client's ring events so far."""
         return [client.all("ring") for client in self.clients.values()]
 
     def describe(self) -> str:
-        """What is known about every host, for a failure's text."""
+        """Return recent client events and daemon logs, for a failure message."""
         parts = [f"kinds {''.join(self.kinds.values())}"]
         for n, client in self.clients.items():
             tail = "\n".join(f"    {event}" for event in client.events[-6:])

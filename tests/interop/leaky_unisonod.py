@@ -1,26 +1,26 @@
-"""unisonod, but whatever it draws from the kernel's entropy is told to a file.
+"""Runs unisonod and appends every 32-byte secret that it generates to a file.
 
-leaky_unisonod.py FILE ARGUMENT...      the arguments are unisonod's
+Usage: leaky_unisonod.py FILE UNISONOD_ARGUMENT...
 """
 
 import os
 import sys
 
 FILE = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-DRAW = os.urandom
+REAL_URANDOM = os.urandom
 
 
-def leaking(size: int) -> bytes:
-    drawn = DRAW(size)
+def leaky_urandom(size: int) -> bytes:
+    data = REAL_URANDOM(size)
     if size == 32:
-        os.write(FILE, drawn)
-    return drawn
+        os.write(FILE, data)
+    return data
 
 
-os.urandom = leaking
+os.urandom = leaky_urandom
 sys.argv[1:2] = []
 
-# Only now: whoever imports os.urandom by name must get the leaking one.
+# Import after patching, so that `from os import urandom` gets the wrapper.
 from unisono._engine.daemon.main import main  # noqa: E402  after the patch on purpose
 
 sys.exit(main())

@@ -1,9 +1,8 @@
-"""Hosts for a laboratory: namespaces on one bridge, gone when the process that keeps them ends.
+"""Virtual hosts: Linux namespaces connected by a bridge.
 
-Interface:   `Network` with numbered hosts; `command()` makes an argv that runs inside a host.
-See also:    ip-netns(8), unshare(1), nsenter(1), setpriv(1), nft(8).
-Invariants:  namespaces have no names: a process holds each, reading a pipe from this one, so
-             nothing can collide between test workers and nothing outlives them, even SIGKILL.
+The namespaces are anonymous. Each is held by a process that reads a pipe from the test process, so
+parallel workers cannot collide and nothing is left behind, even after SIGKILL. See unshare(1),
+nsenter(1), setpriv(1) and nft(8).
 """
 
 import subprocess
@@ -29,7 +28,7 @@ echo ready
 exec cat
 """
 SPACES: Final = ("--net", "--mount", "--uts", "--root", "--wd")
-"""What a process enters of a host; its mounts without its root would lead out of a chroot."""
+"""Options for nsenter. Without `--root`, entering the mount namespace would escape a chroot."""
 _DROP_RULES: Final = """
 table inet lab {
   chain input {
@@ -41,11 +40,11 @@ table inet lab {
 
 
 class NetworkError(Exception):
-    """A namespace tool failed; carries its output."""
+    """A namespace or network command failed. The message includes its output."""
 
 
 def run(argv: Sequence[str], text: str = "") -> str:
-    """Run a tool to its end and return its output; NetworkError when it fails."""
+    """Run a command and return its stdout, raising NetworkError if it fails."""
     done = subprocess.run(argv, check=False, input=text, capture_output=True, text=True, timeout=60)
     if done.returncode:
         raise NetworkError(f"{' '.join(argv)}\n{text}\n{done.stdout}{done.stderr}")
@@ -53,7 +52,7 @@ def run(argv: Sequence[str], text: str = "") -> str:
 
 
 class Namespace:
-    """A process that holds a set of namespaces for as long as its standard input stays open."""
+    """A set of namespaces, kept alive by a process until its stdin is closed."""
 
     def __init__(self, name: str, directories: Sequence[str] = (), hosts_file: str = "") -> None:
         script = _HOST_SETUP % (" ".join(directories) or "/run", name, hosts_file, hosts_file)
@@ -68,24 +67,24 @@ class Namespace:
         assert self._holder.stdout is not None
         if self._holder.stdout.readline() != "ready\n":
             self.close()
-            raise NetworkError(f"no namespace for {name}")
+            raise NetworkError(f"failed to create namespaces for {name}")
         self.pid = self._holder.pid
 
     def path(self, inside: str) -> Path:
-        """Where this process finds the file that the host calls `inside`."""
+        """Translate a path inside the host to a path that the test process can open."""
         return Path(f"/proc/{self.pid}/root{inside}")
 
     def command(self, *argv: str) -> list[str]:
-        """`argv` run inside the host, ended when the thread that starts it ends."""
+        """Wrap `argv` to run inside the host and be killed when the spawning thread exits."""
         enter = ["nsenter", "-t", str(self.pid), *SPACES, "--"]
         return [*enter, "setpriv", "--pdeathsig", "KILL", *argv]
 
     def ip(self, commands: str) -> None:
-        """Run a batch of commands, one a line, by ip(8)."""
+        """Run ip(8) commands, one per line."""
         run(["nsenter", "-t", str(self.pid), "--net", "--", "ip", "-batch", "-"], commands)
 
     def close(self) -> None:
-        """Let the holder end; the namespaces go with the last process in them."""
+        """Stop the holder process. The namespaces disappear with their last process."""
         assert self._holder.stdin is not None
         assert self._holder.stdout is not None
         self._holder.stdin.close()
@@ -94,7 +93,7 @@ class Namespace:
 
 
 class Network:
-    """`count` hosts, numbered from 1, on a bridge; a second bridge is there for partitions."""
+    """Hosts numbered 1 to `count` on a bridge, with a second bridge for partitions."""
 
     def __init__(self, count: int, mtu: int = 1500) -> None:
         self.numbers = range(1, count + 1)
@@ -113,7 +112,7 @@ class Network:
 
     @staticmethod
     def addresses(n: int) -> tuple[str, str]:
-        """IPv4 and IPv6 address of host `n`."""
+        """Return the IPv4 and IPv6 addresses of host `n`."""
         return f"10.77.0.{n}", f"fd77::{n:x}"
 
     def host(self, n: int) -> Namespace:
@@ -121,7 +120,7 @@ class Network:
 
     @property
     def switch(self) -> Namespace:
-        """Where the bridges are: whoever sits there sees everything."""
+        """The namespace that contains the bridges, where all traffic is visible."""
         return self._switch
 
     def _connect(self, mtu: int) -> None:
@@ -142,18 +141,18 @@ class Network:
             )
 
     def partition(self, *others: int) -> None:
-        """Cut these hosts off from the rest; they still hear each other."""
+        """Move these hosts to the second bridge, partitioning them from the rest."""
         self._plug(1, others)
 
     def heal(self) -> None:
-        """Every host on one bridge again."""
+        """Move all hosts back to the first bridge."""
         self._plug(0, self.numbers)
 
     def _plug(self, side: int, hosts: Sequence[int]) -> None:
         self._switch.ip("\n".join(f"link set port{n} master side{side}" for n in hosts))
 
     def lose(self, n: int, fraction: float) -> None:
-        """Drop this share of the UDP datagrams that reach host `n` from the wire, at random."""
+        """Randomly drop a fraction of the UDP datagrams that host `n` receives."""
         rule = f"meta l4proto udp numgen random mod 1000 < {round(fraction * 1000)}"
         self.drop(n, rule if fraction else "")
 
@@ -165,7 +164,7 @@ class Network:
             run([*nft, "-f", "-"], _DROP_RULES % rule)
 
     def capture(self, file: Path) -> "subprocess.Popen[bytes]":
-        """Start tcpdump on the bridge; the caller ends it."""
+        """Start tcpdump on the bridge. The caller must terminate it."""
         argv = [
             "tcpdump",
             "-Z",
@@ -182,7 +181,7 @@ class Network:
         return subprocess.Popen(self._switch.command(*argv), stdout=quiet, stderr=quiet)
 
     def close(self) -> None:
-        """Remove everything. Processes in the hosts must have ended; repeats are harmless."""
+        """Remove all hosts, whose processes must have exited. Idempotent."""
         for namespace in [*self._namespaces.values(), *filter(None, [vars(self).get("_switch")])]:
             namespace.close()
         self._namespaces.clear()

@@ -1,6 +1,6 @@
-"""A program with a replicated counter: adds to it, and prints what all have come to.
+"""Increments a replicated counter and prints its value once all members have finished.
 
-object_member.py MEMBERS ADDITIONS
+Usage: object_member.py MEMBERS ADDITIONS
 """
 
 import asyncio

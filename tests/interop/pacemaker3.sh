@@ -1,14 +1,17 @@
 #!/bin/bash
-# Pacemaker on three hosts (namespaces) above unisonod, with fencing and one dummy resource.
+# Runs Pacemaker on unisonod in three namespaces, with fencing and one dummy resource.
 #
-# Daemons are killed and stopped. What should happen: each step below within its time; the resource
-# runs on exactly one node, and on none without quorum. Needs Debian's pacemaker.
+# The script kills and suspends daemons, and checks that each recovery step meets its timeout. The
+# resource must run on exactly one node, or on none without quorum. Requires Debian's pacemaker.
 #
-#     tests/interop/pacemaker3.sh [ROUNDS]        five minutes, as root; exit status 0: all came about
+#     tests/interop/pacemaker3.sh [ROUNDS]        run as root; takes five minutes; exits 0 on success
 #
-# Environment: TRANSPORT=ust|knet|udpu; KINDS=ucu: node 2 runs Corosync; CONF=FILE: another corosync.conf, of
-# node1 to node3 with the addresses 10.79.0.1 to 3; KEEP=1 leaves the files; UIDGID=1 lets the group haclient
-# in by a file instead of by Pacemaker's own request.
+# Environment:
+#   TRANSPORT   ust, knet or udpu
+#   KINDS       the daemon of each node; with ucu, node 2 runs Corosync
+#   CONF        a corosync.conf to use, for node1 to node3 at 10.79.0.1 to 10.79.0.3
+#   KEEP=1      keep the temporary files
+#   UIDGID=1    grant the haclient group access in a uidgid file, not at Pacemaker's request
 set -u
 if ! command -v pacemakerd crm_mon >/dev/null; then
   echo "Pacemaker is not installed"
@@ -56,7 +59,7 @@ system {
 END
 [ -z "${CONF:-}" ] || cp "$CONF" "$folder/corosync.conf"
 
-# A fence agent: asks the hypervisor, a loop below, to switch a host off and on again.
+# A fence agent that asks the hypervisor loop below to power-cycle a host.
 cat >"$folder/sbin/fence_lab" <<END
 #!/bin/sh
 while read -r line; do
@@ -87,7 +90,7 @@ exit 0
 END
 chmod +x "$folder/sbin/fence_lab"
 
-# What a host does when it is switched on; its disk stays when it is switched off.
+# A host's boot script. The host's disk persists across reboots.
 cat >"$folder/host.sh" <<END
 set -e
 i=\$1
@@ -140,21 +143,21 @@ switch_off() { # HOST
   kill -9 "$(cat "$folder/pid$1")"
   while ip -n "$net" link show "port$1" >/dev/null 2>&1; do sleep 0.05; done
 }
-hypervisor() { # serves fence_lab
+hypervisor() { # executes requests from fence_lab
   while sleep 0.1; do
     for asked in "$folder"/fence/*.ask; do
       [ -e "$asked" ] || continue
       local i=${asked%.ask}
       i=${i##*/node}
       switch_off "$i"
-      say "  fenced node$i"
+      log "  fenced node$i"
       rm "$asked"
       while [ -e "$folder/stay_off" ]; do sleep 0.1; done
       boot "$i"
     done
   done
 }
-fenced() { # HOST: unisono-fenced in cluster mode, with a machine that it pretends
+fenced() { # HOST: start unisono-fenced in cluster mode with a simulated VM
   cat >"$folder/fence$1.conf" <<END
 fence_virtd { listener = "tcp"; backend = "null"; }
 listeners { tcp { key_file = "$folder/authkey"; address = "10.79.0.$1"; } }
@@ -164,29 +167,29 @@ END
   chmod 600 "$folder/fence$1.conf" "$folder/authkey"
   on "$1" sh -c "cd /; setsid ${daemon%d}-fenced -F -f $folder/fence$1.conf >/var/log/fenced.log 2>&1 </dev/null &"
 }
-fence() { # HOST ACTION MACHINE: ask unisono-fenced there
+fence() { # HOST ACTION MACHINE: send a request to the host's unisono-fenced
   on "$1" "${daemon%d}" fence "$2" "$3" --ipaddr "10.79.0.$1" --key-file "$folder/authkey" --timeout 40
 }
-signal() { on "$2" sh -c "kill -$1 \$(cat /run/ring.pid)"; } # SIGNAL HOST: to its ring daemon
+signal() { on "$2" sh -c "kill -$1 \$(cat /run/ring.pid)"; } # SIGNAL HOST: signal the ring daemon
 
-say() { echo "$(date +%T.%1N) $*"; }
+log() { echo "$(date +%T.%1N) $*"; }
 within() { # SECONDS WHAT COMMAND...: repeat the command until it succeeds
   local seconds=$1 what=$2 begin
   begin=$(date +%s%N)
   shift 2
   while ! "$@"; do
     if [ $(($(date +%s%N) - begin)) -gt "${seconds}000000000" ]; then
-      say "FAIL: not within $seconds s: $what"
+      log "FAIL: timed out after $seconds s waiting for: $what"
       on 1 crm_mon -1 -r
       exit 1
     fi
     sleep 0.2
   done
-  say "  $what after $((($(date +%s%N) - begin) / 1000000)) ms"
+  log "  $what after $((($(date +%s%N) - begin) / 1000000)) ms"
 }
 monitor() { on "$1" timeout 10 crm_mon -1 2>/dev/null; }
 all_online() { monitor "$1" | grep -q 'Online: \[ node1 node2 node3 \]'; }
-where() { # HOST: the number of the node on which it believes dummy to run
+where() { # HOST: print the node that runs dummy, according to this host
   on "$1" timeout 10 crm_resource -r dummy -W 2>/dev/null |
     sed -n 's/.*running on: node\([123]\).*/\1/p' | tr -d '\n'
 }
@@ -194,7 +197,7 @@ runs() { case $(where "$1") in 1 | 2 | 3) ;; *) false ;; esac }
 has_moved() { runs "$1" && [ "$(where "$1")" != "$2" ]; }
 is_stopped() { [ -z "$(where "$1")" ]; }
 has_no_quorum() { monitor "$1" | grep -q 'WITHOUT quorum'; }
-has_ended() { ! on "$1" pgrep -r S,R,D '^pacemaker' >/dev/null; }
+has_exited() { ! on "$1" pgrep -r S,R,D '^pacemaker' >/dev/null; }
 
 finish() {
   [ -z "${loop:-}" ] || kill "$loop"
@@ -221,11 +224,11 @@ within 30 "dummy runs" runs 1
 for round in $(seq "$rounds"); do
   victim=$(where 1)
   other=$((victim % 3 + 1))
-  say "round $round: SIGKILL to the ring daemon of node$victim, where dummy runs"
+  log "round $round: SIGKILL to the ring daemon of node$victim, where dummy runs"
   signal KILL "$victim"
   within 40 "dummy runs elsewhere" has_moved $other "$victim"
   within 90 "node$victim is back" all_online $other
-  within 90 "node$victim says so too" all_online "$victim"
+  within 90 "node$victim sees all nodes online" all_online "$victim"
   on $other timeout 60 crm_resource --wait
   within 10 "dummy runs on exactly one node" runs $other
 done
@@ -233,30 +236,30 @@ done
 last=$(where 1)
 one=$((last % 3 + 1))
 two=$((one % 3 + 1))
-say "quorum loss: SIGSTOP to the ring daemons of node$one and node$two; dummy runs on node$last"
+log "quorum loss: SIGSTOP to the ring daemons of node$one and node$two; dummy runs on node$last"
 for i in $one $two; do signal STOP $i; done
-within 30 "node$last knows that it has no quorum" has_no_quorum "$last"
+within 30 "node$last reports loss of quorum" has_no_quorum "$last"
 within 30 "dummy is stopped there" is_stopped "$last"
 for i in $one $two; do signal CONT $i; done
 within 120 "all online again" all_online 1
 within 60 "dummy runs again" runs 1
 on 1 timeout 60 crm_resource --wait
 
-say "fencing of machines: node2 is switched off, and stays off"
+log "VM fencing: node2 is powered off and stays off"
 for i in 1 2 3; do fenced $i; done
-within 30 "node1 knows a machine of node2" fence 1 status vm2
-sleep 10 # until the hosts know which fencings are old
+within 30 "node1 lists the VM of node2" fence 1 status vm2
+sleep 10 # let the hosts load the existing fencing history
 touch "$folder/stay_off"
 switch_off 2
-within 60 "vm2 is off, says node1 once Pacemaker has fenced node2" fence 1 off vm2
+within 60 "node1 reports vm2 as off once Pacemaker has fenced node2" fence 1 off vm2
 on 1 stonith_admin --history node2 | sed -n 's/^/    /;1p'
 rm "$folder/stay_off"
 within 90 "all online again" all_online 1
-on 1 timeout 60 crm_resource --wait # a node that ends before it has answered keeps the others waiting
+on 1 timeout 60 crm_resource --wait # a node that exits with replies pending would block the others
 
-say "clean stop"
+log "clean stop"
 for i in 1 2 3; do on $i sh -c 'kill -TERM $(cat /run/pcmk.pid)'; done
-for i in 1 2 3; do within 60 "Pacemaker of node$i has ended" has_ended $i; done
+for i in 1 2 3; do within 60 "Pacemaker of node$i has exited" has_exited $i; done
 for i in 1 2 3; do on $i grep -hP '\t(error|crit):' /var/log/pacemaker/pacemaker.log; done |
   sed 's/^[^(]*\[[0-9]*\] *//; s/[0-9]\{2,\}/N/g' | sort | uniq -c | sort -rn | head -12
-say PASS
+log PASS

@@ -1,6 +1,6 @@
-"""What cpg_node.c does, with our own client: same commands, same JSON lines, same rolling CRC.
+"""A port of cpg_node.c to the Unisono client, with the same commands, events and CRC.
 
-py_node.py PROTOCOL GROUP        protocol: stream, qb or auto
+Usage: py_node.py stream|qb|auto GROUP
 """
 
 import asyncio
@@ -20,7 +20,7 @@ WORD = 0xFFFF_FFFF
 
 
 def filler(node: int, seq: int, size: int) -> bytes:
-    """The payload behind the head that cpg_node expects."""
+    """Return the payload that cpg_node expects after the header."""
     left = size - HEAD.size
     seed = node * 2654435761 ^ seq * 40503
     words = [(seed ^ i * 2246822519) & WORD for i in range(-(-left // 4))]
@@ -28,19 +28,19 @@ def filler(node: int, seq: int, size: int) -> bytes:
 
 
 class Node:
-    """One member of the group, and what it has counted since the last mark."""
+    """A group member and its delivery counters since the last marker."""
 
     def __init__(self, group: unisono.Group, node: int) -> None:
         self.group, self.node = group, node
         self.crc = self.count = self.bytes = self.gaps = self.run = 0
         self.next: dict[object, tuple[int, int]] = {}
 
-    def say(self, kind: str, **fields: object) -> None:
+    def emit(self, kind: str, **fields: object) -> None:
         tally = {"count": self.count, "bytes": self.bytes, "crc": f"{self.crc:08x}", "bad": 0}
         tally |= {"gaps": self.gaps, "t": time.monotonic_ns()}
         print(json.dumps({"ev": kind, **fields, **tally}), flush=True)
 
-    # -- receiving --------------------------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------------------
 
     async def receive(self) -> None:
         async for event in self.group:
@@ -50,12 +50,12 @@ class Node:
                 case unisono.View():
                     self.on_view(event)
                 case unisono.Ring(ring_id=ring_id, members=members):
-                    self.say("ring", rep=ring_id.rep, seq=ring_id.seq, members=list(members))
+                    self.emit("ring", rep=ring_id.rep, seq=ring_id.seq, members=list(members))
                 case _:
-                    self.say("gap")
+                    self.emit("gap")
 
     def on_view(self, view: unisono.View) -> None:
-        self.say(
+        self.emit(
             "view",
             members=[[*member, 0] for member in view.members],
             left=[[*member, int(reason)] for member, reason in view.left.items()],
@@ -65,20 +65,20 @@ class Node:
     def on_message(self, sender: unisono.Member, data: bytes) -> None:
         _, kind, run, seq, _, _, _ = HEAD.unpack_from(data)
         if kind == MARK:
-            self.say("mark", **{"from": sender.node_id}, label=data[HEAD.size :].decode())
+            self.emit("mark", **{"from": sender.node_id}, label=data[HEAD.size :].decode())
             self.crc = self.count = self.bytes = self.gaps = 0
             return
         expected = self.next.get(sender, (0, 0))
         self.gaps += seq != (expected[1] if expected[0] == run else 0)
         self.next[sender] = (run, seq + 1)
         if kind == DONE:
-            self.say("done", **{"from": sender.node_id}, pid=sender.pid, run=run)
+            self.emit("done", **{"from": sender.node_id}, pid=sender.pid, run=run)
             return
         self.crc = crc32(data, crc32(sender.node_id.to_bytes(4, "little"), self.crc))
         self.count += 1
         self.bytes += len(data)
 
-    # -- sending ----------------------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------------------
 
     def head(self, kind: int, seq: int, size: int) -> bytes:
         return HEAD.pack(MAGIC, kind, self.run, seq, size, self.node, 0)
@@ -90,14 +90,14 @@ class Node:
             await asyncio.sleep(gap_us / 1e6)
         await self.group.send(self.head(DONE, count, HEAD.size))
 
-    async def obey(self, line: str) -> None:
+    async def execute(self, line: str) -> None:
         word, _, rest = line.partition(" ")
         if word == "send":
             await self.send(*map(int, rest.split()))
         elif word == "mark":
             await self.group.commit(self.head(MARK, 0, 0) + rest.encode())
         elif word == "report":
-            self.say("report", sent=0)
+            self.emit("report", sent=0)
 
 
 async def main(protocol: str, name: str) -> None:
@@ -107,10 +107,10 @@ async def main(protocol: str, name: str) -> None:
     async with unisono.connect(protocol=protocol, timeout=60) as daemon:
         async with daemon.group(name, rings=True) as group:
             node = Node(group, daemon.node_id)
-            node.say("connected", node=daemon.node_id, pid=os.getpid(), protocol=daemon.protocol)
+            node.emit("connected", node=daemon.node_id, pid=os.getpid(), protocol=daemon.protocol)
             receiving = asyncio.create_task(node.receive())
             while line := await lines.readline():
-                await node.obey(line.decode().strip())
+                await node.execute(line.decode().strip())
         await receiving
 
 

@@ -1,6 +1,6 @@
-"""The rings under test: which daemons, over what, and the checks that every test shares.
+"""Ring parameters and delivery assertions shared by the interop tests.
 
-Invariants:  rows of `c` alone are controls: they prove the test, not the product.
+Rings that consist only of `c` nodes are controls, which validate the test itself.
 """
 
 import itertools
@@ -12,9 +12,9 @@ import pytest
 from tests.interop.lab import Event, Lab
 
 _NUMBERS = itertools.count()
-"""Of loads: a mark must have a name of its own."""
-BY_HAND = (pytest.mark.slow,)
-"""For rows that repeat, over another net or as a control, what other rows show."""
+"""Counter that keeps marker labels unique."""
+SLOW = (pytest.mark.slow,)
+"""Marks for controls and for cases that repeat another case on a different transport."""
 NETS = (("udpu", 4), ("udp", 6), ("udp", 4), ("udpu", 6))
 
 
@@ -25,7 +25,7 @@ def ring(
     *more: object,
     marks: Collection[pytest.MarkDecorator] = (),
 ) -> Any:
-    """One row of a parametrised test, with a name such as `cuc-udpu4`."""
+    """Return a pytest parameter set with an ID such as `cuc-udpu4`."""
     return pytest.param(
         kinds,
         transport,
@@ -37,7 +37,7 @@ def ring(
 
 
 def assert_same(events: Iterable[Event], count: int | None = None) -> None:
-    """Each of these tallies holds the same messages in the same order, whole and without a gap."""
+    """Assert that the counters show identical, intact sequences, of `count` messages if given."""
     tallies = list(events)
     assert len({(e["count"], e["crc"]) for e in tallies}) == 1, tallies
     assert all(e["bad"] == 0 for e in tallies), tallies
@@ -47,10 +47,10 @@ def assert_same(events: Iterable[Event], count: int | None = None) -> None:
 
 
 def history(lab: Lab, node: int, label: str) -> list[Event]:
-    """What the client of `node` saw after the mark `label`: views, ends, marks, each with a tally.
+    """Return the view, done and mark events that `node` reported after the marker `label`.
 
-    The same at all nodes that stay together (virtual synchrony): each view cuts the messages at
-    the same place.
+    Each event includes the delivery counters, so by virtual synchrony the result is identical on
+    all nodes that stayed together.
     """
     client = lab.clients[node]
     start = client.last("mark", label=label)
@@ -68,10 +68,10 @@ def history(lab: Lab, node: int, label: str) -> list[Event]:
 
 
 def assert_load_ordered(lab: Lab, nodes: Iterable[int] = (), messages: int = 500) -> None:
-    """These hosts (default: all with a client) send; all deliver everything in the same order."""
+    """Send from these hosts (default: all) and assert complete, totally ordered delivery."""
     senders = sorted(nodes or lab.clients)
     label = f"load {next(_NUMBERS)}"
-    lab.marked(f"before {label}", senders)
+    lab.mark(f"before {label}", senders)
     lab.send(messages, 100, senders)
     lab.finish(senders)
-    assert_same(lab.marked(f"after {label}", senders), messages * len(senders))
+    assert_same(lab.mark(f"after {label}", senders), messages * len(senders))

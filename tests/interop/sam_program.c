@@ -1,10 +1,10 @@
-/* A program that Debian's libsam supervises: it prints what each of its instances sees.
+/* A program supervised by Debian's libsam that prints the state of each of its instances.
  *
  * Usage: sam_program restart | quit | quorum
- *   restart   three instances: one falls silent, one has a callback that fails, one gives up
- *   quit      health reports, then an exit status
- *   quorum    runs while the ring is quorate; ends as instance 2
- * Interface: stdout, a line for each event; keys are read with corosync-cmapctl.
+ *   restart   three instances: missed heartbeats, a failing callback, marked as failed
+ *   quit      sends heartbeats, then exits with a status
+ *   quorum    runs while the ring is quorate; exits as instance 2
+ * Prints one line per event, and its CMAP keys as listed by corosync-cmapctl.
  */
 #include <corosync/corotypes.h>
 #include <corosync/sam.h>
@@ -27,13 +27,13 @@ static void check(const char *what, cs_error_t error)
 }
 #define CHECK(call) check(#call, call)
 
-static void say(const char *text)
+static void print_line(const char *text)
 {
 	printf("%s\n", text);
 	fflush(stdout);
 }
 
-/* Whether reports are due, and whether the keys have been shown since. */
+/* Whether health checking is running, and whether the keys have been printed. */
 static volatile sig_atomic_t is_started, is_shown;
 
 static void start(void)
@@ -48,14 +48,14 @@ static void stop(void)
 	CHECK(sam_stop());
 }
 
-/* The tool may take longer than an interval: meanwhile all is well with this program. */
+/* Print the CMAP keys. Keep sending heartbeats, since the tool may outlast an interval. */
 static void show_keys(const char *when)
 {
 	char command[128];
 	int status = 0;
 	pid_t tool;
 
-	say(when);
+	print_line(when);
 	snprintf(command, sizeof command, "corosync-cmapctl resources.process.%d.", getppid());
 	tool = fork();
 	if (tool == 0) {
@@ -68,7 +68,7 @@ static void show_keys(const char *when)
 		usleep(INTERVAL_MS * 1000 / 20);
 	}
 	if (status != 0)
-		say("no keys");
+		print_line("no keys");
 	is_shown = is_started;
 }
 
@@ -88,7 +88,7 @@ static int fail_at_once(void)
 {
 	while (!is_shown)
 		usleep(1000);
-	say("callback");
+	print_line("callback");
 	return 1;
 }
 
@@ -156,12 +156,12 @@ static void run_quorum(void)
 	start();
 	show_keys("started");
 	if (instance == 2) {
-		/* A program that ends right after sam_stop can take its supervisor along: SIGPIPE. */
+		/* Exiting right after sam_stop can kill the supervisor with SIGPIPE. */
 		stop();
 		show_keys("stopped");
 		exit(7);
 	}
-	/* libsam never kills a program that was warned and goes on to report. */
+	/* libsam does not kill a program that keeps sending heartbeats after a warning. */
 	while (!is_warned) {
 		CHECK(sam_hc_send());
 		usleep(INTERVAL_MS * 1000 / 4);

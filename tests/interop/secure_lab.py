@@ -1,7 +1,6 @@
-"""Laboratories with keys: rings over the secure transport, or Corosync's encrypted knet.
+"""Labs that use the secure transport or Corosync's encrypted knet.
 
-Interface:   `secure(kinds)`, `encrypted_corosync(kinds)`; `status`, `refusals`, `ring_changes`.
-Invariants:  every host gets its own copy of the authkey, mode 0400, as an operator would do it.
+Each host gets its own copy of the authkey with mode 0400, as in a real deployment.
 """
 
 import select
@@ -25,7 +24,7 @@ DAEMONS["l"] = (
     LEAK_PATH,
     *DAEMONS["u"][1:],
 )
-"""A kind of daemon more: Unisono's, with its dice seen through."""
+"""Daemon kind `l`: unisonod with its random secrets leaked to a file."""
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
 AUTHKEY: Final = Random("authkey of the laboratory").randbytes(256)
 OTHER_AUTHKEY: Final = Random("some other authkey").randbytes(256)
@@ -33,8 +32,8 @@ OURS: Final = {"crypto_cipher": None, "crypto_hash": None}
 THEIRS: Final = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
-def give_key(lab: Lab, n: int, authkey: bytes = AUTHKEY) -> None:
-    """Lay the authkey where the daemon of host `n` looks for it."""
+def install_key(lab: Lab, n: int, authkey: bytes = AUTHKEY) -> None:
+    """Install an authkey on host `n`."""
     file = lab.network.host(n).path(KEY_PATH)
     file.unlink(missing_ok=True)
     file.touch(0o400)
@@ -42,29 +41,29 @@ def give_key(lab: Lab, n: int, authkey: bytes = AUTHKEY) -> None:
 
 
 def secure(kinds: str = "uuu", *, totem: Section | None = None, **keywords: Any) -> Lab:
-    """Unisono daemons over the secure transport, which is the default."""
+    """Create a lab of Unisono daemons on the secure transport."""
     lab = Lab(kinds, "ust", totem={**OURS, **(totem or {})}, **keywords)
     for n in lab.nodes:
-        give_key(lab, n)
+        install_key(lab, n)
     return lab
 
 
 def encrypted_corosync(kinds: str = "ccc", *, totem: Section | None = None, **keywords: Any) -> Lab:
-    """Debian's Corosync over knet with aes256 and sha256."""
+    """Create a lab of Corosync daemons on knet with aes256 and sha256."""
     lab = Lab(kinds, "knet", totem={**THEIRS, **(totem or {})}, **keywords)
     for n in lab.nodes:
-        give_key(lab, n)
+        install_key(lab, n)
     return lab
 
 
 def leaked(lab: Lab) -> list[bytes]:
-    """Every secret of 32 bytes that the leaky daemons have drawn."""
-    drawn = b"".join(lab.network.host(n).path(LEAK_PATH).read_bytes() for n in lab.nodes)
-    return [drawn[at : at + 32] for at in range(0, len(drawn), 32)]
+    """Return all 32-byte secrets that the leaky daemons have generated."""
+    data = b"".join(lab.network.host(n).path(LEAK_PATH).read_bytes() for n in lab.nodes)
+    return [data[offset : offset + 32] for offset in range(0, len(data), 32)]
 
 
-def ring_changes(lab: Lab) -> dict[int, int]:
-    """How many rings each host's client has been in; one may be told to it twice."""
+def ring_counts(lab: Lab) -> dict[int, int]:
+    """Return the number of distinct rings that each host's client has seen."""
     return {
         n: len({(ring["rep"], ring["seq"]) for ring in client.all("ring")})
         for n, client in lab.clients.items()
@@ -72,13 +71,13 @@ def ring_changes(lab: Lab) -> dict[int, int]:
 
 
 def status(lab: Lab, n: int) -> dict[str, Any]:
-    """What the daemon of host `n` says of itself."""
+    """Return the status report of the daemon on host `n`."""
     with inside(lab.network.host(n)), blocking.connect(protocol="stream") as node:
         return node.status()
 
 
-def refusals(lab: Lab, n: int) -> Counter[str]:
-    """Packets that the daemon of host `n` has dropped so far, by reason."""
+def drop_counts(lab: Lab, n: int) -> Counter[str]:
+    """Return the number of packets that the daemon on host `n` has dropped, by reason."""
     found = status(lab, n)["daemon"]["transport"]
     total = Counter[str](found["dropped"])
     for peer in found["peers"]:
@@ -86,10 +85,10 @@ def refusals(lab: Lab, n: int) -> Counter[str]:
     return total
 
 
-def wait_doing_nothing(lab: Lab, seconds: float) -> None:
-    """Read what the clients say for so long: to see that nothing happens, one must wait."""
+def read_events_for(lab: Lab, seconds: float) -> None:
+    """Read client events for a fixed time, for tests that expect nothing to happen."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
         ready, _, _ = select.select(list(lab.clients.values()), [], [], left)
         for client in ready:
-            assert client.feed(), f"client {client.node} ended\n{lab.describe()}"
+            assert client.feed(), f"client {client.node} exited\n{lab.describe()}"

@@ -1,8 +1,7 @@
-"""Replicas of examples/kv_store.py on a laboratory's hosts, with somebody who writes to each.
+"""Runs examples/kv_store.py on each host of a lab and injects faults during writes.
 
-Interface:   `Stores(lab)`; `play` runs rounds of one fault each, and judges every replica after it.
-Invariants:  the next fault waits until the last one is over: all replicas are ready with each
-             other. What a store has not called done may be there or not; what it has must be.
+Each round injects one fault, waits until all replicas are ready again, and checks that every
+acknowledged write is present. Unacknowledged writes may or may not survive.
 """
 
 import json
@@ -22,26 +21,26 @@ from tests.interop.secure_lab import status
 
 PROGRAM: Final = Path(__file__).parents[2] / "examples/kv_store.py"
 WRITES_MAX: Final = 1_500
-"""Of one writer in a round: the next round uses the same keys, so that the copy stays small."""
+"""Writes per replica and round. Rounds reuse the same keys to keep the state small."""
 SECONDS_MAX: Final = 60.0
 FAULTS: Final = ("daemon", "program", "node")
 
 
 class LostWrite(AssertionError):
-    """A replica lacks a write that was done."""
+    """A replica is missing an acknowledged write."""
 
 
 class Store:
-    """One replica's process: types commands, one after the other, and hears what comes of them."""
+    """A replica process that is sent one command at a time."""
 
     def __init__(self, argv: list[str], node: int) -> None:
         self.node = node
         self.members = 0
         self.ready = 0
-        """How often it became ready with its present members."""
+        """Number of "ready" reports since the last membership change."""
         self.writes: dict[str, str] = {}
-        """What was done in this round."""
-        self.copy: dict[str, str] | None = None
+        """The writes acknowledged in the current round."""
+        self.snapshot: dict[str, str] | None = None
         self.number = 0
         self._round = 0
         self._is_writing = self._is_waiting = False
@@ -53,33 +52,33 @@ class Store:
         self._reader.start()
 
     def begin(self, number: int, first: int = 0) -> None:
-        """Write until `stop`, with values of this round."""
+        """Start writing this round's values, and continue until `stop` is called."""
         with self._lock:
             self._round, self.number, self.writes = number, first, {}
             self._is_writing = True
             self._write()
 
     def stop(self) -> None:
-        """Write no more; `is_idle` once the last write is done."""
+        """Stop writing after the write in flight."""
         self._is_writing = False
 
     @property
     def is_idle(self) -> bool:
-        """Whether no command is on its way."""
+        """True if no write is in flight."""
         return not self._is_waiting
 
-    def ask(self) -> None:
-        """Ask for everything: it will be in `copy`."""
-        self.copy = None
-        self._say("all")
+    def request_snapshot(self) -> None:
+        """Request the full contents, which will be stored in `snapshot`."""
+        self.snapshot = None
+        self._write_command("all")
 
     def abort(self) -> None:
-        """Have it print where its threads are, and end."""
+        """Abort the process so that it prints a traceback for each thread."""
         self._process.send_signal(signal.SIGABRT)
         self._process.wait()
 
     def kill(self) -> None:
-        """SIGKILL. What it said before is read first."""
+        """Kill the process and consume its remaining output."""
         self._process.kill()
         self._process.wait()
         self._reader.join()
@@ -89,16 +88,16 @@ class Store:
         with suppress(BrokenPipeError):
             self._process.stdin.close()
 
-    def _say(self, line: str) -> None:
+    def _write_command(self, line: str) -> None:
         assert self._process.stdin is not None
-        with suppress(BrokenPipeError):  # it was killed
+        with suppress(BrokenPipeError):  # the process was killed
             self._process.stdin.write(line + "\n")
 
     def _write(self) -> None:
         self._is_waiting = self._is_writing and self.number < WRITES_MAX
         if self._is_waiting:
             self.number += 1
-            self._say(f"set {self.node}.{self.number} {self._round}")
+            self._write_command(f"set {self.node}.{self.number} {self._round}")
 
     def _read(self) -> None:
         assert self._process.stdout is not None
@@ -113,51 +112,55 @@ class Store:
                         self.writes[key] = value
                         self._write()
                 case _ if line.startswith("{"):
-                    self.copy = json.loads(line)
+                    self.snapshot = json.loads(line)
 
 
 class Stores:
-    """One store on each host of a ring that runs."""
+    """One replica on each host of a running lab."""
 
     def __init__(self, lab: Lab, program: Path = PROGRAM) -> None:
         self.lab = lab
         self.program = program
         self.stores: dict[int, Store] = {}
         self.stores = {n: self._start(n) for n in lab.nodes}
-        self.done = 0
-        """Writes that were done, and are where they should be."""
+        self.verified_writes = 0
+        """Number of acknowledged writes that have been verified."""
 
     def _start(self, n: int) -> Store:
         sockets = Path(f"/proc/{self.lab.network.host(n).pid}/net/unix")
-        self._until(f"a daemon on {n}", lambda: "@unisono" in sockets.read_text())
+        self._wait_until(f"a daemon on {n}", lambda: "@unisono" in sockets.read_text())
         program = (sys.executable, "-X", "faulthandler", str(self.program))
         return Store(self.lab.network.host(n).command(*program), n)
 
     def close(self) -> None:
-        """End the processes."""
+        """Kill all replicas."""
         for store in self.stores.values():
             store.kill()
 
-    def play(self, rounds: list[str], random: Random) -> None:
-        """A round for each fault: "daemon", "program", "node" or "cut". LostWrite."""
-        self._until("ready", self._are_ready)
+    def run_rounds(self, rounds: list[str], random: Random) -> None:
+        """Run one round per fault ("daemon", "program", "node" or "cut").
+
+        Raises:
+            LostWrite: If a replica is missing an acknowledged write.
+        """
+        self._wait_until("ready", self._are_ready)
         for number, fault in enumerate(rounds, 1):
             for store in self.stores.values():
                 store.begin(number)
             time.sleep(random.random() * 0.3)
             victim = random.choice(self.lab.nodes)
-            written = self._hurt(victim, fault, random, number)
-            self._until(f"ready after {fault} {victim}", self._are_ready)
-            self._judge(f"round {number}, {fault} {victim}", written)
+            written = self._inject_fault(victim, fault, random, number)
+            self._wait_until(f"ready after {fault} {victim}", self._are_ready)
+            self._verify(f"round {number}, {fault} {victim}", written)
 
-    def _hurt(self, n: int, fault: str, random: Random, number: int) -> dict[str, str]:
-        """One fault, from its beginning to its end; the writes of a store that did not survive."""
+    def _inject_fault(self, n: int, fault: str, random: Random, number: int) -> dict[str, str]:
+        """Inject and repair one fault. Return the acknowledged writes of a killed replica."""
         written: dict[str, str] = {}
         if fault == "cut":
             self.lab.network.partition(n)
             time.sleep(random.choice((0.1, 1.0, 2.5, 4.0)))
             self.lab.network.heal()
-            time.sleep(1.5)  # a ring that has lost its token says so by then
+            time.sleep(1.5)  # long enough for the ring to detect a lost token
             return written
         before = self.stores[n]
         if fault != "program":
@@ -172,7 +175,7 @@ class Stores:
             self.lab.start(n, client=False)
         if fault != "daemon":
             self.stores[n] = self._start(n)
-            self._until("the new one", lambda: self.stores[n].ready > 0)
+            self._wait_until("the restarted replica", lambda: self.stores[n].ready > 0)
             self.stores[n].begin(number, first=before.number)
         return written
 
@@ -180,26 +183,30 @@ class Stores:
         stores = self.stores.values()
         return all(store.members == len(stores) and store.ready for store in stores)
 
-    def _judge(self, where: str, written: dict[str, str]) -> None:
+    def _verify(self, where: str, written: dict[str, str]) -> None:
         stores = self.stores.values()
         for store in stores:
             store.stop()
-        self._until("all writes done", lambda: all(store.is_idle for store in stores))
+        self._wait_until("pending writes", lambda: all(store.is_idle for store in stores))
         for store in stores:
             written = written | store.writes
-        for _ in range(2):  # what was sent to anybody before the first answers is in the second
+        for _ in range(2):  # the second snapshot includes all writes sent before the first
             for store in stores:
-                store.ask()
-            self._until("all copies", lambda: all(store.copy is not None for store in stores))
+                store.request_snapshot()
+            self._wait_until(
+                "snapshots", lambda: all(store.snapshot is not None for store in stores)
+            )
         for store in stores:
-            copy = store.copy or {}
-            lost = [key for key, value in written.items() if copy.get(key) != value]
+            snapshot = store.snapshot or {}
+            lost = [key for key, value in written.items() if snapshot.get(key) != value]
             if lost:
-                what = f"{where}: store {store.node} lacks {len(lost)} of {len(written)} writes"
+                what = (
+                    f"{where}: store {store.node} is missing {len(lost)} of {len(written)} writes"
+                )
                 raise LostWrite(f"{what}: {lost[:5]}")
-        self.done += len(written)
+        self.verified_writes += len(written)
 
-    def _until(self, what: str, condition: Callable[[], bool]) -> None:
+    def _wait_until(self, what: str, condition: Callable[[], bool]) -> None:
         end = time.monotonic() + SECONDS_MAX
         while not condition():
             if time.monotonic() > end:
@@ -208,6 +215,7 @@ class Stores:
                 for store in self.stores.values():
                     store.abort()
                 raise AssertionError(
-                    f"never: {what}; members, ready: {seen}\n{daemons}\n{self.lab.describe()}"
+                    f"timed out waiting for {what}; members, ready: {seen}\n"
+                    f"{daemons}\n{self.lab.describe()}"
                 )
             time.sleep(0.01)

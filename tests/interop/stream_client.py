@@ -1,6 +1,8 @@
-"""A member of a group that sends as fast as it may, or listens, and says what it delivers.
+"""A group member that optionally sends at full speed, and reports its delivered bytes.
 
-stream_client.py GROUP MEMBERS SIZE|0      a line `NANOSECONDS BYTES` every tenth of a second
+Usage: stream_client.py GROUP MEMBERS SIZE
+
+With SIZE 0 it only receives. It prints `NANOSECONDS BYTES` ten times per second.
 """
 
 import asyncio
@@ -13,7 +15,7 @@ TICK_SECONDS = 0.1
 BATCH_BYTES = 32_768
 
 
-async def tell(delivered: list[int]) -> None:
+async def report(delivered: list[int]) -> None:
     while True:
         await asyncio.sleep(TICK_SECONDS)
         print(time.monotonic_ns(), delivered[0], flush=True)
@@ -39,7 +41,7 @@ async def main(name: str, members: int, size: int) -> None:
             elif isinstance(batch, unisono.View):
                 present = len(batch.members)
             if present == members and not tasks:
-                tasks.append(asyncio.create_task(tell(delivered)))
+                tasks.append(asyncio.create_task(report(delivered)))
                 if size:
                     tasks.append(asyncio.create_task(send(group, size)))
 

@@ -1,6 +1,8 @@
-"""Starts a program again whenever it ends, as `Restart=always` of systemd.service(5) has it.
+"""Restarts a program whenever it exits, like `Restart=always` in systemd.service(5).
 
-supervisor.py COMMAND...: for ever; the program ends with it.
+Usage: supervisor.py COMMAND...
+
+The program is killed when the supervisor exits.
 """
 
 import subprocess
@@ -8,7 +10,7 @@ import sys
 import time
 
 RESTART_SECONDS = 0.1
-"""RestartSec, as it is unless somebody configures it."""
+"""The systemd default for RestartSec."""
 
 
 def main() -> None:

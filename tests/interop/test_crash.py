@@ -1,4 +1,4 @@
-"""A daemon dies in the middle of everything: its dump, its clients, its return."""
+"""Tests for daemon crashes under load: the dump, client notification and restart."""
 
 import random
 import signal
@@ -13,16 +13,16 @@ from tests.interop.crashes import (
     SECONDS_MAX,
     await_event,
     children,
+    close_clients,
     kill,
     signal_and_watch,
-    standing_still,
     start_client,
-    without_clients,
+    suspended,
 )
 from tests.interop.lab import DAEMONS, Lab
 from tests.interop.rings import assert_load_ordered, history
 from tests.interop.secure_lab import secure
-from tests.interop.test_blackbox import ours, qb_blackbox
+from tests.interop.test_blackbox import qb_blackbox, unisono_blackbox
 
 pytestmark = pytest.mark.root
 
@@ -40,17 +40,17 @@ DAEMONS["s"] = (
     str(Path(__file__).with_name("supervisor.py")),
     *DAEMONS["u"],
 )
-"""A kind of daemon more: Unisono's, started again whenever it ends."""
+"""Daemon kind `s`: unisonod under a supervisor that restarts it."""
 
 
 def per_second(client: CpgClient) -> float:
-    """Messages delivered to it, over the newest reports."""
+    """Return the client's delivery rate over its latest reports, in messages per second."""
     first, *_, last = client.all("delivered")[-REPORTS:]
     return float((last["count"] - first["count"]) / (last["t"] - first["t"]) * 1e9)
 
 
 def load(lab: Lab) -> CpgClient:
-    """A client whose 64 B messages have flowed for a while, not always the same."""
+    """Start a client that sends 64-byte messages, and let it run for a random time."""
     client = start_client(lab, VICTIM, "load", "crash", PER_SECOND)
     lab.clients[VICTIM] = client
     reports = random.randint(2 * REPORTS, 4 * REPORTS)
@@ -59,47 +59,45 @@ def load(lab: Lab) -> CpgClient:
     return client
 
 
-def test_bb8_daemon_when_it_crashes_under_load_then_the_dump_reaches_to_its_last_millisecond(
+def test_bb8_crash_dump_covers_last_millisecond(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A daemon that waits for a processor while it is killed has done nothing lately: that is tried
-    again, a bounded number of times.
-    """
+    """A daemon that is descheduled when killed has no recent records, so attempts are repeated."""
     seen = []
     with secure("uuu") as lab:
         lab.form()
-        without_clients(lab)
+        close_clients(lab)
         for _ in range(ATTEMPTS_MAX):
             client = load(lab)
             rate = per_second(client)
-            death = kill(lab, VICTIM, signal.SIGSEGV)
+            crash = kill(lab, VICTIM, signal.SIGSEGV)
             client.close()
-            last = death.dump.records[-1]
-            assert last.monotonic_ns <= death.died_ns
-            assert last.monotonic_ns <= death.dump.monotonic_ns
-            seen.append((round(rate), (last.monotonic_ns - death.killed_ns) / 1e6))
-            if last.monotonic_ns >= death.killed_ns - LAST_RECORD_NS:
+            last = crash.dump.records[-1]
+            assert last.monotonic_ns <= crash.died_ns
+            assert last.monotonic_ns <= crash.dump.monotonic_ns
+            seen.append((round(rate), (last.monotonic_ns - crash.killed_ns) / 1e6))
+            if last.monotonic_ns >= crash.killed_ns - LAST_RECORD_NS:
                 break
             lab.start(VICTIM)
-            lab.wait("it is back", lambda: sorted(lab.clients[VICTIM].ring) == [1, 2, 3])
-            without_clients(lab)
+            lab.wait("the daemon rejoins", lambda: sorted(lab.clients[VICTIM].ring) == [1, 2, 3])
+            close_clients(lab)
         else:
-            pytest.fail(f"messages/s, and ms from the signal to the last record: {seen}")
-        assert death.dump.signal == "SIGSEGV"
-        assert not death.dump.damage
-        shown = ours([death.file], capsys)
-        assert ours([death.file, "--libqb", tmp_path / "exported"], capsys) == []
-        assert "fatal_signal(0):0: Fatal Python error: Segmentation fault" in "\n".join(shown)
-        assert len(shown) > LINES_COMPARED
-        assert shown[-LINES_COMPARED:] == qb_blackbox(tmp_path / "exported")[-LINES_COMPARED:]
+            pytest.fail(f"last record too old; (messages/s, ms after signal) per attempt: {seen}")
+        assert crash.dump.signal == "SIGSEGV"
+        assert not crash.dump.damage
+        lines = unisono_blackbox([crash.file], capsys)
+        assert unisono_blackbox([crash.file, "--libqb", tmp_path / "exported"], capsys) == []
+        assert "fatal_signal(0):0: Fatal Python error: Segmentation fault" in "\n".join(lines)
+        assert len(lines) > LINES_COMPARED
+        assert lines[-LINES_COMPARED:] == qb_blackbox(tmp_path / "exported")[-LINES_COMPARED:]
 
 
-@pytest.mark.parametrize("how", FATAL)
-def test_stream_clients_when_their_daemon_is_killed_then_they_learn_before_its_dump_is_made(
-    laboratory: Callable[..., Lab], how: signal.Signals
+@pytest.mark.parametrize("signum", FATAL)
+def test_stream_clients_detect_crash_before_dump_is_written(
+    make_lab: Callable[..., Lab], signum: signal.Signals
 ) -> None:
-    """Nothing but the end of their connections can tell them."""
-    lab = laboratory("u")
+    """The crash dumper is suspended, so only the closed connection can notify the clients."""
+    lab = make_lab("u")
     lab.form()
     clients = [start_client(lab, 1, style, style) for style in ("aio", "blocking")]
     clients.append(start_client(lab, 1, "load", "load", PER_SECOND))
@@ -109,9 +107,9 @@ def test_stream_clients_when_their_daemon_is_killed_then_they_learn_before_its_d
         await_event(clients[-1], "delivered")
         daemon = lab.daemons.pop(1)
         (dumper,) = children(daemon.pid)
-        with standing_still(dumper):
-            signal_and_watch(daemon.pid, how)
-            assert daemon.wait(SECONDS_MAX) == -how
+        with suspended(dumper):
+            signal_and_watch(daemon.pid, signum)
+            assert daemon.wait(SECONDS_MAX) == -signum
             for client in clients:
                 await_event(client, "lost")
     finally:
@@ -120,36 +118,37 @@ def test_stream_clients_when_their_daemon_is_killed_then_they_learn_before_its_d
 
 
 @pytest.mark.parametrize(
-    ("kind", "ipc", "how"),
+    ("kind", "ipc", "signum"),
     [
         ("c", "shm", signal.SIGKILL),
         ("c", "socket", signal.SIGKILL),
-        *(("u", ipc, how) for ipc in ("shm", "socket") for how in FATAL),
+        *(("u", ipc, signum) for ipc in ("shm", "socket") for signum in FATAL),
     ],
 )
-def test_libcpg_clients_when_their_daemon_is_killed_then_they_learn_as_from_corosync(
-    laboratory: Callable[..., Lab], kind: str, ipc: str, how: signal.Signals
+def test_libcpg_clients_detect_crash_as_with_corosync(
+    make_lab: Callable[..., Lab], kind: str, ipc: str, signum: signal.Signals
 ) -> None:
-    """With shared memory, the descriptor that libqb lets a client watch is the connection, and
-    wakes. With sockets it is a datagram socket, which the kernel does not wake when its peer
-    dies: who only waits learns at its next call, from Corosync and from us alike.
+    """An idle client is woken with shared memory IPC, but not with socket IPC.
+
+    With shared memory, the client polls the connection itself. With sockets it polls a datagram
+    socket, which is not signalled when the peer dies, so the crash is detected on the next call.
     """
-    lab = laboratory(kind, system={"qb_ipc_type": ipc})
+    lab = make_lab(kind, system={"qb_ipc_type": ipc})
     lab.form()
     idle = lab.clients.pop(1)
     busy = CpgClient(1, lab.network.host(1).command(str(build()), "busy"))
     try:
         await_event(busy, "view")
         busy.send(10_000_000, 64)
-        busy.say("report")
+        busy.write_command("report")
         await_event(busy, "report")
         daemon = lab.daemons.pop(1)
-        signal_and_watch(daemon.pid, how)
-        assert daemon.wait(SECONDS_MAX) == -how
+        signal_and_watch(daemon.pid, signum)
+        assert daemon.wait(SECONDS_MAX) == -signum
         await_event(busy, "lost")
         assert (busy.last("lost") or {})["code"] == CS_ERR_LIBRARY
         if ipc == "socket":
-            idle.say("members")
+            idle.write_command("members")
         word = "lost" if ipc == "shm" else "error"
         await_event(idle, word)
         assert (idle.last(word) or {})["code"] == CS_ERR_LIBRARY
@@ -159,20 +158,20 @@ def test_libcpg_clients_when_their_daemon_is_killed_then_they_learn_as_from_coro
 
 
 def pid_of(lab: Lab, n: int) -> int:
-    """The daemon of that host as its pid file has it; 0 without one."""
+    """Return the pid in host `n`'s pid file, or 0 if there is none."""
     file = lab.network.host(n).path(PID_FILE)
     return int(file.read_text() or 0) if file.exists() else 0
 
 
-def test_daemon_when_it_is_killed_under_load_and_supervised_then_it_returns_with_a_new_ring(
-    laboratory: Callable[..., Lab],
+def test_supervised_daemon_rejoins_after_crash_under_load(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("usu")
+    lab = make_lab("usu")
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     rest = [n for n in lab.nodes if n != VICTIM]
     lab.send(30_000, 64)
-    lab.flow(3_000)
+    lab.wait_delivered(3_000)
     before = pid_of(lab, VICTIM)
     assert before in children(lab.daemons[VICTIM].pid)
     highest = max(event["seq"] for events in lab.rings() for event in events)
@@ -181,8 +180,8 @@ def test_daemon_when_it_is_killed_under_load_and_supervised_then_it_returns_with
     await_event(lost, "lost")
     lost.close()
     lab.finish(rest)
-    lab.wait("it is back in the ring", lambda: has_ring(lab, rest, highest, lab.nodes))
-    lab.marked("end", rest)
+    lab.wait("the daemon rejoins", lambda: has_ring(lab, rest, highest, lab.nodes))
+    lab.mark("end", rest)
     histories = [history(lab, n, "start") for n in rest]
     assert histories.count(histories[0]) == len(rest), histories
     after = pid_of(lab, VICTIM)
@@ -195,7 +194,7 @@ def test_daemon_when_it_is_killed_under_load_and_supervised_then_it_returns_with
 
 
 def has_ring(lab: Lab, nodes: list[int], above: int, members: tuple[int, ...]) -> bool:
-    """Whether the clients of these nodes are in a newer ring of these members."""
+    """Return True if each node's latest ring has these members and a sequence above `above`."""
     rings = [lab.clients[n].last("ring") for n in nodes]
     return all(
         ring and ring["seq"] > above and sorted(ring["members"]) == [*members] for ring in rings

@@ -1,7 +1,7 @@
-"""The same script on three Corosync daemons, on three of ours, and in the simulator.
+"""Runs the same scripts on Corosync, on Unisono and in the simulator, and compares the results.
 
-Invariants:  the simulator beside Corosync's daemons sees what they see; as a ring of our own it
-             sees what our daemons see. The differences between the two are named, script by script.
+The simulator must match Corosync when it models a mixed ring, and unisonod otherwise. Permitted
+differences are listed per script.
 """
 
 from collections.abc import Callable
@@ -10,85 +10,88 @@ from typing import Any, Final
 
 import pytest
 
-from tests.interop.differential_allowed import Difference, hears_after_leave, shown, without
-from tests.interop.differential_judge import Facts, facts, judge
-from tests.interop.differential_real import RealStage
-from tests.interop.differential_script import Observation, Player
-from tests.interop.differential_scripts import NODES, PATIENCE, SCRIPTS, draw
-from tests.interop.differential_simulated import SimulatedStage
-from tests.interop.differential_stage import Message
+from tests.interop.differential_allowed import (
+    Difference,
+    differences_in,
+    normalize,
+    receives_after_leave,
+)
+from tests.interop.differential_checker import Facts, check_evs, facts
+from tests.interop.differential_driver import Message
+from tests.interop.differential_real import RealDriver
+from tests.interop.differential_script import Observation, ScriptRunner
+from tests.interop.differential_scripts import FAIL_RECV_CONST, NODES, SCRIPTS, generate_script
+from tests.interop.differential_simulated import SimulatedDriver
 from tests.interop.lab import Lab
 
-DIFFER: Final = {
-    "goodbyes": {Difference.STOP, Difference.AFTER_LEAVE},
-    "one after the other ends": {Difference.STOP},
-    "large messages over changes": {Difference.TAIL},
-    "deaf to messages": {Difference.SAFE},
+ALLOWED_DIFFERENCES: Final = {
+    "departures": {Difference.STOP, Difference.AFTER_LEAVE},
+    "successive shutdowns": {Difference.STOP},
+    "large messages across ring changes": {Difference.TAIL},
+    "multicast loss": {Difference.SAFE},
 }
-"""What a script is allowed to show on Corosync alone. Any other difference fails the test."""
-MUST_SHOW: Final = {Difference.AFTER_LEAVE, Difference.SAFE}
-"""Of these, what no timing can hide: if it is gone, docs/explanation/differences.md is wrong."""
-DRAWN_DIFFER: Final = {Difference.STOP, Difference.AFTER_LEAVE}
+"""The differences that Corosync may show in each script. Any other fails the test."""
+REQUIRED_DIFFERENCES: Final = {Difference.AFTER_LEAVE, Difference.SAFE}
+"""Differences that do not depend on timing and, as documented, must always appear."""
+RANDOM_SCRIPT_DIFFERENCES: Final = {Difference.STOP, Difference.AFTER_LEAVE}
 SEEDS: Final = (1, 2)
-PATIENT: Final = {"fail_recv_const": PATIENCE}
+LONG_TIMEOUTS: Final = {"fail_recv_const": FAIL_RECV_CONST}
 
 
-def play_on(lab: Lab, title: str, script: str) -> Observation:
-    """On real daemons."""
-    stage = RealStage(lab)
+def run_real(lab: Lab, title: str, script: str) -> Observation:
+    """Run a script on real daemons."""
+    driver = RealDriver(lab)
     try:
-        return Player(title, stage).play(script)
+        return ScriptRunner(title, driver).run(script)
     finally:
-        stage.close()
+        driver.close()
 
 
-def play_simulated(title: str, script: str, *, all_unisono: bool) -> Observation:
-    """In the simulator, whose own checkers must agree."""
-    stage = SimulatedStage(NODES, all_unisono=all_unisono)
-    observation = Player(title, stage).play(script)
-    stage.conclude()
+def run_simulated(title: str, script: str, *, all_unisono: bool) -> Observation:
+    """Run a script in the simulator, with its checkers enabled."""
+    driver = SimulatedDriver(NODES, all_unisono=all_unisono)
+    observation = ScriptRunner(title, driver).run(script)
+    driver.conclude()
     return observation
 
 
-def compare(
-    laboratory: Callable[..., Lab], script: str, differ: set[Difference]
-) -> set[Difference]:
-    """Play, judge and compare; returns the differences that Corosync has shown."""
-    labs = [laboratory(kinds, totem=PATIENT) for kinds in ("ccc", "uuu")]
+def compare(make_lab: Callable[..., Lab], script: str, allowed: set[Difference]) -> set[Difference]:
+    """Run a script everywhere, check the results and return the differences seen on Corosync."""
+    labs = [make_lab(kinds, totem=LONG_TIMEOUTS) for kinds in ("ccc", "uuu")]
     with ThreadPoolExecutor(len(labs)) as pool:
-        games = [pool.submit(play_on, lab, "".join(lab.kinds.values()), script) for lab in labs]
-        beside = play_simulated("simulator beside Corosync", script, all_unisono=False)
-        ours = play_simulated("simulator", script, all_unisono=True)
-        theirs, ours = (game.result() for game in games)
-    expected = facts(beside)
-    assert facts(ours) == expected
-    judge(beside, tails=Difference.TAIL in differ)
-    judge(ours, tails=False)
-    _agrees(theirs, expected, differ)
-    _agrees(ours, expected, differ if ours.stage == theirs.stage else set())
-    assert not hears_after_leave(beside)
-    return shown(theirs)
+        futures = [pool.submit(run_real, lab, "".join(lab.kinds.values()), script) for lab in labs]
+        mixed = run_simulated("simulated mixed ring", script, all_unisono=False)
+        simulated = run_simulated("simulator", script, all_unisono=True)
+        theirs, ours = (future.result() for future in futures)
+    expected = facts(mixed)
+    assert facts(simulated) == expected
+    check_evs(mixed, tails=Difference.TAIL in allowed)
+    check_evs(simulated, tails=False)
+    _assert_matches(theirs, expected, allowed)
+    _assert_matches(ours, expected, allowed if ours.driver == theirs.driver else set())
+    assert not receives_after_leave(mixed)
+    return differences_in(theirs)
 
 
-def _agrees(observation: Observation, expected: Facts, differ: set[Difference]) -> None:
-    judge(observation, tails=Difference.TAIL in differ)
-    assert facts(without(observation, differ)) == expected, observation.stage
-    assert shown(observation) <= differ, observation.stage
+def _assert_matches(observation: Observation, expected: Facts, allowed: set[Difference]) -> None:
+    check_evs(observation, tails=Difference.TAIL in allowed)
+    assert facts(normalize(observation, allowed)) == expected, observation.driver
+    assert differences_in(observation) <= allowed, observation.driver
 
 
 @pytest.mark.parametrize("title", SCRIPTS)
-def test_script_when_played_everywhere_then_all_see_the_same(
-    laboratory: Callable[..., Lab], title: str
+def test_script_results_match_across_implementations(
+    make_lab: Callable[..., Lab], title: str
 ) -> None:
-    differ = DIFFER.get(title, set())
-    assert compare(laboratory, SCRIPTS[title], differ) >= differ & MUST_SHOW
+    allowed = ALLOWED_DIFFERENCES.get(title, set())
+    assert compare(make_lab, SCRIPTS[title], allowed) >= allowed & REQUIRED_DIFFERENCES
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_script_when_drawn_from_a_seed_then_all_see_the_same(
-    laboratory: Callable[..., Lab], seed: int
+def test_random_script_results_match_across_implementations(
+    make_lab: Callable[..., Lab], seed: int
 ) -> None:
-    compare(laboratory, draw(seed), DRAWN_DIFFER)
+    compare(make_lab, generate_script(seed), RANDOM_SCRIPT_DIFFERENCES)
 
 
 def _lose_one(observation: Observation) -> None:
@@ -105,12 +108,12 @@ def _swap_two(observation: Observation) -> None:
     events[0], events[-1] = events[-1], events[0]
 
 
-def _break_one(observation: Observation) -> None:
+def _corrupt_one(observation: Observation) -> None:
     events = _messages(observation, "bob")
-    events[0] = events[0]._replace(whole=False)
+    events[0] = events[0]._replace(intact=False)
 
 
-def _cross_the_cut(observation: Observation) -> None:
+def _cross_partition(observation: Observation) -> None:
     _messages(observation, "ann").append(Message("cat", 1, 200, True))
 
 
@@ -119,20 +122,27 @@ def _miss_a_view(observation: Observation) -> None:
 
 
 def _messages(observation: Observation, name: str) -> list[Any]:
-    """The list, open for damage, of what `name` got in the phase in which both sides send."""
+    """Return the mutable list of events that `name` received during the partition."""
     return observation.phases[4].events[name]
 
 
-DAMAGES: Final = (_lose_one, _repeat_one, _swap_two, _break_one, _cross_the_cut, _miss_a_view)
+CORRUPTIONS: Final = (
+    _lose_one,
+    _repeat_one,
+    _swap_two,
+    _corrupt_one,
+    _cross_partition,
+    _miss_a_view,
+)
 
 
-@pytest.mark.parametrize("damage", DAMAGES)
-def test_comparison_when_an_observation_is_damaged_then_it_fails(
-    damage: Callable[[Observation], None],
+@pytest.mark.parametrize("corrupt", CORRUPTIONS)
+def test_comparison_detects_corrupted_observation(
+    corrupt: Callable[[Observation], None],
 ) -> None:
     script = SCRIPTS["partition"]
-    whole, broken = (play_simulated("simulator", script, all_unisono=True) for _ in range(2))
-    _agrees(broken, facts(whole), set())
-    damage(broken)
+    intact, broken = (run_simulated("simulator", script, all_unisono=True) for _ in range(2))
+    _assert_matches(broken, facts(intact), set())
+    corrupt(broken)
     with pytest.raises(AssertionError):
-        _agrees(broken, facts(whole), set())
+        _assert_matches(broken, facts(intact), set())

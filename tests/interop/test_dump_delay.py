@@ -1,4 +1,4 @@
-"""A dump that is asked for does not keep the token waiting: requirement BB11, under load."""
+"""Tests that an on-demand blackbox dump does not delay the token (requirement BB11)."""
 
 import statistics
 import time
@@ -13,11 +13,11 @@ from tests.interop.attacker import inside
 from tests.interop.crashes import (
     await_event,
     children,
-    standing_still,
+    close_clients,
     start_client,
-    without_clients,
+    suspended,
 )
-from tests.interop.lab import PATIENT, Lab
+from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.rings import assert_load_ordered
 from tests.interop.secure_lab import secure
 from unisono._base.limits import MIB
@@ -33,21 +33,21 @@ RING_BYTES = 8 * MIB
 DELAY_MS_MAX = 5.0
 ROUNDS = 9
 ROUND_SECONDS = 1.1
-"""Requests that come faster than one in a second are refused."""
+"""Interval between dumps. The daemon accepts at most one request per second."""
 ATTEMPTS_MAX = 3
 VISITS = {LogEvent.TOKEN_VISITED, LogEvent.TOKEN_USED}
 Period = tuple[int, int]
 
 
 def longest_gap_ms(times: list[int], period: Period) -> float:
-    """The longest time in which nothing was done with the token, of those in this period."""
+    """Return the longest gap between token events that overlaps the period."""
     start, end = period
     gaps = [after - before for before, after in pairwise(times) if after > start and before < end]
     return max(gaps) / 1e6
 
 
-def ask(lab: Lab) -> tuple[Period, Path]:
-    """Have the daemon dump; from when to when that took, and the dump's file."""
+def timed_dump(lab: Lab) -> tuple[Period, Path]:
+    """Request a dump, and return the period that it took and the dump's path."""
     host = lab.network.host(NODE)
     with inside(host):
         start = time.monotonic_ns()
@@ -59,13 +59,13 @@ def ask(lab: Lab) -> tuple[Period, Path]:
 
 
 def delays(lab: Lab) -> tuple[list[float], list[float]]:
-    """The longest gaps in ms while dumps were made, and in periods as long without any."""
+    """Return the longest token gaps during dumps and during equally long control periods."""
     periods: list[Period] = []
     for _ in range(ROUNDS):
-        time.sleep(ROUND_SECONDS)  # also after the last one of another try
-        periods.append(ask(lab)[0])
+        time.sleep(ROUND_SECONDS)  # also separates consecutive attempts
+        periods.append(timed_dump(lab)[0])
     time.sleep(ROUND_SECONDS)
-    dump = decode_dump(ask(lab)[1].read_bytes())
+    dump = decode_dump(timed_dump(lab)[1].read_bytes())
     times = [record.monotonic_ns for record in dump.records if record.event in VISITS]
     assert times[0] < periods[0][0]
     half = int(ROUND_SECONDS / 2 * 1e9)
@@ -76,33 +76,32 @@ def delays(lab: Lab) -> tuple[list[float], list[float]]:
     )
 
 
-def test_bb11_dump_when_its_writer_stands_still_then_the_ring_goes_on() -> None:
-    with secure("uuu", totem=PATIENT, logging={"blackbox_bytes": RING_BYTES}) as lab:
+def test_bb11_stalled_dump_writer_does_not_block_ring() -> None:
+    with secure("uuu", totem=LONG_TIMEOUTS, logging={"blackbox_bytes": RING_BYTES}) as lab:
         lab.form()
         (dumper,) = children(lab.daemons[NODE].pid)
         with ThreadPoolExecutor(1) as pool:
-            with standing_still(dumper):
-                asked = pool.submit(ask, lab)
+            with suspended(dumper):
+                future = pool.submit(timed_dump, lab)
                 assert_load_ordered(lab)
-                assert not asked.done()
-            asked.result()
+                assert not future.done()
+            future.result()
 
 
 @pytest.mark.slow
-def test_bb11_dump_of_8_mib_when_asked_for_under_load_then_the_token_is_not_delayed(
+def test_bb11_large_dump_under_load_does_not_delay_token(
     record_property: Callable[[str, object], None],
 ) -> None:
-    """The crash dumper works beside three daemons and a client, on two processors perhaps: what one
-    period shows is chance, so the medians are compared, and a machine that is busy otherwise gets
-    another try, a bounded number of times.
+    """Compare the median token gap with and without a dump of 8 MiB.
 
-    One client sends: the token is mostly at its daemon, and each of its uses is a record. Of a
-    token that goes round, the gaps would be made by the other daemons, too.
+    Single measurements are noisy because five processes may share two cores, so the test uses
+    medians and a few attempts. Only one client sends, which keeps the token at the measured daemon;
+    otherwise the other daemons would contribute to the gaps.
     """
     seen = []
     with secure("uuu", logging={"blackbox_bytes": RING_BYTES}) as lab:
         lab.form()
-        without_clients(lab)
+        close_clients(lab)
         lab.clients[NODE] = client = start_client(lab, NODE, "load", "load", PER_SECOND)
         await_event(client, "delivered")
         for _ in range(ATTEMPTS_MAX):

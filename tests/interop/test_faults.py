@@ -1,51 +1,51 @@
-"""Members die, leave, come late, stop for a while or are cut off: the others agree on it."""
+"""Tests that members agree on views and messages across crashes, joins and partitions."""
 
 from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import PATIENT, Lab
-from tests.interop.rings import BY_HAND, assert_load_ordered, history, ring
+from tests.interop.lab import LONG_TIMEOUTS, Lab
+from tests.interop.rings import SLOW, assert_load_ordered, history, ring
 
 REASON_NODE_DOWN = 3
 REASON_NODE_UP = 4
 VICTIMS = [
-    ring("ccc", "udpu", 4, 2, marks=BY_HAND),
+    ring("ccc", "udpu", 4, 2, marks=SLOW),
     ring("cuc", "udpu", 4, 1),
     ring("cuc", "udp", 6, 2),
     ring("ucu", "udp", 4, 1),
     ring("ucu", "udpu", 6, 2),
-    ring("ucc", "udpu", 4, 3, marks=BY_HAND),
-    ring("ccu", "udp", 4, 3, marks=BY_HAND),
+    ring("ucc", "udpu", 4, 3, marks=SLOW),
+    ring("ccu", "udp", 4, 3, marks=SLOW),
     ring("ccuu", "udpu", 4, 4),
 ]
 
 
 def reasons(lab: Lab, node: int, kind: str) -> dict[int, int]:
-    """Node id to reason, of those who left (or joined) in any view that `node` saw."""
+    """Return the reason by node ID for all `left` or `joined` entries that `node` saw."""
     views = lab.clients[node].all("view")
     return {entry[0]: entry[2] for view in views for entry in view[kind]}
 
 
 def stream(lab: Lab, messages: int = 1500) -> None:
-    """Every client sends at an even pace while the test goes on."""
+    """Start paced background traffic from every client."""
     lab.send(messages, 200, gap_us=1000)
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
-def test_ring_when_a_daemon_is_killed_then_survivors_agree_and_it_may_return(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+def test_survivors_agree_after_crash_and_node_rejoins(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
 ) -> None:
-    lab = laboratory(kinds, transport, family)
+    lab = make_lab(kinds, transport, family)
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     rest = [n for n in lab.nodes if n != victim]
     stream(lab)
-    lab.flow(300)
+    lab.wait_delivered(300)
     lab.kill(victim)
     lab.wait_views(rest)
     lab.finish(rest)
-    lab.marked("end", rest)
+    lab.mark("end", rest)
     histories = [history(lab, n, "start") for n in rest]
     assert histories.count(histories[0]) == len(rest), histories
     assert all(reasons(lab, n, "left") == {victim: REASON_NODE_DOWN} for n in rest)
@@ -55,15 +55,15 @@ def test_ring_when_a_daemon_is_killed_then_survivors_agree_and_it_may_return(
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
-def test_ring_when_a_daemon_is_told_to_end_then_it_leaves_before_any_time_out(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+def test_clean_shutdown_leaves_ring_without_token_timeout(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
 ) -> None:
-    lab = laboratory(kinds, transport, family, totem=PATIENT)
+    lab = make_lab(kinds, transport, family, totem=LONG_TIMEOUTS)
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     rest = [n for n in lab.nodes if n != victim]
     assert lab.stop(victim) == 0
-    lab.wait_views(rest)  # or they wait for the token, which takes longer
+    lab.wait_views(rest)  # would time out if the ring had to wait for token loss
     histories = [history(lab, n, "start") for n in rest]
     assert histories.count(histories[0]) == len(rest), histories
     assert all(set(reasons(lab, n, "left")) == {victim} for n in rest)
@@ -74,19 +74,19 @@ def test_ring_when_a_daemon_is_told_to_end_then_it_leaves_before_any_time_out(
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "newcomer"), VICTIMS)
-def test_ring_when_a_member_comes_late_into_traffic_then_it_sees_what_the_others_see(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, newcomer: int
+def test_node_joins_ring_during_traffic(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, newcomer: int
 ) -> None:
-    lab = laboratory(kinds, transport, family)
+    lab = make_lab(kinds, transport, family)
     first = [n for n in lab.nodes if n != newcomer]
     lab.start(*first)
     lab.wait_views(first)
-    lab.marked("start")
+    lab.mark("start")
     stream(lab)
-    lab.flow(300)
+    lab.wait_delivered(300)
     lab.start(newcomer)
     lab.wait_views()
-    lab.marked("all here")
+    lab.mark("joined")
     lab.finish(first)
     histories = [history(lab, n, "start") for n in first]
     assert histories.count(histories[0]) == len(first), histories
@@ -96,23 +96,23 @@ def test_ring_when_a_member_comes_late_into_traffic_then_it_sees_what_the_others
 @pytest.mark.parametrize(
     ("kinds", "transport", "family", "away"),
     [
-        ring("cccc", "udpu", 4, (3, 4), marks=BY_HAND),
+        ring("cccc", "udpu", 4, (3, 4), marks=SLOW),
         ring("ccuu", "udpu", 4, (3, 4)),
         ring("cuuc", "udp", 4, (2, 4)),
         ring("cuc", "udpu", 6, (1,)),
         ring("ucu", "udp", 6, (1,)),
-        ring("ccu", "udpu", 4, (3,), marks=BY_HAND),
+        ring("ccu", "udpu", 4, (3,), marks=SLOW),
     ],
 )
-def test_ring_when_cut_in_two_then_each_side_goes_on_and_healing_merges_them(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, away: tuple[int, ...]
+def test_partitions_keep_delivering_and_merge_after_healing(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, away: tuple[int, ...]
 ) -> None:
-    lab = laboratory(kinds, transport, family)
+    lab = make_lab(kinds, transport, family)
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     stayed = tuple(n for n in lab.nodes if n not in away)
     stream(lab, 1000)
-    lab.flow(300)
+    lab.wait_delivered(300)
     lab.network.partition(*away)
     for side in (stayed, away):
         lab.wait_views(side)
@@ -130,24 +130,24 @@ def test_ring_when_cut_in_two_then_each_side_goes_on_and_healing_merges_them(
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
-def test_ring_when_a_daemon_is_stopped_beyond_the_token_timeout_then_it_returns_when_continued(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+def test_suspended_daemon_is_removed_and_rejoins_on_resume(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
 ) -> None:
-    lab = laboratory(kinds, transport, family)
+    lab = make_lab(kinds, transport, family)
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     rest = [n for n in lab.nodes if n != victim]
     stream(lab, 1000)
-    lab.flow(100)
+    lab.wait_delivered(100)
     lab.freeze(victim)
     lab.wait_views(rest)
     lab.finish(rest)
-    lab.marked("alone", rest)
+    lab.mark("alone", rest)
     histories = [history(lab, n, "start") for n in rest]
     assert histories.count(histories[0]) == len(rest), histories
     lab.thaw(victim)
-    lab.wait("it notices", lambda: len(history(lab, victim, "start")) > 0)
+    lab.wait("the resumed node reports an event", lambda: len(history(lab, victim, "start")) > 0)
     lab.wait_views()
     sender = lab.clients[victim]
-    lab.wait("its stream ends", lambda: sender.has_finished(sender))
+    lab.wait("the resumed node finishes sending", lambda: sender.has_finished(sender))
     assert_load_ordered(lab)

@@ -23,9 +23,9 @@ def tools() -> None:
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
 def test_vm_on_dead_host_is_off_only_after_fencing(
-    laboratory: Callable[..., Lab], kinds: str
+    make_lab: Callable[..., Lab], kinds: str
 ) -> None:
-    with FencingCluster(laboratory, kinds) as cluster:
+    with FencingCluster(make_lab, kinds) as cluster:
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 2)
         assert cluster.ask("status", "web1") == ON
@@ -46,9 +46,9 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
 
 
 def test_fence_cli_works_whichever_host_responds(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
 ) -> None:
-    with FencingCluster(laboratory, "uuu") as cluster:
+    with FencingCluster(make_lab, "uuu") as cluster:
         cluster.start_machine("web1", 3)
         assert cluster.ask("status", "web1") == ON  # now all hosts list it
         for _ in range(2):
@@ -61,9 +61,9 @@ def test_fence_cli_works_whichever_host_responds(
 
 
 def test_host_failure_during_request_delays_response_until_fencing(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
 ) -> None:
-    with FencingCluster(laboratory, "uuu") as cluster, ThreadPoolExecutor(1) as agent:
+    with FencingCluster(make_lab, "uuu") as cluster, ThreadPoolExecutor(1) as agent:
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 3)
         assert cluster.ask("off", "web2") == 0
@@ -84,9 +84,9 @@ def test_host_failure_during_request_delays_response_until_fencing(
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
 def test_neither_partition_responds_for_isolated_vm(
-    laboratory: Callable[..., Lab], kinds: str
+    make_lab: Callable[..., Lab], kinds: str
 ) -> None:
-    with FencingCluster(laboratory, kinds) as cluster:
+    with FencingCluster(make_lab, kinds) as cluster:
         cluster.start_machine("web1", 3)
         assert cluster.ask("status", "web1") == ON
         cluster.network.partition(3)
@@ -104,9 +104,9 @@ def test_neither_partition_responds_for_isolated_vm(
 
 
 def test_off_stops_migrating_vm_on_both_hosts(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
 ) -> None:
-    with FencingCluster(laboratory, "uuu") as cluster:
+    with FencingCluster(make_lab, "uuu") as cluster:
         for number, delay in enumerate((0, 0.003, 0.01, 0.05, 0.3)):
             name = f"web{number}"
             cluster.start_machine(name, 1)
@@ -118,11 +118,11 @@ def test_off_stops_migrating_vm_on_both_hosts(
 
 
 def test_mixed_cluster_with_fence_virtd_fences_both_ways(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
 ) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make setup, as root; not installed: fence_virtd")
-    with FencingCluster(laboratory, "ccc", virtd=3) as cluster:
+    with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_machine("web1", 1)
         cluster.start_machine("web2", 2)
         time.sleep(POLL_INTERVAL_SECONDS)  # fence_virtd reports unannounced VMs as off
@@ -136,11 +136,11 @@ def test_mixed_cluster_with_fence_virtd_fences_both_ways(
 
 
 def test_definition_on_fence_virtd_does_not_prove_vm_off(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
 ) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make setup, as root; not installed: fence_virtd")
-    with FencingCluster(laboratory, "ccc", virtd=3) as cluster:
+    with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_virtd()
         assert cluster.ask("off", "test") == 0
         cluster.start_machine("test", 1)

@@ -1,4 +1,4 @@
-"""Real hosts: addresses that come late or lack a zone, packets over IPv6, files that differ."""
+"""Tests for host network conditions: late addresses, IPv6 and unsafe configurations."""
 
 from collections.abc import Callable
 
@@ -13,40 +13,40 @@ PACKET_BYTES = 20_000
 
 
 def rewrite(lab: Lab, change: Callable[[str], str]) -> None:
-    """Change the files of all hosts."""
+    """Apply an edit to corosync.conf on every host."""
     for n in lab.nodes:
         path = lab.network.host(n).path(CONF_PATH)
         path.write_text(change(path.read_text()))
 
 
-def has_said(lab: Lab, n: int, text: str) -> Callable[[], bool]:
+def has_logged(lab: Lab, n: int, text: str) -> Callable[[], bool]:
     return lambda: text in lab.log(n).read_text()
 
 
-def test_address_when_it_comes_after_the_daemon_then_it_joins(
-    laboratory: Callable[..., Lab],
+def test_daemon_waits_for_its_address_and_then_joins(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("cu")
+    lab = make_lab("cu")
     address = Network.addresses(2)[0]
     lab.network.host(2).ip(f"addr del {address}/24 dev eth0\n")
     lab.start(1)
     lab.start(2, client=False)
-    lab.wait("the waiting", has_said(lab, 2, f"its address {address} is not local"))
+    lab.wait("the address warning", has_logged(lab, 2, f"its address {address} is not local"))
     lab.network.host(2).ip(f"addr add {address}/24 dev eth0\n")
-    lab.wait("the start", has_said(lab, 2, "ready to provide service"))
+    lab.wait("the daemon is ready", has_logged(lab, 2, "ready to provide service"))
     lab.join(2)
     lab.wait_views([1, 2])
 
 
 @pytest.mark.parametrize("transport", ["udpu", "ust"])
-def test_link_local_addresses_when_without_a_zone_then_the_ring_forms(
-    laboratory: Callable[..., Lab], transport: str
+def test_ring_forms_on_link_local_addresses_without_zone(
+    make_lab: Callable[..., Lab], transport: str
 ) -> None:
-    lab = laboratory("uu", transport="udpu", family=6)
+    lab = make_lab("uu", transport="udpu", family=6)
 
     def link_local(n: int) -> str:
-        shown = lab.run(n, "ip", "-6", "-o", "addr", "show", "dev", "eth0", "scope", "link")
-        return "" if "tentative" in shown.stdout else shown.stdout.split()[3].partition("/")[0]
+        result = lab.run(n, "ip", "-6", "-o", "addr", "show", "dev", "eth0", "scope", "link")
+        return "" if "tentative" in result.stdout else result.stdout.split()[3].partition("/")[0]
 
     lab.wait("link-local addresses", lambda: all(link_local(n) for n in lab.nodes))
     found = {Network.addresses(n)[1]: link_local(n) for n in lab.nodes}
@@ -66,37 +66,35 @@ def test_link_local_addresses_when_without_a_zone_then_the_ring_forms(
     lab.wait_views()
 
 
-def test_full_packets_when_sent_over_ipv6_then_none_is_fragmented(
-    laboratory: Callable[..., Lab],
+def test_full_size_ipv6_packets_are_not_fragmented(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("uu", family=6)
+    lab = make_lab("uu", family=6)
     lab.form()
     lab.send(PACKETS, PACKET_BYTES, [1])
     lab.finish()
     counters = lab.network.host(1).path(f"/proc/{lab.daemons[1].pid}/net/snmp6").read_text()
-    [made] = [line.split()[1] for line in counters.splitlines() if "Ip6FragCreates" in line]
-    assert int(made) == 0
+    [fragments] = [line.split()[1] for line in counters.splitlines() if "Ip6FragCreates" in line]
+    assert int(fragments) == 0
 
 
 @pytest.mark.parametrize("kinds", ["uu", "uc"])
-def test_reload_when_it_would_rename_running_nodes_then_the_ring_stays(
-    laboratory: Callable[..., Lab], kinds: str
-) -> None:
-    lab = laboratory(kinds)
+def test_reload_refuses_to_renumber_running_nodes(make_lab: Callable[..., Lab], kinds: str) -> None:
+    lab = make_lab(kinds)
     lab.form()
     before = [client.ring for client in lab.clients.values()]
     rewrite(lab, lambda text: text.replace("nodeid: ", "nodeid: 7"))
     lab.run(1, CFGTOOL, "-R")
-    lab.wait("the refusal", has_said(lab, 1, "is running and would become node 72"))
+    lab.wait("the reload is rejected", has_logged(lab, 1, "is running and would become node 72"))
     for label in ("first", "second"):
-        lab.marked(label)
+        lab.mark(label)
     assert [client.ring for client in lab.clients.values()] == before
 
 
-def test_two_node_when_left_over_with_three_then_one_alone_has_no_quorum(
-    laboratory: Callable[..., Lab],
+def test_two_node_option_is_ignored_with_three_nodes(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("uuu")
+    lab = make_lab("uuu")
     provider = "provider: corosync_votequorum\n"
     rewrite(lab, lambda text: text.replace(provider, f"{provider}  two_node: 1\n"))
     lab.form()
@@ -105,4 +103,4 @@ def test_two_node_when_left_over_with_three_then_one_alone_has_no_quorum(
     lost = "This node is within the non-primary component and will NOT provide any services."
     for n in lab.nodes:
         assert "quorum.two_node: disabled because" in lab.log(n).read_text()
-        lab.wait("the loss", has_said(lab, n, lost))
+        lab.wait("quorum is lost", has_logged(lab, n, lost))

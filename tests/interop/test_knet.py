@@ -1,6 +1,6 @@
-"""Corosync and Unisono in one ring over knet: encrypted and clear, one and two links, IPv4, IPv6.
+"""Tests mixed rings over knet, with and without encryption, on one or two links.
 
-Rows of `c` alone are controls: they prove the test, not the product.
+Rings that consist only of `c` nodes are controls, which validate the test itself.
 """
 
 import re
@@ -14,71 +14,75 @@ from tests.interop.rings import assert_load_ordered, assert_same
 from tests.interop.secure_lab import (
     OTHER_AUTHKEY,
     UNISONO,
-    give_key,
-    ring_changes,
+    install_key,
+    ring_counts,
 )
-from tests.interop.two_links import CUT, filter_packets, give_second_link, with_second_link
+from tests.interop.two_links import CUT, add_second_link, filter_packets, with_second_link
 
 CFGTOOL: Final = "/usr/sbin/corosync-cfgtool"
-CLEAR: Final = ("none", "none")
-USUAL: Final = ("aes256", "sha256")
-STEADY: Final = {
+NO_CRYPTO: Final = ("none", "none")
+DEFAULT_CRYPTO: Final = ("aes256", "sha256")
+RELAXED_TIMEOUTS: Final = {
     "token": 3000,
     "knet_pmtud_interval": 2,
     "interface": {"knet_ping_interval": 200, "knet_ping_timeout": 2000},
 }
-"""Nobody fails here: a machine that is busy with other things must not look like a failure."""
-MOVING: Final = 3_000
-"""Messages of each node while links and keys change."""
-SHORT: Final = [("ucc", 4, 1, USUAL), ("cuc", 6, 1, CLEAR), ("ccu", 4, 2, USUAL)]
-"""Ours as representative, in the middle and last."""
+"""Timeouts long enough that a busy machine is not mistaken for a node failure."""
+RECONFIGURATION_MESSAGES: Final = 3_000
+"""Messages that each node sends while links and keys are being changed."""
+SHORT: Final = [
+    ("ucc", 4, 1, DEFAULT_CRYPTO),
+    ("cuc", 6, 1, NO_CRYPTO),
+    ("ccu", 4, 2, DEFAULT_CRYPTO),
+]
+"""Cases with Unisono as the representative, the middle node and the last node."""
 LONG: Final = [
     (kinds, family, links, crypto)
     for kinds in ("ucc", "cuc", "ccu")
     for family, links in ((4, 1), (6, 1), (4, 2))
-    for crypto in (CLEAR, USUAL)
+    for crypto in (NO_CRYPTO, DEFAULT_CRYPTO)
 ] + [
     ("cuu", 4, 2, ("aes128", "sha1")),
     ("ucu", 6, 1, ("none", "sha512")),
-    ("uuu", 4, 2, USUAL),
-    ("ccc", 4, 2, USUAL),
+    ("uuu", 4, 2, DEFAULT_CRYPTO),
+    ("ccc", 4, 2, DEFAULT_CRYPTO),
 ]
 HOST_OF: Final = re.compile(r"^nodeid: (\d+) reachable")
 LINK: Final = re.compile(r"^ +LINK: (\d) udp \(.*\) enabled connected mtu: (\d+)")
 DATA_MTU_MIN: Final = 1_300
-"""Of a message, in each packet, once libknet has found out what the links carry: 482 before."""
+"""Data MTU that shows path MTU discovery has finished. libknet starts at 482."""
 
 
 def ring(kinds: str, family: int, links: int, crypto: tuple[str, str], *more: object) -> Any:
-    """One row of a parametrised test."""
+    """Return a pytest parameter set with a descriptive ID."""
     name = f"{kinds}-{'+'.join(crypto)}-ipv{family}-{links}links"
     return pytest.param(kinds, family, links, crypto, *more, id=name)
 
 
 def knet(
-    laboratory: Callable[..., Lab],
+    make_lab: Callable[..., Lab],
     kinds: str,
     family: int = 4,
     links: int = 1,
-    crypto: tuple[str, str] = USUAL,
+    crypto: tuple[str, str] = DEFAULT_CRYPTO,
     **totem: object,
 ) -> Lab:
-    """Hosts with keys, whose daemons run and form one ring."""
+    """Create a knet lab, install the keys and wait for the ring to form."""
     cipher, digest = crypto
     crypto_keys = {"crypto_cipher": cipher, "crypto_hash": digest}
-    section = {"ip_version": None, **crypto_keys, **STEADY, **totem}
-    lab = laboratory(kinds, "knet", family, totem=section)
+    section = {"ip_version": None, **crypto_keys, **RELAXED_TIMEOUTS, **totem}
+    lab = make_lab(kinds, "knet", family, totem=section)
     for n in lab.nodes:
-        give_key(lab, n)
+        install_key(lab, n)
     if links == 2:
-        give_second_link(lab, "passive")
+        add_second_link(lab, "passive")
     lab.start()
     lab.wait_views()
     return lab
 
 
 def connected(lab: Lab, n: int) -> dict[tuple[int, int], int]:
-    """The links that Corosync's own tool calls connected at host `n`, and their MTU."""
+    """Return the MTU by (peer, link) for the links that cfgtool lists as connected on host `n`."""
     found, node = {}, 0
     for line in lab.run(n, CFGTOOL, "-n").stdout.splitlines():
         if match := HOST_OF.match(line):
@@ -89,18 +93,18 @@ def connected(lab: Lab, n: int) -> dict[tuple[int, int], int]:
 
 
 def wait_connected(lab: Lab, link: int, *, is_up: bool = True) -> None:
-    """Until every node calls that link to every other one connected, or none does."""
+    """Wait until every node reports `link` as up (or down) to all of its peers."""
     for n in lab.nodes:
         wanted = {(other, link) for other in lab.nodes if other != n} if is_up else set()
 
-        def is_so(n: int = n, wanted: set[tuple[int, int]] = wanted) -> bool:
-            return {each for each in connected(lab, n) if each[1] == link} == wanted
+        def condition(n: int = n, wanted: set[tuple[int, int]] = wanted) -> bool:
+            return {key for key in connected(lab, n) if key[1] == link} == wanted
 
-        lab.wait(f"link {link} of host {n}: {is_up}", is_so)
+        lab.wait(f"link {link} of host {n} is up: {is_up}", condition)
 
 
 def wait_mtu(lab: Lab) -> None:
-    """Until the paths are measured."""
+    """Wait until path MTU discovery has finished on every node."""
     for n in lab.nodes:
 
         def is_known(n: int = n) -> bool:
@@ -110,44 +114,44 @@ def wait_mtu(lab: Lab) -> None:
 
 
 def exchange(lab: Lab, small: int, large: int) -> None:
-    """Every member sends at once; all deliver the same in one order, and the ring stays."""
-    lab.marked("start")
-    before = ring_changes(lab)
+    """Send from all nodes concurrently, and assert total order and a stable ring."""
+    lab.mark("start")
+    before = ring_counts(lab)
     lab.send(small, 64)
     lab.finish()
     lab.send(large, 300_000)
     lab.finish()
-    assert_same(lab.marked("end"), len(lab.nodes) * (small + large))
-    assert ring_changes(lab) == before, lab.describe()
+    assert_same(lab.mark("end"), len(lab.nodes) * (small + large))
+    assert ring_counts(lab) == before, lab.describe()
 
 
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in SHORT])
-def test_ring_when_all_send_then_order_and_content_are_the_same(
-    laboratory: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
+def test_messages_are_totally_ordered(
+    make_lab: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:
-    exchange(knet(laboratory, kinds, family, links, crypto), 1_000, 3)
+    exchange(knet(make_lab, kinds, family, links, crypto), 1_000, 3)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in LONG])
-def test_ring_when_all_send_much_then_order_and_content_are_the_same(
-    laboratory: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
+def test_total_order_holds_under_load_loss_and_restarts(
+    make_lab: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:
-    """Then with 5 % of the packets lost at every host, then with each daemon started anew."""
-    patient = {
+    """Run a heavy load, then 5% packet loss on every host, then restart each daemon."""
+    loss_tolerant = {
         "token_retransmits_before_loss_const": 30,
         "cancel_token_hold_on_retransmit": "yes",
     }
-    lab = knet(laboratory, kinds, family, links, crypto, **patient)
+    lab = knet(make_lab, kinds, family, links, crypto, **loss_tolerant)
     exchange(lab, 5_000, 20)
     wait_mtu(lab)
     for n in lab.nodes:
         lab.network.lose(n, 0.05)
-    lab.marked("lossy")
+    lab.mark("lossy")
     for count, size in ((1_000, 200), (2, 300_000)):
         lab.send(count, size)
         lab.finish(timeout=200)
-    assert_same(lab.marked("end of loss"))
+    assert_same(lab.mark("end of loss"))
     for n in lab.nodes:
         lab.network.lose(n, 0)
     for n in lab.nodes:
@@ -157,26 +161,26 @@ def test_ring_when_all_send_much_then_order_and_content_are_the_same(
         assert_load_ordered(lab)
 
 
-def change(lab: Lab, edit: Callable[[str], str], asked: int) -> None:
-    """Edit the file of every host, and reload on one."""
+def edit_and_reload(lab: Lab, edit: Callable[[str], str], node: int) -> None:
+    """Edit corosync.conf on every host and request a reload on one."""
     for n in lab.nodes:
         path = lab.network.host(n).path(CONF_PATH)
         path.write_text(edit(path.read_text()))
-    ran = lab.run(asked, CFGTOOL, "-R")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    result = lab.run(node, CFGTOOL, "-R")
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("kinds", ["cu", pytest.param("uuc", marks=pytest.mark.slow)])
-def test_links_and_keys_when_changed_under_load_then_nobody_leaves(
-    laboratory: Callable[..., Lab], kinds: str
+def test_link_and_key_changes_under_load_keep_ring_stable(
+    make_lab: Callable[..., Lab], kinds: str
 ) -> None:
-    """A link is added, the first one cut and healed, keys and ciphers change, the link goes."""
-    lab = knet(laboratory, kinds)
-    lab.marked("start")
-    before = ring_changes(lab)
-    lab.send(MOVING, 200, gap_us=1_000)
+    """Add a link, cut and restore the first, change key and cipher, then remove the new link."""
+    lab = knet(make_lab, kinds)
+    lab.mark("start")
+    before = ring_counts(lab)
+    lab.send(RECONFIGURATION_MESSAGES, 200, gap_us=1_000)
 
-    change(lab, lambda text: with_second_link(lab, text), 1)
+    edit_and_reload(lab, lambda text: with_second_link(lab, text), 1)
     wait_connected(lab, 1)
     filter_packets(lab, 2, CUT)
     lab.wait("link 0 is down", lambda: (1, 0) not in connected(lab, 2))
@@ -184,51 +188,51 @@ def test_links_and_keys_when_changed_under_load_then_nobody_leaves(
     wait_connected(lab, 0)
 
     for n in lab.nodes:
-        give_key(lab, n, OTHER_AUTHKEY)
-    change(lab, lambda text: text.replace("aes256", "aes128").replace("sha256", "sha1"), 2)
-    lab.flow(1_000)
-    change(lab, lambda text: re.sub(r" *ring1_addr: .*\n", "", text), 1)
+        install_key(lab, n, OTHER_AUTHKEY)
+    edit_and_reload(lab, lambda text: text.replace("aes256", "aes128").replace("sha256", "sha1"), 2)
+    lab.wait_delivered(1_000)
+    edit_and_reload(lab, lambda text: re.sub(r" *ring1_addr: .*\n", "", text), 1)
     wait_connected(lab, 1, is_up=False)
 
     lab.finish()
-    assert_same(lab.marked("end"), MOVING * len(kinds))
-    assert ring_changes(lab) == before, lab.describe()
+    assert_same(lab.mark("end"), RECONFIGURATION_MESSAGES * len(kinds))
+    assert ring_counts(lab) == before, lab.describe()
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_sequence_when_it_wraps_then_nothing_is_taken_for_old(
-    laboratory: Callable[..., Lab],
+def test_no_messages_are_dropped_when_knet_sequence_wraps(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    """libknet numbers what a node sends with 16 bits."""
-    lab = knet(laboratory, "cu", netmtu=1_500)  # so that no two messages are in one packet
-    lab.marked("start")
-    before = ring_changes(lab)
+    """The per-node sequence number in libknet has 16 bits."""
+    lab = knet(make_lab, "cu", netmtu=1_500)  # one message per packet
+    lab.mark("start")
+    before = ring_counts(lab)
     for _ in range(7):
         lab.send(10_000, 1_300)
         lab.finish(timeout=200)
-    assert_same(lab.marked("end"), 140_000)
-    assert ring_changes(lab) == before, lab.describe()
+    assert_same(lab.mark("end"), 140_000)
+    assert ring_counts(lab) == before, lab.describe()
     for n in lab.nodes:
-        shown = lab.run(n, "corosync-cmapctl", "-m", "stats", "-g", "stats.srp.mcast_tx").stdout
-        assert int(shown.split("=")[1]) >= 70_000
+        output = lab.run(n, "corosync-cmapctl", "-m", "stats", "-g", "stats.srp.mcast_tx").stdout
+        assert int(output.split("=")[1]) >= 70_000
 
 
-def test_tools_when_asked_then_they_show_knet_as_corosync_does(
-    laboratory: Callable[..., Lab],
+def test_tools_report_knet_status_as_with_corosync(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = knet(laboratory, "cu")
+    lab = knet(make_lab, "cu")
     wait_mtu(lab)
-    shown = []
+    output = []
     for n, other in ((1, 2), (2, 1)):
         keys = lab.run(n, "corosync-cmapctl", "-m", "stats", f"stats.knet.node{other}.").stdout
         names = [line.partition(" = ")[0] for line in keys.splitlines()]
         status = lab.run(n, CFGTOOL, "-s").stdout
         nodes = lab.run(n, CFGTOOL, "-n").stdout
         text = "\n".join((*names, status, nodes))
-        shown.append(text.replace(f"node{other}.", "other."))
+        output.append(text.replace(f"node{other}.", "other."))
     theirs, ours = (re.sub(r"(node ID|nodeid:|->10\.77\.0\.|\(?10\.77\.0\.) *\d+", r"\1", text)
-        for text in shown)  # fmt: skip
+        for text in output)  # fmt: skip
     theirs, ours = (re.sub(r"\t(localhost|connected)", "\tthere", text) for text in (theirs, ours))
     assert ours == theirs
 
@@ -236,26 +240,26 @@ def test_tools_when_asked_then_they_show_knet_as_corosync_does(
 @pytest.mark.parametrize(
     ("own", "other"), [("ust", "knet"), pytest.param("knet", "ust", marks=pytest.mark.slow)]
 )
-def test_node_when_it_hears_another_transport_then_one_line_says_what_to_write(
-    laboratory: Callable[..., Lab], own: str, other: str
+def test_transport_mismatch_is_logged_once_with_remedy(
+    make_lab: Callable[..., Lab], own: str, other: str
 ) -> None:
     line = '"transport: knet" in the totem section'
-    lab = laboratory("uu", "knet", totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
+    lab = make_lab("uu", "knet", totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
     for n, transport in enumerate((own, other), 1):
-        give_key(lab, n)
+        install_key(lab, n)
         path = lab.network.host(n).path(CONF_PATH)
         path.write_text(path.read_text().replace("transport: knet", f"transport: {transport}"))
     lab.start(client=False)
-    lab.wait("the line", lambda: line in lab.log(1).read_text())
+    lab.wait("the transport warning", lambda: line in lab.log(1).read_text())
     assert lab.log(1).read_text().count(line) == 1
     assert f"transport {own}: totem.transport" in lab.log(1).read_text()
 
 
-def test_corosync_when_it_is_ours_and_the_file_has_no_transport_then_it_is_knet(
-    laboratory: Callable[..., Lab],
+def test_transport_defaults_to_knet_when_invoked_as_corosync(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    """As Debian installs it: no transport and no crypto."""
-    lab = laboratory("u", "knet")
+    """Debian's default configuration specifies neither a transport nor encryption."""
+    lab = make_lab("u", "knet")
     path = lab.network.host(1).path(CONF_PATH)
     text = re.sub(r" *(transport|ip_version): .*\n", "", path.read_text())
     path.write_text(text)

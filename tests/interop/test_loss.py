@@ -1,4 +1,4 @@
-"""Random receive loss at every host: nothing is lost, nothing changes places, the ring holds."""
+"""Tests that random packet loss causes no message loss, reordering or ring change."""
 
 from collections.abc import Callable
 
@@ -7,8 +7,8 @@ import pytest
 from tests.interop.lab import Lab
 from tests.interop.rings import assert_same, ring
 
-PATIENT = {"token": 8000, "token_retransmits_before_loss_const": 150}
-"""Repeats a lost token every 53 ms, which is as soon as Corosync can, and never gives one up."""
+LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
+"""Retransmit a lost token every 53 ms, as fast as Corosync allows, and in effect forever."""
 
 
 @pytest.mark.parametrize("percent", [pytest.param(5, marks=pytest.mark.slow), 20])
@@ -22,12 +22,12 @@ PATIENT = {"token": 8000, "token_retransmits_before_loss_const": 150}
         ring("uuu", "udp", 6),
     ],
 )
-def test_ring_when_datagrams_get_lost_then_all_is_delivered_in_one_order(
-    laboratory: Callable[..., Lab], kinds: str, transport: str, family: int, percent: int
+def test_total_order_holds_under_packet_loss(
+    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, percent: int
 ) -> None:
-    lab = laboratory(kinds, transport, family, totem=PATIENT)
+    lab = make_lab(kinds, transport, family, totem=LONG_TIMEOUTS)
     lab.form()
-    lab.marked("start")
+    lab.mark("start")
     rings_before = lab.rings()
     for n in lab.nodes:
         lab.network.lose(n, percent / 100)
@@ -35,5 +35,5 @@ def test_ring_when_datagrams_get_lost_then_all_is_delivered_in_one_order(
     lab.finish()
     lab.send(3, 60_000)
     lab.finish()
-    assert_same(lab.marked("end"), 1003 * len(kinds))
+    assert_same(lab.mark("end"), 1003 * len(kinds))
     assert lab.rings() == rings_before, lab.describe()

@@ -1,4 +1,4 @@
-"""The how-to for moving a cluster from Corosync, command by command, under Pacemaker."""
+"""Runs the commands in the Corosync migration guide on a live Pacemaker cluster."""
 
 import json
 import os
@@ -47,7 +47,7 @@ logging {{
     timestamp: on
 }}
 """
-"""As `pcs cluster setup` writes it, with a shorter token."""
+"""The configuration that `pcs cluster setup` generates, with a shorter token timeout."""
 NODE: Final = (
     "    node {{\n        ring0_addr: {1}\n        name: node{0}\n        nodeid: {0}\n    }}\n"
 )
@@ -71,7 +71,7 @@ exec sleep 3000
 RESOURCE: Final = """<primitive id="writer" class="ocf" provider="test" type="Writer">
 <operations><op id="writer-m" name="monitor" interval="2s"/></operations></primitive>"""
 SYSTEMCTL: Final = """#!/bin/sh
-# What the page asks systemd for: two services, one of which a drop-in may point at Unisono.
+# A systemctl stub with two services. A drop-in file switches corosync to unisonod.
 run() {
   name=$1; shift
   setsid "$@" >>/var/log/$name.out 2>&1 </dev/null &
@@ -119,10 +119,10 @@ class Cluster:
         nodes = "".join(NODE.format(n, self._network.addresses(n)[0]) for n in NODES)
         key = os.urandom(256)
         for n in NODES:
-            place = self._network.host(n).path("/etc/corosync")
-            (place / "corosync.conf").write_text(RING.format(nodes))
-            (place / "authkey").write_bytes(key)
-            (place / "authkey").chmod(0o400)
+            directory_path = self._network.host(n).path("/etc/corosync")
+            (directory_path / "corosync.conf").write_text(RING.format(nodes))
+            (directory_path / "authkey").write_bytes(key)
+            (directory_path / "authkey").chmod(0o400)
 
     def close(self) -> None:
         for host in self._hosts.values():
@@ -131,7 +131,7 @@ class Cluster:
         self._network.close()
 
     def start(self) -> None:
-        """Switch the hosts on."""
+        """Boot all hosts."""
         for n in NODES:
             script = BOOT.format(n=n, directory=self._directory)
             kinds = ("--pid", "--fork", "--kill-child", "--mount-proc", "--mount", "--uts")
@@ -147,8 +147,8 @@ class Cluster:
         return f"/run/bin:{BIN}:/usr/sbin:/usr/bin:/sbin:/bin"
 
     def run(self, n: int, command: str) -> "subprocess.CompletedProcess[str]":
-        """A command line in a host."""
-        pid = self._hosts[n].pid  # became nsenter, setpriv, env and unshare, one after the other
+        """Run a shell command on host `n`."""
+        pid = self._hosts[n].pid  # has exec'd nsenter, setpriv, env and unshare in turn
         first = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0]
         enter = ("nsenter", "-t", first, "-n", "-m", "-u", "-p", "--", "env", f"PATH={self._path}")
         return subprocess.run(
@@ -156,17 +156,17 @@ class Cluster:
         )
 
     def do(self, n: int, command: str) -> str:
-        """The same, which has to succeed; what it prints."""
+        """Run a shell command on host `n`, assert that it succeeds and return its output."""
         done = self.run(n, command)
         assert done.returncode == 0, f"node{n}: {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def wait_for(self, is_so: Callable[[], bool], what: str, seconds: float = 90) -> None:
-        """Until something is so."""
+    def wait_for(self, condition: Callable[[], bool], what: str, seconds: float = 90) -> None:
+        """Poll until the condition holds, failing with diagnostics on timeout."""
         end = time.monotonic() + seconds
-        while not is_so():
+        while not condition():
             assert time.monotonic() < end and self._is_running(), (
-                f"not within {seconds} s: {what}\n{self._look()}"
+                f"timed out after {seconds} s waiting for: {what}\n{self._diagnostics()}"
             )
             time.sleep(0.2)
 
@@ -174,7 +174,7 @@ class Cluster:
         return all(host.poll() is None for host in self._hosts.values())
 
     def wait_online(self) -> None:
-        """Until every node says that all are."""
+        """Wait until every node reports all nodes as online."""
         names = " ".join(f"node{n}" for n in NODES)
         for n in NODES:
             self.wait_for(
@@ -183,7 +183,7 @@ class Cluster:
             )
 
     def writer(self) -> str:
-        """Node and process of the resource; empty while it runs nowhere."""
+        """Return the resource's node and pid, or an empty string if it is not running."""
         found = [
             f"node{n} {pid}"
             for n in NODES
@@ -192,41 +192,41 @@ class Cluster:
         assert len(found) < 2, found
         return "".join(found).strip()
 
-    def _look(self) -> str:
-        told = []
+    def _diagnostics(self) -> str:
+        sections = []
         for n, host in self._hosts.items():
-            told.append((self._directory / f"host{n}").read_text())
+            sections.append((self._directory / f"host{n}").read_text())
             if host.poll() is None:
                 logs = "/var/log/*.out /var/log/*/*.log"
-                told.append(self.run(n, f"crm_mon -1; tail -n 5 {logs}").stdout)
-        return "\n".join(told)
+                sections.append(self.run(n, f"crm_mon -1; tail -n 5 {logs}").stdout)
+        return "\n".join(sections)
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
-    with closing(Cluster(tmp_path)) as made:
-        made.start()
-        made.wait_online()
-        made.do(1, "crm_attribute -t crm_config -n stonith-enabled -v false")
-        made.do(
+        pytest.skip(f"not installed: {missing} (run `make daemons` as root)")
+    with closing(Cluster(tmp_path)) as cluster:
+        cluster.start()
+        cluster.wait_online()
+        cluster.do(1, "crm_attribute -t crm_config -n stonith-enabled -v false")
+        cluster.do(
             1,
             f"cibadmin -C -o resources -X '{RESOURCE}'",
         )
-        made.wait_for(lambda: made.writer() != "", "the resource runs")
-        yield made
+        cluster.wait_for(lambda: cluster.writer() != "", "the resource runs")
+        yield cluster
 
 
 def blocks(section: str) -> list[tuple[str, list[str]]]:
-    """The last line before each block of commands, and the block's commands."""
+    """Return each console block's introductory line and commands."""
     return [
         (intro, re.findall(r"^# (.*)$", text, re.MULTILINE))
         for intro, text in BLOCK.findall(section)
     ]
 
 
-def test_page_when_its_commands_are_run_then_the_resource_goes_on(cluster: Cluster) -> None:
+def test_migration_guide_keeps_resource_running(cluster: Cluster) -> None:
     _, before, replacing, changing = PAGE.read_text().split("\n## ")
     [(_, checks)] = blocks(before)
     [(_, steps)] = blocks(replacing)

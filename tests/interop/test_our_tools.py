@@ -1,4 +1,4 @@
-"""Our versions of Corosync's tools beside Debian's, in front of the same daemon of either kind."""
+"""Compares Unisono's versions of the Corosync tools with the originals, on both daemons."""
 
 import re
 import signal
@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.follower import following, read_until
+from tests.interop.follower import monitoring, read_until
 from tests.interop.lab import Lab
 
-EITHER = pytest.mark.parametrize("kind", ["c", "u"])
+BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 UNISONO = str(Path(sys.executable).with_name("unisono"))
 SECONDS_MAX = 60
-CHANGING = re.compile(r"^Date: .*", re.MULTILINE)
-QUESTIONS = """
+DATE_LINE = re.compile(r"^Date: .*", re.MULTILINE)
+COMMANDS = """
 cmapctl
 cmapctl nodelist. runtime.members.
 cmapctl -q -g totem.cluster_name totem.version
@@ -41,67 +41,65 @@ cpgtool -n
 cpgtool -e
 cpgtool -d ;
 """
-"""The two tools ask in turns, so that each finds what the other has left."""
+"""Command lines that both tools run in turn against the same daemon."""
 
 
-def answers(lab: Lab, *program: str) -> tuple[str, str, int]:
+def run_tool(lab: Lab, *program: str) -> tuple[str, str, int]:
     done = lab.run(1, *program)
-    return CHANGING.sub("", done.stdout), done.stderr, done.returncode
+    return DATE_LINE.sub("", done.stdout), done.stderr, done.returncode
 
 
 @pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), ("uu", "udpu")])
-def test_question_when_asked_with_either_tool_then_the_answer_is_the_same(
-    laboratory: Callable[..., Lab], kinds: str, transport: str
+def test_tool_output_matches_corosync_tools(
+    make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
-    lab = laboratory(kinds, transport)
+    lab = make_lab(kinds, transport)
     lab.form()
-    for question in QUESTIONS.strip().splitlines():
-        name, *arguments = question.split()
-        theirs = answers(lab, f"corosync-{name}", *arguments)
+    for command in COMMANDS.strip().splitlines():
+        name, *arguments = command.split()
+        theirs = run_tool(lab, f"corosync-{name}", *arguments)
         if name == "cmapctl" and "-d" in arguments:
             lab.run(1, "corosync-cmapctl", "-s", "my.text", "str", "words")
-        assert answers(lab, UNISONO, name, *arguments) == theirs, question
+        assert run_tool(lab, UNISONO, name, *arguments) == theirs, command
 
 
-def test_address_when_corosync_gives_the_other_end_of_its_link_then_ours_is_right(
-    laboratory: Callable[..., Lab],
+def test_cfgtool_shows_local_address_where_corosync_shows_peer(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("cc")
+    lab = make_lab("cc")
     lab.form()
-    assert "addr\t= 10.77.0.2" in answers(lab, "corosync-cfgtool", "-s")[0]
-    assert "addr\t= 10.77.0.1" in answers(lab, UNISONO, "cfgtool", "-s")[0]
+    assert "addr\t= 10.77.0.2" in run_tool(lab, "corosync-cfgtool", "-s")[0]
+    assert "addr\t= 10.77.0.1" in run_tool(lab, UNISONO, "cfgtool", "-s")[0]
 
 
 @pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), ("cc", "udpu"), ("uu", "udpu")])
-def test_quorum_when_asked_with_either_tool_then_the_answer_is_the_same(
-    laboratory: Callable[..., Lab], kinds: str, transport: str
+def test_quorumtool_output_matches_corosync_quorumtool(
+    make_lab: Callable[..., Lab], kinds: str, transport: str
 ) -> None:
-    lab = laboratory(kinds, transport)
+    lab = make_lab(kinds, transport)
     lab.form()
-    for question in (
+    for command in (
         "-s", "-s -i", "-s -H", "-s -a", "-p -s", "-l", "-l -o n", "-e 3", "-s", "-e 1", "-v 2",
         "-v 1 -n 9", "-l", "-v 1", "-f",
     ):  # fmt: skip
-        arguments = question.split()
-        theirs = answers(lab, "corosync-quorumtool", *arguments)
-        assert answers(lab, UNISONO, "quorumtool", *arguments) == theirs, question
+        arguments = command.split()
+        theirs = run_tool(lab, "corosync-quorumtool", *arguments)
+        assert run_tool(lab, UNISONO, "quorumtool", *arguments) == theirs, command
     lab.kill(2)
     lab.wait_views([1])
-    theirs = answers(lab, "corosync-quorumtool")
+    theirs = run_tool(lab, "corosync-quorumtool")
     assert theirs[2] == 2
-    assert answers(lab, UNISONO, "quorumtool") == theirs
+    assert run_tool(lab, UNISONO, "quorumtool") == theirs
 
 
-@EITHER
-def test_tracker_when_keys_change_then_a_line_for_each_until_q(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind)
+@BOTH_DAEMONS
+def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind)
     lab.form()
-    with following(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
+    with monitoring(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
         read_until(tracker, "to finish")
-        for order in ("-s my.key u8 1", "-s my.key u8 2", "-d my.key"):
-            assert lab.run(1, "corosync-cmapctl", *order.split()).returncode == 0
+        for command in ("-s my.key u8 1", "-s my.key u8 2", "-d my.key"):
+            assert lab.run(1, "corosync-cmapctl", *command.split()).returncode == 0
         assert read_until(tracker, "delete") == [
             "create> my.key (u8) = 1",
             "modify> my.key (u8) = 2",
@@ -111,67 +109,59 @@ def test_tracker_when_keys_change_then_a_line_for_each_until_q(
         assert tracker.returncode == 0
 
 
-@EITHER
-def test_monitor_when_a_node_dies_then_it_shows_the_new_verdict(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind * 2)
+@BOTH_DAEMONS
+def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind * 2)
     lab.form()
-    with following(lab, UNISONO, "quorumtool", "-m") as monitor:
+    with monitoring(lab, UNISONO, "quorumtool", "-m") as monitor:
         read_until(monitor, "Quorate:          Yes")
         lab.kill(2)
         read_until(monitor, "Quorate:          No")
         monitor.terminate()
 
 
-@EITHER
-def test_tracker_when_the_daemon_ends_then_it_fails(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind)
+@BOTH_DAEMONS
+def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind)
     lab.form()
-    with following(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
+    with monitoring(lab, UNISONO, "cmapctl", "-T", "my.") as tracker:
         read_until(tracker, "to finish")
         lab.stop(1)
         assert tracker.wait(SECONDS_MAX) == 1
 
 
-@EITHER
-def test_notifier_when_a_node_dies_then_it_names_it_as_the_nodelist_does(
-    laboratory: Callable[..., Lab], kind: str
+@BOTH_DAEMONS
+def test_notifyd_reports_failed_node_by_nodelist_name(
+    make_lab: Callable[..., Lab], kind: str
 ) -> None:
-    lab = laboratory(kind * 2)
+    lab = make_lab(kind * 2)
     lab.form()
-    with following(lab, UNISONO, "notifyd", "-f", "-o") as notifier:
+    with monitoring(lab, UNISONO, "notifyd", "-f", "-o") as notifier:
         read_until(notifier, "is now quorate")
         lab.kill(2)
-        told = read_until(notifier, "has lost quorum")
-        told += [] if any(" left" in line for line in told) else read_until(notifier, " left")
-        assert "[notice] host2[2] ip:10.77.0.2 left" in told
+        lines = read_until(notifier, "has lost quorum")
+        lines += [] if any(" left" in line for line in lines) else read_until(notifier, " left")
+        assert "[notice] host2[2] ip:10.77.0.2 left" in lines
         notifier.send_signal(signal.SIGTERM)
         assert notifier.wait(SECONDS_MAX) == 0
 
 
-@EITHER
-def test_daemon_when_our_tool_shuts_it_down_then_it_ends_cleanly(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind)
+@BOTH_DAEMONS
+def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind)
     lab.form()
     lab.clients.pop(1).close()
-    assert answers(lab, UNISONO, "cfgtool", "-H") == ("Shutting down corosync\n", "", 0)
+    assert run_tool(lab, UNISONO, "cfgtool", "-H") == ("Shutting down corosync\n", "", 0)
     assert lab.daemons.pop(1).wait(SECONDS_MAX) == 0
 
 
-@EITHER
-def test_blackbox_when_our_tool_asks_then_a_new_dump_is_printed(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind)
+@BOTH_DAEMONS
+def test_blackbox_tool_prints_new_dump(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind)
     lab.form()
     host = "/run/tools"
     assert lab.run(1, "mkdir", host).returncode == 0
     assert lab.run(1, UNISONO, "link-tools", host).returncode == 0
-    output, errors, status = answers(lab, f"{host}/corosync-blackbox")
+    output, errors, status = run_tool(lab, f"{host}/corosync-blackbox")
     assert (errors, status) == ("", 0)
     assert len(output.splitlines()) > 10

@@ -47,9 +47,9 @@ def test_majority_serves_during_one_way_partition(lab: Lab) -> None:
 
 
 def test_large_messages_survive_a_lower_mtu(lab: Lab) -> None:
-    lab.marked("start")
+    lab.mark("start")
     for n in lab.nodes:
         lab.network.host(n).ip("link set eth0 mtu 1280")
     lab.send(20, 1 << 20)
     lab.finish()
-    assert_same(lab.marked("end"), 20 * len(lab.nodes))
+    assert_same(lab.mark("end"), 20 * len(lab.nodes))

@@ -1,4 +1,4 @@
-"""Pacemaker over knet, ten rounds of losing the node that runs the resource."""
+"""Tests repeated Pacemaker failover over knet."""
 
 import shutil
 import subprocess
@@ -16,10 +16,10 @@ NODES: Final = [word for n in (1, 2, 3) for word in (f"node{n}", f"addr=10.79.0.
 
 
 @pytest.mark.parametrize("kinds", ["uuu", "ucu", "cuc"])
-def test_resource_when_its_node_is_lost_ten_times_then_runs_elsewhere_each_time(
+def test_resource_fails_over_ten_times(
     kinds: str, tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:
-    """With the file that pcs writes. Letters say who runs what: u unisonod, c corosync."""
+    """Use the corosync.conf that pcs generates. In `kinds`, u is unisonod and c is corosync."""
     if not shutil.which("pcs"):
         pytest.skip("not installed: pacemaker pacemaker-cli-utils pcs")
     file = tmp_path / "corosync.conf"

@@ -1,4 +1,4 @@
-"""pcs and crmsh above both daemons: they read files, and the output and exit statuses of tools."""
+"""Tests that pcs and crmsh, which parse files and tool output, work alike with both daemons."""
 
 import re
 import shutil
@@ -32,15 +32,15 @@ CALLS = {
 }
 VARYING = (
     r"^(Date|Ring ID|Last poll call|Connected since|Echo reply received):.*\n"
-    r"|^ +\d+\tNode ID = \d+, State = member\n"  # in the order in which they came
-    r"|^\taddr\t= .*\n"  # Corosync may say another node's
+    r"|^ +\d+\tNode ID = \d+, State = member\n"  # listed in join order
+    r"|^\taddr\t= .*\n"  # Corosync may print a peer's address
 )
 ACTIVE = "#!/bin/sh\necho active\n"
-"""In place of systemctl(1), which crmsh asks whether Corosync runs: there is no systemd here."""
+"""A systemctl(1) stub, since crmsh asks systemd whether Corosync is running."""
 
 
 def prepare(lab: DeviceLab) -> None:
-    """What crmsh needs, and in front of our daemon our tools instead of Debian's."""
+    """Prepare host 1 for crmsh and, if it runs Unisono, install our versions of the tools."""
     host = lab.network.host(1)
     host.path("/run/systemctl").write_text(ACTIVE)
     host.path("/run/systemctl").chmod(0o755)
@@ -56,11 +56,11 @@ def prepare(lab: DeviceLab) -> None:
         assert done.returncode == 0, done
 
 
-def answers(kinds: str, program: str) -> dict[str, tuple[int, str, str]]:
+def collect_output(kinds: str, program: str) -> dict[str, tuple[int, str, str]]:
     with DeviceLab(kinds) as lab:
-        lab.gather()
+        lab.start_daemons()
         lab.start_program()
-        lab.wait_tool("all votes", {1: "yes 3", 2: "yes 3"})
+        lab.wait_summary("all votes", {1: "yes 3", 2: "yes 3"})
         prepare(lab)
         found = {}
         for call in CALLS[program]:
@@ -71,10 +71,10 @@ def answers(kinds: str, program: str) -> dict[str, tuple[int, str, str]]:
 
 
 @pytest.mark.parametrize("program", CALLS)
-def test_program_when_asked_then_it_says_the_same_of_both_daemons(program: str) -> None:
-    lacking = [name for name in (program, *PROGRAMS) if not shutil.which(name)]
-    if lacking:
-        pytest.skip(f"not installed: {' '.join(lacking)}")
-    expected = answers("cc", program)
+def test_output_is_identical_with_both_daemons(program: str) -> None:
+    missing = [name for name in (program, *PROGRAMS) if not shutil.which(name)]
+    if missing:
+        pytest.skip(f"not installed: {' '.join(missing)}")
+    expected = collect_output("cc", program)
     assert {call: status for call, (status, *_) in expected.items()} == dict.fromkeys(expected, 0)
-    assert answers("uu", program) == expected
+    assert collect_output("uu", program) == expected

@@ -1,4 +1,4 @@
-"""Our Python client before Debian's Corosync, and beside libcpg programs in the same group."""
+"""Tests the Python client with Corosync, and in groups shared with libcpg clients."""
 
 import sys
 from collections.abc import Callable
@@ -25,19 +25,19 @@ PY_NODE = str(Path(__file__).with_name("py_node.py"))
         pytest.param("uuu", {1: "stream", 2: "stream", 3: "stream"}, id="ours-stream"),
     ],
 )
-def test_group_when_python_and_libcpg_members_send_then_order_is_the_same(
-    laboratory: Callable[..., Lab], kinds: str, protocols: dict[int, str], ipc: str
+def test_python_and_libcpg_clients_deliver_same_order(
+    make_lab: Callable[..., Lab], kinds: str, protocols: dict[int, str], ipc: str
 ) -> None:
-    lab = laboratory(kinds, system={"qb_ipc_type": ipc})
+    lab = make_lab(kinds, system={"qb_ipc_type": ipc})
     lab.form()
     for n, protocol in protocols.items():
         lab.join(n, [sys.executable, PY_NODE, protocol])
     lab.wait_views()
-    lab.marked("start")
+    lab.mark("start")
     lab.send(1000, 100)
     lab.finish()
     lab.send(5, 100_000)
     lab.finish()
     lab.send(2, 1_000_000)
     lab.finish()
-    assert_same(lab.marked("end"), 1007 * len(kinds))
+    assert_same(lab.mark("end"), 1007 * len(kinds))

@@ -1,4 +1,4 @@
-"""Replicated objects over stock Corosync, and over a ring of both daemons."""
+"""Tests replicated objects on Corosync and on a mixed ring."""
 
 import subprocess
 import sys
@@ -16,10 +16,10 @@ ADDITIONS = 200
 @pytest.mark.parametrize(
     ("kinds", "protocols"), [("ccc", ["qb"] * 3), ("uuc", ["stream", "stream", "qb"])]
 )
-def test_counter_when_daemons_are_corosync_then_all_programs_come_to_the_same(
-    laboratory: Callable[..., Lab], kinds: str, protocols: list[str]
+def test_counter_converges_on_corosync_and_mixed_rings(
+    make_lab: Callable[..., Lab], kinds: str, protocols: list[str]
 ) -> None:
-    lab = laboratory(kinds)
+    lab = make_lab(kinds)
     lab.form()
     command = [sys.executable, MEMBER, str(len(kinds)), str(ADDITIONS)]
     members = [

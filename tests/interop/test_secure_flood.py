@@ -1,4 +1,4 @@
-"""100,000 forged packets a second at one member: its view stays, and half of its speed."""
+"""Tests that a member flooded with 100,000 forged packets per second keeps working."""
 
 import re
 import subprocess
@@ -13,23 +13,23 @@ import pytest
 
 from tests.interop.attacker import Recorder
 from tests.interop.flooder import write_recording
-from tests.interop.lab import PATIENT, Lab
+from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import refusals, ring_changes, secure, wait_doing_nothing
+from tests.interop.secure_lab import drop_counts, read_events_for, ring_counts, secure
 
 ROOT = Path(__file__).resolve().parents[2]
 STREAM = str(Path(__file__).with_name("stream_client.py"))
-VICTIM, STRANGER = 2, 4
+VICTIM, ATTACKER = 2, 4
 RATE = 100_000
 RATE_MIN = 80_000
-"""Below that the machine was too busy to make the flood, and the test says nothing."""
+"""Minimum flood rate for a valid measurement. The test is skipped below it."""
 FLOOD_SECONDS = 5
 SHORT_SECONDS = 2
-"""Where speed is not measured."""
+"""Flood duration when throughput is not measured."""
 QUIET_SECONDS = 3
 HELLO_RATE = 20_000
 JOIN_SECONDS = 300
-"""Longer than the test."""
+"""Flood duration for the join test, chosen to outlast it."""
 MESSAGE_BYTES = 1_000
 SOURCE = re.compile(r"Invalid digest from ([0-9.]+):\d+ .* reason=([a-z-]+)")
 LINES_MAX = 64
@@ -37,39 +37,41 @@ LINES_MAX = 64
 
 @contextmanager
 def streams(lab: Lab) -> Iterator[dict[int, Path]]:
-    """A stream client on each host, of which the first sends without pause; what each tells."""
-    told = {n: lab.network.host(n).path("/run/stream") for n in lab.nodes}
+    """Run a stream client on each host, with host 1 sending, and yield their output files."""
+    files = {n: lab.network.host(n).path("/run/stream") for n in lab.nodes}
     with ExitStack() as stack:
-        for n, file in told.items():
+        for n, file in files.items():
             size = MESSAGE_BYTES if n == 1 else 0
             argv = [sys.executable, STREAM, "flood", str(len(lab.nodes)), str(size)]
             output = stack.enter_context(file.open("wb"))
             process = subprocess.Popen(lab.network.host(n).command(*argv), stdout=output)
             stack.callback(process.wait, 10)
             stack.callback(process.kill)
-        yield told
+        yield files
 
 
 def rate(file: Path, start: int, end: int) -> float:
-    """Bytes a second delivered between two times of the monotonic clock."""
+    """Return the delivery rate between two monotonic times, in bytes per second."""
     lines = [tuple(map(int, line.split())) for line in file.read_text().splitlines()[:-1]]
-    inside = [(at, count) for at, count in lines if start <= at <= end]
-    assert len(inside) > 2, f"a client was silent for {(end - start) / 1e9:.1f} s: {lines[-3:]}"
+    inside = [(timestamp, count) for timestamp, count in lines if start <= timestamp <= end]
+    assert len(inside) > 2, (
+        f"client reported no progress for {(end - start) / 1e9:.1f} s: {lines[-3:]}"
+    )
     (first, low), (last, high) = inside[0], inside[-1]
     return (high - low) / max(last - first, end - start) * 1e9
 
 
 @contextmanager
 def flooder(
-    lab: Lab, genuine: list[bytes], rate: int, seconds: int, sorts: str = ""
+    lab: Lab, genuine: list[bytes], rate: int, seconds: int, kinds: str = ""
 ) -> Iterator["subprocess.Popen[str]"]:
-    """The attacker's process, ready to begin."""
-    file = lab.network.host(STRANGER).path("/run/recording")
+    """Start the flooder and yield its process once it is ready."""
+    file = lab.network.host(ATTACKER).path("/run/recording")
     write_recording(file, genuine)
-    host, target = str(lab.network.host(STRANGER).pid), lab.network.addresses(VICTIM)[0]
+    host, target = str(lab.network.host(ATTACKER).pid), lab.network.addresses(VICTIM)[0]
     argv = [sys.executable, "-m", "tests.interop.flooder", host, target, str(rate)]
     process = subprocess.Popen(
-        [*argv, str(seconds), str(file), sorts],
+        [*argv, str(seconds), str(file), kinds],
         cwd=ROOT,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -88,23 +90,23 @@ def flooder(
 
 
 def begin(attacker: "subprocess.Popen[str]") -> None:
-    """Let it flood."""
+    """Signal the flooder to start sending."""
     assert attacker.stdin is not None
     attacker.stdin.write("go\n")
     attacker.stdin.flush()
 
 
 def result(attacker: "subprocess.Popen[str]") -> tuple[float, float]:
-    """Packets sent, and the seconds taken."""
+    """Return the number of packets that the flooder sent and the elapsed seconds."""
     assert attacker.stdout is not None
-    sent, took = attacker.stdout.readline().split()
-    return float(sent), float(took)
+    sent, elapsed = attacker.stdout.readline().split()
+    return float(sent), float(elapsed)
 
 
 def to_victim(lab: Lab, recorder: Recorder) -> list[bytes]:
-    """The genuine packets that it has received so far."""
+    """Return the recorded packets that were addressed to the victim."""
     victim = lab.network.addresses(VICTIM)[0]
-    return [each.data for each in recorder.take() if each.target[0] == victim]
+    return [datagram.data for datagram in recorder.take() if datagram.target[0] == victim]
 
 
 def log_lines(lab: Lab, n: int) -> list[str]:
@@ -112,63 +114,69 @@ def log_lines(lab: Lab, n: int) -> list[str]:
 
 
 @pytest.mark.parametrize("quiet_seconds", [0, pytest.param(QUIET_SECONDS, marks=pytest.mark.slow)])
-def test_ring_when_flooded_with_forgeries_then_view_and_half_the_throughput_remain(
-    laboratory: Callable[..., Lab], quiet_seconds: int
+def test_flood_preserves_view_and_half_of_throughput(
+    make_lab: Callable[..., Lab], quiet_seconds: int
 ) -> None:
-    """Throughput means something only on a machine that does nothing else."""
+    """Throughput is checked only in the slow variant, which needs an idle machine."""
     seconds = FLOOD_SECONDS if quiet_seconds else SHORT_SECONDS
-    with secure("uuu", strangers=1, totem=PATIENT) as lab, Recorder(lab.network) as recorder:
+    with (
+        secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab,
+        Recorder(lab.network) as recorder,
+    ):
         lab.form()
         assert_load_ordered(lab, messages=100)
         lab.send(3, 60_000)
         lab.finish()
         genuine = to_victim(lab, recorder)
-        with flooder(lab, genuine, RATE, seconds) as attacker, streams(lab) as told:
+        with flooder(lab, genuine, RATE, seconds) as attacker, streams(lab) as files:
             lab.wait(
                 "the stream flows",
-                lambda: all(f.read_text().count("\n") > 5 for f in told.values()),
+                lambda: all(f.read_text().count("\n") > 5 for f in files.values()),
             )
             start = time.monotonic_ns()
-            wait_doing_nothing(lab, quiet_seconds)
-            before, lines = refusals(lab, VICTIM), {n: len(log_lines(lab, n)) for n in lab.nodes}
-            rings = ring_changes(lab)
-            begun = time.monotonic_ns()
+            read_events_for(lab, quiet_seconds)
+            before, lines = drop_counts(lab, VICTIM), {n: len(log_lines(lab, n)) for n in lab.nodes}
+            rings = ring_counts(lab)
+            flood_start = time.monotonic_ns()
             begin(attacker)
-            wait_doing_nothing(lab, seconds)
-            ended = time.monotonic_ns()
-            sent, took = result(attacker)
-            lab.marked("afterwards")  # through the ring, whatever has become of it
-            again = time.monotonic_ns()
-            wait_doing_nothing(lab, quiet_seconds)
+            read_events_for(lab, seconds)
+            flood_end = time.monotonic_ns()
+            sent, elapsed = result(attacker)
+            lab.mark("afterwards")  # wait for a round trip through the current ring
+            quiet_start = time.monotonic_ns()
+            read_events_for(lab, quiet_seconds)
             end = time.monotonic_ns()
-            # Other work on the machine comes and goes: quiet is the slower of before and after.
+            # Background load varies, so use the lower of the rates before and after the flood.
             quiet = {
-                n: min(rate(file, start, begun), rate(file, again, end))
-                for n, file in told.items()
+                n: min(rate(file, start, flood_start), rate(file, quiet_start, end))
+                for n, file in files.items()
                 if quiet_seconds
             }
-            flooded = {n: rate(file, begun, ended) for n, file in told.items()}
-        drops = refusals(lab, VICTIM) - before
-        report = f"{sent / took:.0f}/s\nquiet {quiet}\nflooded {flooded}\nrefused {dict(drops)}"
+            flooded = {n: rate(file, flood_start, flood_end) for n, file in files.items()}
+        drops = drop_counts(lab, VICTIM) - before
+        report = f"{sent / elapsed:.0f}/s\nquiet {quiet}\nflooded {flooded}\nrefused {dict(drops)}"
         print(report)
-        assert ring_changes(lab) == rings, report + lab.describe()
+        assert ring_counts(lab) == rings, report + lab.describe()
         assert all(flooded.values()), report
-        said = {n: log_lines(lab, n)[lines[n] :] for n in lab.nodes}
-        assert all(len(new) <= LINES_MAX for new in said.values()), said
-        per_source = Counter(SOURCE.findall("\n".join(said[VICTIM])))
+        new_lines = {n: log_lines(lab, n)[lines[n] :] for n in lab.nodes}
+        assert all(len(new) <= LINES_MAX for new in new_lines.values()), new_lines
+        per_source = Counter(SOURCE.findall("\n".join(new_lines[VICTIM])))
         assert all(count == 1 for count in per_source.values()), per_source
         assert drops.total() > 0
         if not quiet_seconds:
             return
-        if sent / took < RATE_MIN:
-            pytest.skip(f"this machine made {sent / took:.0f} packets/s, wanted {RATE}")
+        if sent / elapsed < RATE_MIN:
+            pytest.skip(f"flood reached only {sent / elapsed:.0f} packets/s, expected {RATE}")
         assert all(flooded[n] > quiet[n] / 2 for n in lab.nodes), report
 
 
-def test_node_when_the_others_are_flooded_with_recorded_hellos_then_it_joins_nevertheless(
-    laboratory: Callable[..., Lab],
+def test_node_joins_during_flood_of_replayed_hellos(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    with secure("uuu", strangers=1, totem=PATIENT) as lab, Recorder(lab.network) as recorder:
+    with (
+        secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab,
+        Recorder(lab.network) as recorder,
+    ):
         lab.form()
         genuine = to_victim(lab, recorder)
         lab.stop(3)
@@ -176,9 +184,9 @@ def test_node_when_the_others_are_flooded_with_recorded_hellos_then_it_joins_nev
         rings = len(lab.clients[VICTIM].all("ring"))
         with flooder(lab, genuine, HELLO_RATE, JOIN_SECONDS, "hellos") as attacker:
             begin(attacker)
-            wait_doing_nothing(lab, 1)
+            read_events_for(lab, 1)
             assert len(lab.clients[VICTIM].all("ring")) == rings
             lab.start(3)
             lab.wait_views()
-            assert attacker.poll() is None, "the flood has ended before"
+            assert attacker.poll() is None, "the flood ended before the node joined"
         assert_load_ordered(lab, messages=100)

@@ -1,4 +1,4 @@
-"""Forged hints: a member that is said to be gone, or behind a narrow path, is neither."""
+"""Tests that forged ICMP errors and closed connections affect neither membership nor MTU."""
 
 import socket
 import time
@@ -11,18 +11,18 @@ from typing import Any
 import pytest
 
 from tests.interop.attacker import inside
-from tests.interop.lab import PATIENT, Lab
-from tests.interop.secure_lab import ring_changes, secure, status
+from tests.interop.lab import LONG_TIMEOUTS, Lab
+from tests.interop.secure_lab import ring_counts, secure, status
 from tests.interop.test_secure_links import filter_packets
 
-STRANGER, PORT = 4, 5405
+ATTACKER, PORT = 4, 5405
 _IP = Struct(">BBHHHBBH4s4s")
 _ICMP = Struct(">BBHHH")
 _UDP = Struct(">HHHH")
 UNREACHABLE, NO_PROTOCOL, PORT_CLOSED, TOO_LARGE, NO_ROUTE = 3, 2, 3, 4, 5
-NARROW = 576
+FORGED_MTU = 576
 ROUNDS = 100
-"""Of each kind of lie."""
+"""Number of times that each forged error is sent."""
 FLOOD_SECONDS = 2
 CONNECTIONS = 50
 INTERFACE_BYTES = 1_472
@@ -30,7 +30,7 @@ DATAGRAMS_ONLY = """table inet datagrams {
   chain input { type filter hook input priority 0; tcp dport 5405 drop; }
 }
 """
-"""Without connections to each other the daemons listen to ICMP."""
+"""Rules that block the daemons' TCP connections, so that they fall back on ICMP errors."""
 
 
 def checksum(data: bytes) -> int:
@@ -45,17 +45,19 @@ def ip_header(source: str, target: str, protocol: int, size: int) -> bytes:
     return _IP.pack(0x45, 0, _IP.size + size, 0, 0, 64, protocol, 0, *ends)
 
 
-def complaint(liar: str, victim: str, code: int, source: int) -> bytes:
-    """What `liar` would send to `victim` if it did not want what came from its port `source`."""
-    quoted = ip_header(victim, liar, socket.IPPROTO_UDP, 1_000) + _UDP.pack(source, PORT, 1_000, 0)
-    head = _ICMP.pack(UNREACHABLE, code, 0, 0, NARROW if code == TOO_LARGE else 0)
-    whole = head + quoted
-    whole = whole[:2] + checksum(whole).to_bytes(2, "big") + whole[4:]
-    return ip_header(liar, victim, socket.IPPROTO_ICMP, len(whole)) + whole
+def icmp_error(sender: str, victim: str, code: int, source: int) -> bytes:
+    """Build an ICMP error from `peer` about a packet sent from `victim`'s port `source`."""
+    quoted = ip_header(victim, sender, socket.IPPROTO_UDP, 1_000) + _UDP.pack(
+        source, PORT, 1_000, 0
+    )
+    head = _ICMP.pack(UNREACHABLE, code, 0, 0, FORGED_MTU if code == TOO_LARGE else 0)
+    packet = head + quoted
+    packet = packet[:2] + checksum(packet).to_bytes(2, "big") + packet[4:]
+    return ip_header(sender, victim, socket.IPPROTO_ICMP, len(packet)) + packet
 
 
 def probing_ports(lab: Lab, n: int) -> dict[str, int]:
-    """From where host `n` probes each peer's port; an attacker would read it off the wire."""
+    """Return host `n`'s probe source port for each peer, as an eavesdropper would learn it."""
     found = {}
     rows = Path(f"/proc/{lab.network.host(n).pid}/net/udp").read_text().splitlines()[1:]
     for row in rows:
@@ -65,16 +67,16 @@ def probing_ports(lab: Lab, n: int) -> dict[str, int]:
     return found
 
 
-def lies(lab: Lab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
-    """From each member to each other one, and whom to send it to."""
+def forged_errors(lab: Lab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
+    """Return (packet, destination) pairs of forged ICMP errors between all pairs of members."""
     addresses = {n: lab.network.addresses(n)[0] for n in lab.nodes}
     return [
-        (complaint(addresses[liar], addresses[victim], code, source), addresses[victim])
+        (icmp_error(addresses[sender], addresses[victim], code, source), addresses[victim])
         for victim in lab.nodes
-        for liar in lab.nodes
+        for sender in lab.nodes
         for code in codes
-        if liar != victim
-        for source in (PORT, probing_ports(lab, victim)[addresses[liar]])
+        if sender != victim
+        for source in (PORT, probing_ports(lab, victim)[addresses[sender]])
     ]
 
 
@@ -83,97 +85,94 @@ def transport(lab: Lab, n: int) -> dict[str, Any]:
     return found
 
 
-def assert_nobody_believed(lab: Lab) -> None:
-    """Each link is up, and was never down; frames are as large as ever."""
+def assert_links_unaffected(lab: Lab) -> None:
+    """Assert that no link has ever gone down and that the MTU is unchanged."""
     for n in lab.nodes:
-        told = transport(lab, n)
-        assert told["device_bytes"] == {"0": INTERFACE_BYTES}
-        links = [link for peer in told["peers"] for link in peer["links"]]
+        report = transport(lab, n)
+        assert report["device_bytes"] == {"0": INTERFACE_BYTES}
+        links = [link for peer in report["peers"] for link in peer["links"]]
         assert all(link["up"] and link["changes"] == 1 for link in links), links
 
 
 @pytest.fixture
-def lab(laboratory: Callable[..., Lab]) -> Iterator[Lab]:
-    with secure("uuu", strangers=1, totem=PATIENT) as made:
-        for n in made.nodes:
-            filter_packets(made, n, DATAGRAMS_ONLY)
-        made.form()
-        yield made
+def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
+    with secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab:
+        for n in lab.nodes:
+            filter_packets(lab, n, DATAGRAMS_ONLY)
+        lab.form()
+        yield lab
 
 
 @pytest.fixture
 def raw(lab: Lab) -> Iterator[socket.socket]:
-    """A socket of the stranger that sends whole IP packets."""
-    with inside(lab.network.host(STRANGER)):
-        made = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
-    with made:
-        yield made
+    """Provide a raw IP socket on the attacker's host."""
+    with inside(lab.network.host(ATTACKER)):
+        sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
+    with sock:
+        yield sock
 
 
-def test_members_when_icmp_slanders_them_then_they_stay_and_frames_stay_as_large(
-    lab: Lab, raw: socket.socket
-) -> None:
-    rings = ring_changes(lab)
+def test_forged_icmp_errors_change_neither_membership_nor_mtu(lab: Lab, raw: socket.socket) -> None:
+    rings = ring_counts(lab)
     before = {n: transport(lab, n)["port_closed"] for n in lab.nodes}
     lab.send(500, 1_000, gap_us=2_000)
-    for code in (PORT_CLOSED, TOO_LARGE):  # one after the other: a socket keeps the last error only
-        slander = lies(lab, (code,))
+    for code in (PORT_CLOSED, TOO_LARGE):  # separately, since a socket keeps only its last error
+        forged = forged_errors(lab, (code,))
         for _ in range(ROUNDS):
-            for packet, victim in slander:
+            for packet, victim in forged:
                 raw.sendto(packet, (victim, 0))
             time.sleep(0.005)
     lab.finish()
     lab.wait(
-        "the lies arrive",
+        "the forged errors arrive",
         lambda: all(transport(lab, n)["port_closed"] > before[n] for n in lab.nodes),
     )
-    lab.marked("afterwards")  # through the ring, whatever has become of it
-    assert ring_changes(lab) == rings, lab.describe()
-    assert_nobody_believed(lab)
+    lab.mark("afterwards")  # wait for a round trip through the current ring
+    assert ring_counts(lab) == rings, lab.describe()
+    assert_links_unaffected(lab)
 
 
-def test_ring_when_flooded_with_icmp_then_it_stays_and_is_as_fast_afterwards(
-    lab: Lab, raw: socket.socket
-) -> None:
-    rings = ring_changes(lab)
-    slander = lies(lab, (NO_PROTOCOL, PORT_CLOSED, TOO_LARGE, NO_ROUTE))
+def test_icmp_flood_keeps_ring_stable_and_batching_enabled(lab: Lab, raw: socket.socket) -> None:
+    rings = ring_counts(lab)
+    forged = forged_errors(lab, (NO_PROTOCOL, PORT_CLOSED, TOO_LARGE, NO_ROUTE))
     lab.send(500, 30_000, gap_us=5_000)
     end = time.monotonic() + FLOOD_SECONDS
     while time.monotonic() < end:
-        for packet, victim in slander:
+        for packet, victim in forged:
             raw.sendto(packet, (victim, 0))
     lab.finish()
-    lab.marked("afterwards")
-    assert ring_changes(lab) == rings, lab.describe()
-    assert_nobody_believed(lab)
+    lab.mark("afterwards")
+    assert ring_counts(lab) == rings, lab.describe()
+    assert_links_unaffected(lab)
     before = {n: transport(lab, n)["batches_sent"] for n in lab.nodes}
     lab.send(10, 60_000)
     lab.finish()
-    # The kernel still cuts frames into packets.
+    # UDP segmentation offload is still in use.
     assert all(transport(lab, n)["batches_sent"] > before[n] + 10 for n in lab.nodes)
 
 
-def test_members_when_somebody_ends_their_connections_then_they_stay(
-    laboratory: Callable[..., Lab],
+def test_displaced_tcp_connections_do_not_remove_members(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    """Any user of a host can connect to another one's ring port: the former connection is closed,
-    as if the daemon there had ended.
+    """Any local user can connect to a peer's ring port and displace the daemon's connection.
+
+    To the daemon, the closed connection looks as if the peer had exited.
     """
-    with secure("uuu", totem=PATIENT) as lab:
+    with secure("uuu", totem=LONG_TIMEOUTS) as lab:
         lab.form()
-        rings = ring_changes(lab)
+        rings = ring_counts(lab)
         lab.send(500, 1_000, gap_us=2_000)
         pairs = [(one, other) for one in lab.nodes for other in lab.nodes if one != other]
-        with ExitStack() as connections:  # of two that are open, the daemon closes the older one
+        with ExitStack() as connections:  # the daemon closes the older of two open connections
             for _ in range(CONNECTIONS):
                 for one, other in pairs:
                     source, target = (lab.network.addresses(n)[0] for n in (one, other))
                     with inside(lab.network.host(one)):
-                        made = socket.create_connection((target, PORT), 5, (source, 0))
-                    connections.enter_context(made)
+                        sock = socket.create_connection((target, PORT), 5, (source, 0))
+                    connections.enter_context(sock)
             lab.finish()
             hints = lambda: [transport(lab, n)["port_closed"] for n in lab.nodes]
             lab.wait("hints from both peers", lambda: min(hints()) >= 2)
-        lab.marked("afterwards")
-        assert ring_changes(lab) == rings, lab.describe()
-        assert_nobody_believed(lab)
+        lab.mark("afterwards")
+        assert ring_counts(lab) == rings, lab.describe()
+        assert_links_unaffected(lab)

@@ -1,4 +1,4 @@
-"""An injector that sees all traffic spoils the pieces of every frame: the ring must go on."""
+"""Tests that the ring survives an on-path attacker that forges fragments of every frame."""
 
 import json
 import subprocess
@@ -8,19 +8,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.interop.lab import PATIENT, Lab
+from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.netns import run
 from tests.interop.rings import assert_load_ordered, assert_same
-from tests.interop.secure_lab import refusals, ring_changes, secure, status
+from tests.interop.secure_lab import drop_counts, ring_counts, secure, status
 
 ROOT = Path(__file__).resolve().parents[2]
 RATE_MBIT = 50
-"""The receivers' ports: frames queue there, and the injector has time to react."""
+"""Rate limit of the switch ports. It makes frames queue, giving the injector time to react."""
 SECONDS = 300.0
 
 
-def slow_ports(lab: Lab) -> None:
-    """Give every port of the switch the speed of a cable."""
+def limit_port_rates(lab: Lab) -> None:
+    """Limit every switch port to `RATE_MBIT`."""
     enter = ["nsenter", "-t", str(lab.network.switch.pid), "--net", "--"]
     for n in lab.nodes:
         shape = f"rate {RATE_MBIT}mbit burst 20k limit 4mb"
@@ -28,8 +28,8 @@ def slow_ports(lab: Lab) -> None:
 
 
 @contextmanager
-def injector(lab: Lab, told: dict[str, Any]) -> Iterator[None]:
-    """The attack, as long as the batch lasts; what it did is in `told` afterwards."""
+def injector(lab: Lab, counters: dict[str, Any]) -> Iterator[None]:
+    """Run the injector during the block, then store its counters in `counters`."""
     argv = [sys.executable, "-m", "tests.interop.injector", str(lab.network.switch.pid)]
     process = subprocess.Popen(
         [*argv, str(SECONDS)],
@@ -44,7 +44,7 @@ def injector(lab: Lab, told: dict[str, Any]) -> Iterator[None]:
         assert process.stdout.readline() == "ready\n"
         yield
         process.stdin.close()
-        told.update(json.loads(process.stdout.readline()))
+        counters.update(json.loads(process.stdout.readline()))
     finally:
         process.kill()
         process.wait(10)
@@ -52,23 +52,23 @@ def injector(lab: Lab, told: dict[str, Any]) -> Iterator[None]:
         process.stdout.close()
 
 
-def test_ring_when_pieces_of_every_frame_are_forged_then_it_seals_each_piece_and_goes_on(
-    laboratory: Callable[..., Lab],
+def test_forged_fragments_trigger_per_fragment_encryption(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    told: dict[str, Any] = {}
-    with secure("uuu", totem=PATIENT) as lab:
-        slow_ports(lab)
+    counters: dict[str, Any] = {}
+    with secure("uuu", totem=LONG_TIMEOUTS) as lab:
+        limit_port_rates(lab)
         lab.form()
         assert not any(status(lab, n)["daemon"]["transport"]["seals_each_piece"] for n in lab.nodes)
-        rings = ring_changes(lab)
-        lab.marked("start")
-        with injector(lab, told):
+        rings = ring_counts(lab)
+        lab.mark("start")
+        with injector(lab, counters):
             lab.send(12, 60_000)
             lab.finish()
-            assert_same(lab.marked("end"), 12 * len(lab.nodes))
+            assert_same(lab.mark("end"), 12 * len(lab.nodes))
             assert_load_ordered(lab, messages=500)
-        assert ring_changes(lab) == rings, lab.describe()
-        # The attack was real: frames were spoiled, and the senders have drawn the consequence.
-        assert told["forged"] > 0
-        assert sum(refusals(lab, n)["spoiled"] for n in lab.nodes) > 0, told
+        assert ring_counts(lab) == rings, lab.describe()
+        # Verify that the attack corrupted frames and that the senders reacted.
+        assert counters["forged"] > 0
+        assert sum(drop_counts(lab, n)["spoiled"] for n in lab.nodes) > 0, counters
         assert any(status(lab, n)["daemon"]["transport"]["seals_each_piece"] for n in lab.nodes)

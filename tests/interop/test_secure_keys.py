@@ -1,4 +1,4 @@
-"""A node with another authkey: both sides say so and never share a configuration."""
+"""Tests that a node with a different authkey is reported and never joins the ring."""
 
 import re
 import resource
@@ -12,32 +12,32 @@ from tests.interop.secure_lab import (
     AUTHKEY,
     OTHER_AUTHKEY,
     UNISONO,
-    give_key,
+    install_key,
+    read_events_for,
     secure,
-    wait_doing_nothing,
 )
 from unisono._base.crypto.keys import derive
 
 CLUSTER = "unison"
-FORM = re.compile(r"Invalid digest from 10\.77\.0\.\d:5405 link=0 claims-node=\d ")
+LOG_FORMAT = re.compile(r"Invalid digest from 10\.77\.0\.\d:5405 link=0 claims-node=\d ")
 SLICE_BYTES = 8
-"""So many bytes of a key in a row are no accident."""
+"""Length of a key substring that counts as a leak."""
 
 
-def complaints(lab: Lab, n: int) -> list[str]:
+def digest_errors(lab: Lab, n: int) -> list[str]:
     return [line for line in lab.log(n).read_text().splitlines() if "Invalid digest" in line]
 
 
 def slices(secret: bytes) -> Iterator[bytes]:
-    """What would betray the secret, as it is and in hexadecimal digits."""
-    for at in range(0, len(secret) - SLICE_BYTES + 1, SLICE_BYTES):
-        part = secret[at : at + SLICE_BYTES]
+    """Yield substrings of the secret in raw, hexadecimal and repr form."""
+    for offset in range(0, len(secret) - SLICE_BYTES + 1, SLICE_BYTES):
+        part = secret[offset : offset + SLICE_BYTES]
         yield from (part, part.hex().encode(), repr(part)[2:-1].encode())
 
 
 @contextmanager
 def cores_allowed() -> Iterator[None]:
-    """Processes that start now may leave core files, unless they see to it themselves."""
+    """Raise the core file limit for processes started within the block."""
     before = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (before[1], before[1]))
     try:
@@ -46,38 +46,42 @@ def cores_allowed() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
-def test_node_when_its_authkey_differs_then_both_sides_say_so_and_it_stays_alone(
-    laboratory: Callable[..., Lab],
+def test_authkey_mismatch_is_reported_without_leaking_keys(
+    make_lab: Callable[..., Lab],
 ) -> None:
     ours, theirs = derive(AUTHKEY, CLUSTER), derive(OTHER_AUTHKEY, CLUSTER)
     with secure("uuu") as lab, Recorder(lab.network) as recorder, cores_allowed():
-        give_key(lab, 3, OTHER_AUTHKEY)
+        install_key(lab, 3, OTHER_AUTHKEY)
         lab.start(1, 2, 3)
-        lab.wait("both sides complain", lambda: all(complaints(lab, n) for n in lab.nodes))
+        lab.wait(
+            "both sides log the mismatch", lambda: all(digest_errors(lab, n) for n in lab.nodes)
+        )
         lab.wait_views([1, 2])
         lab.wait_views([3])
         assert_load_ordered(lab, [1, 2], messages=100)
-        wait_doing_nothing(lab, 2)
-        prints = dict.fromkeys((1, 2), (ours.fingerprint, theirs.fingerprint))
-        prints[3] = theirs.fingerprint, ours.fingerprint
-        said = b""
-        for n, (own, other) in prints.items():
-            lines = complaints(lab, n)
+        read_events_for(lab, 2)
+        fingerprints = dict.fromkeys((1, 2), (ours.fingerprint, theirs.fingerprint))
+        fingerprints[3] = theirs.fingerprint, ours.fingerprint
+        output = b""
+        for n, (own, other) in fingerprints.items():
+            lines = digest_errors(lab, n)
             assert len(lines) <= 2, lines
             for line in lines:
                 assert f"reason=key-differs theirs={other} ours={own}" in line, line
-                assert FORM.search(line), line
-            shown = lab.run(n, UNISONO, "status", "--seconds", "0")
-            assert shown.returncode != 0, shown
-            assert other in shown.stdout + shown.stderr, shown
-            asjson = lab.run(n, UNISONO, "status", "--seconds", "0", "--json")
-            assert asjson.returncode == shown.returncode
-            said += lab.log(n).read_bytes()
-            said += f"{shown.stdout}{shown.stderr}{asjson.stdout}{asjson.stderr}".encode()
-        said += b"".join(datagram.data for datagram in recorder.take())
+                assert LOG_FORMAT.search(line), line
+            result = lab.run(n, UNISONO, "status", "--seconds", "0")
+            assert result.returncode != 0, result
+            assert other in result.stdout + result.stderr, result
+            json_result = lab.run(n, UNISONO, "status", "--seconds", "0", "--json")
+            assert json_result.returncode == result.returncode
+            output += lab.log(n).read_bytes()
+            output += (
+                f"{result.stdout}{result.stderr}{json_result.stdout}{json_result.stderr}".encode()
+            )
+        output += b"".join(datagram.data for datagram in recorder.take())
         secrets = (AUTHKEY, OTHER_AUTHKEY, *(part for k in (ours, theirs) for part in
                                              (k.psk, k.mac1, k.cookie)))  # fmt: skip
-        assert not [part for secret in secrets for part in slices(secret) if part in said]
+        assert not [part for secret in secrets for part in slices(secret) if part in output]
         for n in lab.nodes:
             assert all(3 not in e["members"] or n == 3 for e in lab.clients[n].all("ring"))
             assert lab.clients[3].ring == (3,)

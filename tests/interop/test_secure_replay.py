@@ -1,44 +1,47 @@
-"""A third host that holds no key sends back what it recorded: at once, later, after restarts."""
+"""Tests replay attacks by a host without the key: immediately, later and after restarts."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.interop.attacker import Datagram, Impostor, Recorder
-from tests.interop.lab import PATIENT, Lab
+from tests.interop.attacker import Datagram, Recorder, Spoofer
+from tests.interop.lab import LONG_TIMEOUTS, Lab
 from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import refusals, ring_changes, secure
+from tests.interop.secure_lab import drop_counts, ring_counts, secure
 
-STRANGER = 4
-WANTED = 400
-PART = 1_000
-"""So many packets find space before a daemon that has no processor at the moment."""
+ATTACKER = 4
+RECORDED_MIN = 400
+BURST_PACKETS = 1_000
+"""Packets per burst, few enough to fit in the socket buffer of a descheduled daemon."""
 
 
 @pytest.fixture
-def lab(laboratory: Callable[..., Lab]) -> Iterator[Lab]:
-    with secure("uuu", strangers=1, totem=PATIENT) as made:
-        yield made
+def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
+    with secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab:
+        yield lab
 
 
-def refused(lab: Lab) -> Counter[str]:
-    return sum((refusals(lab, n) for n in lab.nodes), Counter())
+def total_drops(lab: Lab) -> Counter[str]:
+    return sum((drop_counts(lab, n) for n in lab.nodes), Counter())
 
 
-def assert_replay_changes_nothing(lab: Lab, recorded: list[Datagram], impostor: Impostor) -> None:
-    """Each of these is sent again: every one is counted by somebody, and no view changes."""
-    rings, before = ring_changes(lab), refused(lab).total()
-    for sent in range(PART, len(recorded) + PART, PART):
-        impostor.send(recorded[sent - PART : sent])
+def assert_replay_changes_nothing(lab: Lab, recorded: list[Datagram], spoofer: Spoofer) -> None:
+    """Replay the packets and assert that each is counted as dropped and the ring is stable."""
+    rings, before = ring_counts(lab), total_drops(lab).total()
+    for sent in range(BURST_PACKETS, len(recorded) + BURST_PACKETS, BURST_PACKETS):
+        spoofer.send(recorded[sent - BURST_PACKETS : sent])
         count = before + min(sent, len(recorded))
-        lab.wait("each is counted", lambda count=count: refused(lab).total() >= count)
-    lab.marked(f"replayed {before}")  # through the ring, whatever has become of it
-    assert ring_changes(lab) == rings, lab.describe()
+        lab.wait(
+            "all replayed packets are counted",
+            lambda count=count: total_drops(lab).total() >= count,
+        )
+    lab.mark(f"replayed {before}")  # wait for a round trip through the current ring
+    assert ring_counts(lab) == rings, lab.describe()
 
 
-def recorded_life(lab: Lab, recorder: Recorder) -> list[Datagram]:
-    """Traffic with everything in it: handshakes, joins, messages, large ones, a leave, a return."""
+def record_traffic(lab: Lab, recorder: Recorder) -> list[Datagram]:
+    """Record handshakes, joins, small and large messages, a leave and a rejoin."""
     lab.form()
     assert_load_ordered(lab, messages=100)
     lab.send(2, 60_000)
@@ -48,26 +51,26 @@ def recorded_life(lab: Lab, recorder: Recorder) -> list[Datagram]:
     lab.start(3)
     lab.wait_views()
     recorded = recorder.take()
-    assert len(recorded) >= WANTED
+    assert len(recorded) >= RECORDED_MIN
     return recorded
 
 
-def test_ring_when_its_traffic_is_replayed_then_no_view_changes_and_each_packet_is_counted(
+def test_replayed_packets_are_dropped_and_counted(
     lab: Lab,
 ) -> None:
-    stranger = lab.network.host(STRANGER)
-    with Recorder(lab.network) as recorder, Impostor(stranger) as impostor:
-        recorded = recorded_life(lab, recorder)
-        assert_replay_changes_nothing(lab, recorded, impostor)
+    attacker = lab.network.host(ATTACKER)
+    with Recorder(lab.network) as recorder, Spoofer(attacker) as spoofer:
+        recorded = record_traffic(lab, recorder)
+        assert_replay_changes_nothing(lab, recorded, spoofer)
         assert_load_ordered(lab, messages=2_000)
-        assert_replay_changes_nothing(lab, recorded, impostor)
+        assert_replay_changes_nothing(lab, recorded, spoofer)
         lab.kill(2)
         lab.wait_views([1, 3])
         lab.start(2)
         lab.wait_views()
-        assert_replay_changes_nothing(lab, recorded, impostor)
+        assert_replay_changes_nothing(lab, recorded, spoofer)
         for n in lab.nodes:
             lab.stop(n)
         lab.form()
-        assert_replay_changes_nothing(lab, recorded, impostor)
+        assert_replay_changes_nothing(lab, recorded, spoofer)
         assert_load_ordered(lab)

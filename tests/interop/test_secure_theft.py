@@ -1,4 +1,4 @@
-"""Traffic of real daemons is recorded, and their authkey stolen afterwards."""
+"""Tests forward secrecy with traffic recorded from real daemons."""
 
 from collections.abc import Callable
 
@@ -11,11 +11,11 @@ from unisono._engine.net.ust.wire.header import PacketType
 
 CLUSTER = "unison"
 GROUP = "the-secret-choir"
-CLOSED = (PacketType.ANSWER, PacketType.PAIR, PacketType.GROUP)
+ENCRYPTED_TYPES = (PacketType.ANSWER, PacketType.PAIR, PacketType.GROUP)
 
 
-def test_recordings_when_the_authkey_is_stolen_later_then_only_the_daemons_secrets_open_them(
-    laboratory: Callable[..., Lab],
+def test_stolen_authkey_cannot_decrypt_recorded_traffic(
+    make_lab: Callable[..., Lab],
 ) -> None:
     with secure("lll", group=GROUP) as lab, Recorder(lab.network) as recorder:
         lab.form()
@@ -25,16 +25,20 @@ def test_recordings_when_the_authkey_is_stolen_later_then_only_the_daemons_secre
         packets = [datagram.data for datagram in recorder.take()]
         secrets = leaked(lab)
     name = GROUP.encode()
-    held = [name, *secrets, *(AUTHKEY[at : at + 16] for at in range(0, len(AUTHKEY), 16))]
-    assert not [packet for packet in packets if any(secret in packet for secret in held)]
+    sensitive = [
+        name,
+        *secrets,
+        *(AUTHKEY[offset : offset + 16] for offset in range(0, len(AUTHKEY), 16)),
+    ]
+    assert not [packet for packet in packets if any(secret in packet for secret in sensitive)]
 
     findings = Attacker(AUTHKEY, CLUSTER).attack(packets)
-    assert all(findings.seen[kind] >= 3 for kind in CLOSED), findings.seen
+    assert all(findings.seen[kind] >= 3 for kind in ENCRYPTED_TYPES), findings.seen
     assert (
         findings.genuine_macs == findings.seen[PacketType.HELLO] + findings.seen[PacketType.ANSWER]
     )
     assert findings.opened[PacketType.HELLO] == findings.seen[PacketType.HELLO] > 0
-    assert [findings.opened[kind] for kind in CLOSED] == [0, 0, 0]
+    assert [findings.opened[kind] for kind in ENCRYPTED_TYPES] == [0, 0, 0]
 
     findings = Attacker(AUTHKEY, CLUSTER, secrets=secrets).attack(packets)
     assert findings.opened[PacketType.ANSWER] == findings.seen[PacketType.ANSWER]

@@ -1,4 +1,4 @@
-"""The map of statistics, and Corosync's notifier, before daemons of either kind."""
+"""Tests the statistics map and corosync-notifyd with both daemons."""
 
 import re
 import signal
@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.follower import following, read_until
+from tests.interop.follower import monitoring, read_until
 from tests.interop.lab import Lab
 
-EITHER = pytest.mark.parametrize("kind", ["c", "u"])
+BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 LINE = re.compile(r"(stats\.\S+) \((\w+)\) = (.*)")
 NOT_MEASURED = {
     "stats.srp.avg_backlog_calc",
@@ -20,15 +20,15 @@ SECONDS_MAX = 60
 
 
 def statistics(lab: Lab, n: int = 1) -> dict[str, tuple[str, str]]:
-    """Type and value of each key."""
-    shown = lab.run(n, "corosync-cmapctl", "-m", "stats").stdout
-    return {name: (kind, text) for name, kind, text in LINE.findall(shown)}
+    """Return the type and value of each key in the statistics map."""
+    output = lab.run(n, "corosync-cmapctl", "-m", "stats").stdout
+    return {name: (kind, text) for name, kind, text in LINE.findall(output)}
 
 
-def test_statistics_when_read_from_either_daemon_then_the_keys_of_the_ring_are_the_same(
-    laboratory: Callable[..., Lab],
+def test_statistics_keys_and_types_match_corosync(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    lab = laboratory("cu")
+    lab = make_lab("cu")
     lab.form()
     lab.send(50, 100, [2])
     lab.finish()
@@ -44,11 +44,9 @@ def test_statistics_when_read_from_either_daemon_then_the_keys_of_the_ring_are_t
         assert of_clients[name.rpartition(".")[2]] == kind, name
 
 
-@EITHER
-def test_statistics_when_cleared_then_they_count_anew(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind)
+@BOTH_DAEMONS
+def test_cmapctl_clears_totem_statistics(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind)
     lab.form()
     assert int(statistics(lab)["stats.srp.operational_entered"][1]) >= 1
     done = lab.run(1, "corosync-cmapctl", "-C", "totem")
@@ -56,15 +54,13 @@ def test_statistics_when_cleared_then_they_count_anew(
     assert int(statistics(lab)["stats.srp.operational_entered"][1]) == 0
 
 
-@EITHER
-def test_ring_when_an_administrator_forces_gather_then_it_forms_anew(
-    laboratory: Callable[..., Lab], kind: str
-) -> None:
-    lab = laboratory(kind * 2)
+@BOTH_DAEMONS
+def test_force_gather_reforms_ring(make_lab: Callable[..., Lab], kind: str) -> None:
+    lab = make_lab(kind * 2)
     lab.form()
     entered = "stats.srp.operational_entered"
     before = int(statistics(lab)[entered][1])
-    with following(lab, "corosync-cmapctl", "-m", "stats", "-t", entered) as tracker:
+    with monitoring(lab, "corosync-cmapctl", "-m", "stats", "-t", entered) as tracker:
         read_until(tracker, "to finish")
         forced = lab.run(1, "corosync-cmapctl", "-s", "runtime.force_gather", "str", "yes")
         assert forced.returncode == 0
@@ -72,13 +68,13 @@ def test_ring_when_an_administrator_forces_gather_then_it_forms_anew(
     lab.wait_views()
 
 
-@EITHER
-def test_corosync_notifier_when_things_happen_then_it_names_them(
-    laboratory: Callable[..., Lab], kind: str
+@BOTH_DAEMONS
+def test_corosync_notifyd_reports_clients_nodes_and_quorum(
+    make_lab: Callable[..., Lab], kind: str
 ) -> None:
-    lab = laboratory(kind * 2)
+    lab = make_lab(kind * 2)
     lab.form()
-    with following(lab, "corosync-notifyd", "-f", "-o", "-l", "-n") as notifier:
+    with monitoring(lab, "corosync-notifyd", "-f", "-o", "-l", "-n") as notifier:
         read_until(notifier, r"^\[notice\] host1\[1\] is now quorate$")
         lab.run(1, "corosync-cpgtool")
         client = r"^\[notice\] host1\[1\] 0x[0-9a-f]+\.\d+\.corosync-cpgtoo is now "

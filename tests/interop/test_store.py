@@ -1,4 +1,4 @@
-"""What the example's store calls done stays, whatever dies and wherever the network breaks."""
+"""Tests that the example key-value store keeps acknowledged writes through any fault."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -12,9 +12,9 @@ from tests.interop.store_lab import FAULTS, PROGRAM, LostWrite, Stores
 
 KILLS, CUTS = 6, 2
 MANY_KILLS, MANY_CUTS = 200, 50
-PLANTED_KILLS_MAX = 30
-RIGHT = "await replica.commit(json.dumps(command).encode())"
-WRONG = RIGHT.replace("await ", "_ = asyncio.ensure_future(", 1) + ")"
+MUTANT_KILLS_MAX = 30
+ORIGINAL_LINE = "await replica.commit(json.dumps(command).encode())"
+MUTATED_LINE = ORIGINAL_LINE.replace("await ", "_ = asyncio.ensure_future(", 1) + ")"
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def lab() -> Iterator[Lab]:
         pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.slow, pytest.mark.timeout(3_600)]),
     ],
 )
-def test_store_when_all_that_can_breaks_in_turn_then_no_write_that_was_done_is_lost(
+def test_acknowledged_writes_survive_crashes_and_partitions(
     lab: Lab, kills: int, cuts: int, record_property: Callable[[str, object], None]
 ) -> None:
     random = Random(f"{kills} and {cuts}")
@@ -39,26 +39,29 @@ def test_store_when_all_that_can_breaks_in_turn_then_no_write_that_was_done_is_l
     random.shuffle(rounds)
     stores = Stores(lab)
     try:
-        stores.play(rounds, random)
+        stores.run_rounds(rounds, random)
     finally:
         stores.close()
-    assert stores.done > len(rounds)
-    figures = {"kills": kills, "cuts": cuts, "writes done": stores.done, "writes lost": 0}
+    assert stores.verified_writes > len(rounds)
+    figures = {
+        "kills": kills,
+        "cuts": cuts,
+        "writes done": stores.verified_writes,
+        "writes lost": 0,
+    }
     for name, value in figures.items():
         record_property(name, value)
 
 
 @pytest.mark.long
-def test_store_when_it_calls_done_what_is_only_sent_then_lost_writes_are_found(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_checker_detects_store_that_acknowledges_before_commit(lab: Lab, tmp_path: Path) -> None:
     text = PROGRAM.read_text()
-    assert text.count(RIGHT) == 1
-    hasty = tmp_path / "hasty_store.py"
-    hasty.write_text(text.replace(RIGHT, WRONG))
-    stores = Stores(lab, hasty)
+    assert text.count(ORIGINAL_LINE) == 1
+    broken = tmp_path / "broken_store.py"
+    broken.write_text(text.replace(ORIGINAL_LINE, MUTATED_LINE))
+    stores = Stores(lab, broken)
     try:
         with pytest.raises(LostWrite):
-            stores.play(["node"] * PLANTED_KILLS_MAX, Random("hasty"))
+            stores.run_rounds(["node"] * MUTANT_KILLS_MAX, Random("hasty"))
     finally:
         stores.close()

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.interop.evs_checker import Judge
+from tests.interop.evs_checker import EvsChecker
 from tests.interop.lab import SECONDS_MAX, Lab
 from tests.interop.secure_lab import secure
 
@@ -64,13 +64,13 @@ def test_daemon_crashes_preserve_virtual_synchrony(tmp_path: Path, protocol: str
         (tmp_path / "stop").touch()
         assert [client.wait(SECONDS_MAX) for client in clients] == [0] * len(APIS)
 
-    result = Judge(tmp_path)
+    result = EvsChecker(tmp_path)
     assert not result.violations
-    assert result.counts["stretches"] > len(APIS)
+    assert result.counts["sessions"] > len(APIS)
     assert result.counts["messages compared"] > 0
 
     # The checker must notice if one client misses messages that the others deliver.
     log = tmp_path / "events.1"
     lines = log.read_text().splitlines(keepends=True)
     log.write_text("".join(line for i, line in enumerate(lines) if i % 7 or "message" not in line))
-    assert Judge(tmp_path).violations.keys() >= {"no hole", "same set"}
+    assert EvsChecker(tmp_path).violations.keys() >= {"no gaps", "same set"}

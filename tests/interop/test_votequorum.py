@@ -1,6 +1,4 @@
-"""VOTEQUORUM beside the real daemon: Debian's corosync-quorumtool and libvotequorum, in front of
-Corosync, of our daemon, and of both on one ring.
-"""
+"""Tests corosync-quorumtool and libvotequorum on Corosync, Unisono and mixed rings."""
 
 import re
 import subprocess
@@ -16,7 +14,7 @@ from tests.interop.lab import Lab
 from tests.interop.votequorum_client import Program
 
 KINDS = ["ccc", "uuu", "cuc"]
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 INVALID_PARAM, NOT_EXIST, EXIST, NAME_NOT_FOUND = 7, 12, 14, 17
 
 
@@ -26,21 +24,21 @@ def programs(lab: Lab, *nodes: int) -> Iterator[list[Program]]:
     try:
         yield started
     finally:
-        for one in started:
-            one.process.kill()
-            one.process.communicate()
+        for program in started:
+            program.process.kill()
+            program.process.communicate()
 
 
-def until(what: str, ask: Callable[[], Any], expected: Any) -> None:
-    """Ask until the answer is as expected."""
-    end = time.monotonic() + PATIENCE
-    while (answer := ask()) != expected:
-        assert time.monotonic() < end, f"{what}: {answer}, not {expected}"
+def wait_until(what: str, query: Callable[[], Any], expected: Any) -> None:
+    """Poll `query` until it returns the expected value."""
+    end = time.monotonic() + TIMEOUT_SECONDS
+    while (answer := query()) != expected:
+        assert time.monotonic() < end, f"{what}: got {answer}, expected {expected}"
         time.sleep(0.1)
 
 
-def plain(text: str) -> str:
-    """Without the time and the ring's number."""
+def normalize(text: str) -> str:
+    """Mask the date and ring ID in quorumtool's output."""
     return re.sub(r"^(Date|Ring ID): .*$", r"\1:", text, flags=re.MULTILINE)
 
 
@@ -50,16 +48,16 @@ TOOL_CALLS = [
 ]  # fmt: skip
 
 
-def test_quorumtool_when_asked_then_says_the_same_of_both_daemons(
-    laboratory: Callable[..., Lab],
+def test_quorumtool_output_is_identical_with_both_daemons(
+    make_lab: Callable[..., Lab],
 ) -> None:
-    """Every option, with its output and its exit status."""
+    """Compare the output and exit status for every option."""
     answers = {}
     for kinds in ("ccc", "uuu"):
-        lab = laboratory(kinds)
+        lab = make_lab(kinds)
         lab.form()
         answers[kinds] = {
-            call: (done.returncode, plain(done.stdout), done.stderr)
+            call: (done.returncode, normalize(done.stdout), done.stderr)
             for call in TOOL_CALLS
             if (done := lab.run(1, "corosync-quorumtool", *call.split()))
         }
@@ -69,53 +67,53 @@ def test_quorumtool_when_asked_then_says_the_same_of_both_daemons(
 
 
 @pytest.mark.parametrize("kinds", ["cc", "uu"])
-def test_quorumtool_when_it_monitors_then_it_is_told_that_a_node_is_gone(
-    laboratory: Callable[..., Lab], kinds: str
-) -> None:
-    lab = laboratory(kinds)
+def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kinds: str) -> None:
+    lab = make_lab(kinds)
     lab.form()
-    tool = ("stdbuf", "-oL", "timeout", str(PATIENCE), "corosync-quorumtool", "-m")
+    tool = ("stdbuf", "-oL", "timeout", str(TIMEOUT_SECONDS), "corosync-quorumtool", "-m")
     command = lab.network.host(1).command(*tool)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd="/") as monitor:
         assert monitor.stdout is not None
-        told = (line.split() for line in monitor.stdout)
-        assert ["Quorate:", "Yes"] in told
+        reports = (line.split() for line in monitor.stdout)
+        assert ["Quorate:", "Yes"] in reports
         lab.kill(2)
-        assert ["Quorate:", "No"] in told
+        assert ["Quorate:", "No"] in reports
         monitor.terminate()
 
 
 @pytest.mark.parametrize("kinds", KINDS)
-def test_votes_when_changed_then_every_node_counts_alike(
-    laboratory: Callable[..., Lab], kinds: str
-) -> None:
-    lab = laboratory(kinds)
+def test_vote_changes_propagate_to_all_nodes(make_lab: Callable[..., Lab], kinds: str) -> None:
+    lab = make_lab(kinds)
     lab.form()
     with programs(lab, 1, 2, 3) as (first, second, third):
 
         def seen() -> list[tuple[int, int, int]]:
-            told = [one.do("info", 0) for one in (first, second, third)]
-            return [(info["highest"], info["total"], info["quorum"]) for info in told]
+            reports = [program.do("info", 0) for program in (first, second, third)]
+            return [(info["highest"], info["total"], info["quorum"]) for info in reports]
 
-        until("at first", seen, [(3, 3, 2)] * 3)
-        assert [one.do("track") for one in (first, second, third)] == [1] * 3
+        wait_until("initial votes", seen, [(3, 3, 2)] * 3)
+        assert [program.do("track") for program in (first, second, third)] == [1] * 3
         assert second.do("expected", 5) == 1
-        until("five expected", seen, [(5, 3, 3)] * 3)
+        wait_until("five expected", seen, [(5, 3, 3)] * 3)
         assert second.do("expected", 6) == INVALID_PARAM
         assert third.do("votes", 1, 3) == 1
-        until("three votes for one", seen, [(5, 5, 3)] * 3)
+        wait_until("three votes for one", seen, [(5, 5, 3)] * 3)
         assert first.do("votes", 77, 1) == NAME_NOT_FOUND
         assert first.do("info", 77) == NOT_EXIST
         assert first.do("votes", 1, 1) == 1
         assert first.do("expected", 3) == 1
-        until("as before", seen, [(3, 3, 2)] * 3)
-        told = [event for event in third.do("events") if "expected" in event]
-        assert [event["expected"] for event in told][-1] == 3
+        wait_until("votes restored", seen, [(3, 3, 2)] * 3)
+        reports = [event for event in third.do("events") if "expected" in event]
+        assert [event["expected"] for event in reports][-1] == 3
         lab.kill(1)
-        until("one is gone", lambda: [third.do("info", 1)["state"], *seen_by(third)], [2, 3, 2, 2])
+        wait_until(
+            "node 1 is down",
+            lambda: [third.do("info", 1)["state"], *vote_counts(third)],
+            [2, 3, 2, 2],
+        )
 
 
-def seen_by(program: Program) -> list[int]:
+def vote_counts(program: Program) -> list[int]:
     info = program.do("info", 0)
     return [info["highest"], info["total"], info["quorum"]]
 
@@ -128,79 +126,79 @@ OPTIONS = {
 
 
 @pytest.mark.parametrize(
-    "kinds", ["uuuu", *(pytest.param(each, marks=pytest.mark.slow) for each in ("cccc", "cucu"))]
+    "kinds", ["uuuu", *(pytest.param(row, marks=pytest.mark.slow) for row in ("cccc", "cucu"))]
 )
 @pytest.mark.parametrize("options", OPTIONS)
-def test_quorum_when_nodes_die_one_by_one_then_it_lasts_as_long_as_with_corosync(
-    laboratory: Callable[..., Lab], options: str, kinds: str
+def test_quorum_survives_successive_failures_as_with_corosync(
+    make_lab: Callable[..., Lab], options: str, kinds: str
 ) -> None:
-    """Four nodes; the last two, then the last one, have the quorum as the options say."""
-    lab = laboratory(kinds, quorum=OPTIONS[options])
+    """Kill three of four nodes in turn, and check the quorum that each option implies."""
+    lab = make_lab(kinds, quorum=OPTIONS[options])
     lab.form()
-    lasts = {"wait_for_all": [True, False, False], "tie breaker": [True, True, False]}
+    expected_quorate = {"wait_for_all": [True, False, False], "tie breaker": [True, True, False]}
     with programs(lab, 1) as (first,):
-        # Process groups are together before the votes are counted.
-        until("all there", lambda: bool(first.do("info", 0)["flags"] & 2), True)
-        for left, stays in zip((3, 2, 1), lasts.get(options, [True, True, False]), strict=True):
+        # Process groups synchronise before the votes are counted.
+        wait_until("initial quorum", lambda: bool(first.do("info", 0)["flags"] & 2), True)
+        for left, stays in zip(
+            (3, 2, 1), expected_quorate.get(options, [True, True, False]), strict=True
+        ):
             lab.kill(left + 1)
             lab.wait_views(range(1, left + 1))
-            until(f"{left} left", lambda: first.do("info", 0)["total"], left)
-            until(f"{left} left", lambda: bool(first.do("info", 0)["flags"] & 2), stays)
+            wait_until(f"{left} left", lambda: first.do("info", 0)["total"], left)
+            wait_until(f"{left} left", lambda: bool(first.do("info", 0)["flags"] & 2), stays)
             if options == "last man" and stays:
-                until("window", lambda: first.do("info", 0)["highest"], left)
+                wait_until("window", lambda: first.do("info", 0)["highest"], left)
 
 
 @pytest.mark.parametrize("options", ["tie breaker", "last man"])
-def test_quorum_when_a_node_changes_sides_then_it_does_not_take_the_quorum_with_it(
-    laboratory: Callable[..., Lab], options: str
+def test_node_changing_partition_does_not_carry_quorum(
+    make_lab: Callable[..., Lab], options: str
 ) -> None:
-    """Node 3 goes from the quorate part to the other one. With Corosync, both are quorate then."""
-    lab = laboratory("uuuuu", quorum=OPTIONS[options])
+    """Node 3 moves out of the quorate partition. With Corosync, both would then be quorate."""
+    lab = make_lab("uuuuu", quorum=OPTIONS[options])
     lab.form()
     with programs(lab, *lab.nodes) as clients:
 
         def quorate() -> list[bool]:
             return [bool(client.do("info", 0)["flags"] & 2) for client in clients]
 
-        until("all there", quorate, [True] * 5)
+        wait_until("initial quorum", quorate, [True] * 5)
         lab.network.partition(4, 5)
-        lab.wait_views([1, 2, 3])  # until then the others are not gone, only silent
-        until("node 3 with the majority", quorate, [True, True, True, False, False])
+        lab.wait_views([1, 2, 3])  # wait until nodes 4 and 5 have been declared failed
+        wait_until("node 3 with the majority", quorate, [True, True, True, False, False])
         if options == "last man":
-            until("window", lambda: clients[0].do("info", 0)["highest"], 3)
+            wait_until("window", lambda: clients[0].do("info", 0)["highest"], 3)
         lab.network.partition(3, 4, 5)
         lab.wait_views([3, 4, 5])
-        until("node 3 with the others", quorate, [True, True, False, False, False])
+        wait_until("node 3 with the others", quorate, [True, True, False, False, False])
 
 
 @pytest.mark.parametrize("kinds", ["cc", "uu", "cu", "uc"])
-def test_device_when_it_votes_for_one_of_two_then_that_one_stays_quorate(
-    laboratory: Callable[..., Lab], kinds: str
-) -> None:
+def test_device_vote_keeps_survivor_quorate(make_lab: Callable[..., Lab], kinds: str) -> None:
     device = (
         "  device {\n    model: net\n    votes: 1\n    timeout: 2000\n    sync_timeout: 5000\n  }\n"
     )
-    lab = laboratory(kinds, quorum=device)
+    lab = make_lab(kinds, quorum=device)
     lab.form()
     with programs(lab, 1, 2) as (first, second):
-        assert [one.do("track") for one in (first, second)] == [1, 1]
-        for one in (first, second):
-            one.do("events")
-            assert one.do("register", "Qdevice") == 1
-            assert one.do("register", "Other") == EXIST
-            assert one.do("poll", "Qdevice", 1) == 1
-        until("three votes", lambda: seen_by(first), [3, 3, 2])
+        assert [program.do("track") for program in (first, second)] == [1, 1]
+        for program in (first, second):
+            program.do("events")
+            assert program.do("register", "Qdevice") == 1
+            assert program.do("register", "Other") == EXIST
+            assert program.do("poll", "Qdevice", 1) == 1
+        wait_until("three votes", lambda: vote_counts(first), [3, 3, 2])
         lab.kill(2)
 
         def vote() -> bool:
-            """As corosync-qdevice: on every ring that it hears of."""
+            """Vote on the latest ring, as corosync-qdevice does."""
             first.do("events")
             first.do("poll", "Qdevice", 1)
-            return seen_by(first) == [3, 2, 2] and bool(first.do("info", 0)["flags"] & 2)
+            return vote_counts(first) == [3, 2, 2] and bool(first.do("info", 0)["flags"] & 2)
 
-        until("quorate with the device", vote, True)
+        wait_until("quorate with the device", vote, True)
         assert first.do("info", 0)["device_name"] == "Qdevice"
-        until("silent device", lambda: bool(first.do("info", 0)["flags"] & 2), False)
+        wait_until("silent device", lambda: bool(first.do("info", 0)["flags"] & 2), False)
         assert first.do("unregister", "Qdevice") == 1
         assert first.do("unregister", "Qdevice") == NOT_EXIST
 
@@ -218,10 +216,10 @@ with Service("quorum") as service:
 
 
 @pytest.mark.parametrize("kinds", ["ccc", "uuu"])
-def test_members_when_a_node_dies_and_returns_at_once_then_one_event_has_it_in_both_lists(
-    laboratory: Callable[..., Lab], kinds: str
+def test_fast_restart_is_reported_as_both_left_and_joined(
+    make_lab: Callable[..., Lab], kinds: str
 ) -> None:
-    lab = laboratory(kinds, totem={"token": 10_000})
+    lab = make_lab(kinds, totem={"token": 10_000})
     lab.form()
     command = lab.network.host(1).command(sys.executable, "-c", MEMBERS_PROGRAM)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd="/") as tracker:

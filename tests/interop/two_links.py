@@ -1,6 +1,7 @@
-"""A second link for a laboratory: the hosts' IPv6 addresses, and a packet filter to cut the first.
+"""Adds a second, IPv6 link to a lab, and provides a packet filter that cuts the first.
 
-Interface:   `give_second_link` before the daemons start; `filter_packets` with `CUT` or "".
+Call `add_second_link` before starting the daemons. Pass `CUT` to `filter_packets` to cut link 0,
+and an empty string to restore it.
 """
 
 from typing import Final
@@ -16,7 +17,7 @@ CUT: Final = """table inet cut {
 
 
 def with_second_link(lab: Lab, text: str) -> str:
-    """A configuration in which each node has its IPv6 address on link 1."""
+    """Return the configuration with each node's IPv6 address added as link 1."""
     for other in lab.nodes:
         ipv4, ipv6 = Network.addresses(other)
         text = text.replace(
@@ -25,8 +26,8 @@ def with_second_link(lab: Lab, text: str) -> str:
     return text
 
 
-def give_second_link(lab: Lab, mode: str) -> None:
-    """Link 1 over IPv6 for every host."""
+def add_second_link(lab: Lab, mode: str) -> None:
+    """Add an IPv6 link 1 to every host's configuration."""
     for n in lab.nodes:
         file = lab.network.host(n).path(CONF_PATH)
         text = file.read_text().replace("ip_version: ipv4", f"link_mode: {mode}")

@@ -1,7 +1,4 @@
-"""A program with libvotequorum beside a daemon, as a test drives it.
-
-Interface:   `Program(lab, 1).do("info", 0)`; votequorum_program.py has the commands.
-"""
+"""Controls votequorum_program.py, which documents the commands, from a test."""
 
 import json
 import subprocess
@@ -15,7 +12,7 @@ _PROGRAM: Final = Path(__file__).with_name("votequorum_program.py")
 
 
 class Program:
-    """The program beside the daemon of host `n`."""
+    """A libvotequorum client process on host `n`."""
 
     def __init__(self, lab: Lab, n: int) -> None:
         self.process = subprocess.Popen(

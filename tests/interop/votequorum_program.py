@@ -1,8 +1,8 @@
-"""A program with Debian's libvotequorum: one command a line in, one JSON object a line out.
+"""A libvotequorum client that reads one command per line and prints each result as JSON.
 
-Usage: python votequorum_program.py; commands: `info NODE`, `expected VOTES`, `votes NODE VOTES`,
-`track`, `events`, `register NAME`, `poll NAME VOTE [LIE]`, `unregister NAME`, `master NAME ALLOW`.
-LIE is added to the number of the ring that is polled for.
+Commands: `info NODE`, `expected VOTES`, `votes NODE VOTES`, `track`, `events`, `register NAME`,
+`poll NAME VOTE [OFFSET]`, `unregister NAME` and `master NAME ALLOW`. OFFSET is added to the ring
+sequence, to simulate a vote for the wrong ring.
 """
 
 import ctypes
@@ -61,7 +61,7 @@ class Callbacks(ctypes.Structure):
 
 
 class Program:
-    """One connection."""
+    """A libvotequorum connection."""
 
     def __init__(self) -> None:
         self.library = ctypes.CDLL("libvotequorum.so.8")
@@ -111,8 +111,8 @@ class Program:
                 return self.call("trackstart", ctypes.c_uint64(7), ctypes.c_uint(TRACK_CHANGES))
             case "events":
                 self.call("dispatch", ctypes.c_int(DISPATCH_ALL))
-                told, self.events = self.events, []
-                return told
+                events, self.events = self.events, []
+                return events
             case "register" | "unregister":
                 return self.call(f"qdevice_{verb}", name)
             case "poll":
