@@ -1,4 +1,4 @@
-"""Runs are sequences of datagrams."""
+"""Tests for `DatagramBatch`."""
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from unisono._base.errors import UsageError
 
 
 @given(st.binary(min_size=1, max_size=300), st.integers(1, 400))
-def test_run_is_the_sequence_of_its_datagrams(data: bytes, step: int) -> None:
+def test_batch_behaves_as_sequence_of_datagrams(data: bytes, step: int) -> None:
     datagrams = [data[at : at + step] for at in range(0, len(data), step)]
     run = DatagramBatch(data, step)
     assert list(run) == run.cut() == datagrams
@@ -19,12 +19,12 @@ def test_run_is_the_sequence_of_its_datagrams(data: bytes, step: int) -> None:
     assert run[1:] == datagrams[1:]
 
 
-def test_run_when_asked_beyond_its_end_then_index_error() -> None:
+def test_index_out_of_range_raises_index_error() -> None:
     with pytest.raises(IndexError):
         _ = DatagramBatch(b"abc", 2)[2]
 
 
 @pytest.mark.parametrize(("data", "step"), [(b"", 1), (b"abc", 0), (b"abc", -1)])
-def test_run_of_nothing_is_refused(data: bytes, step: int) -> None:
-    with pytest.raises(UsageError, match="run of"):
+def test_empty_data_or_nonpositive_step_is_rejected(data: bytes, step: int) -> None:
+    with pytest.raises(UsageError, match="invalid datagram batch"):
         DatagramBatch(data, step)

@@ -1,4 +1,4 @@
-"""Agreement: all have to speak, and members of different rings find one version."""
+"""Tests for collecting members' reports and choosing a version after a merge."""
 
 from itertools import permutations
 from typing import NamedTuple
@@ -16,7 +16,7 @@ class Held(NamedTuple):
     previous: str | None = None
 
 
-def test_agreement_when_the_last_member_reports_then_complete_and_not_before() -> None:
+def test_agreement_completes_with_last_report() -> None:
     agreement: Agreement[str] = Agreement([ONE, TWO])
     assert agreement.report(ONE, "yes")
     assert agreement.report(ONE, "no")
@@ -26,13 +26,13 @@ def test_agreement_when_the_last_member_reports_then_complete_and_not_before() -
     assert agreement.reports == {ONE: "no", TWO: "yes"}
 
 
-def test_report_when_of_no_member_then_it_does_not_count() -> None:
+def test_report_from_non_member_is_ignored() -> None:
     agreement: Agreement[str] = Agreement([ONE])
     assert not agreement.report(TWO, "yes")
     assert agreement.reports == {}
 
 
-def test_agreement_when_the_ring_changes_then_all_report_anew() -> None:
+def test_new_ring_discards_reports() -> None:
     agreement: Agreement[str] = Agreement([ONE])
     agreement.report(ONE, "yes")
     agreement.begin([ONE, THREE])
@@ -41,24 +41,22 @@ def test_agreement_when_the_ring_changes_then_all_report_anew() -> None:
     assert not agreement.is_complete
 
 
-def test_agreement_when_there_is_no_ring_then_never_complete() -> None:
+def test_agreement_without_members_is_incomplete() -> None:
     assert not Agreement[str]().is_complete
 
 
 @pytest.mark.parametrize(
     ("held", "expected"),
     [
-        ([Held("a"), Held("a"), Held("b", "a")], "b"),  # two have slept through a change
-        ([Held("b"), Held("a"), Held("a")], "a"),  # one has another past that nobody shares
+        ([Held("a"), Held("a"), Held("b", "a")], "b"),  # two members missed a change
+        ([Held("b"), Held("a"), Held("a")], "a"),  # unrelated histories
         ([Held("a"), Held("b")], "b"),
-        ([Held("a", "b"), Held("b", "a"), Held("a", "b")], "a"),  # there and back: the majority
+        ([Held("a", "b"), Held("b", "a"), Held("a", "b")], "a"),  # a reverted change: majority wins
     ],
 )
-def test_versions_when_members_differ_then_the_same_prevails_whoever_counts(
-    held: list[Held], expected: str
-) -> None:
+def test_selected_version_is_independent_of_member_order(held: list[Held], expected: str) -> None:
     assert {prevailing(order) for order in permutations(held)} == {expected}
 
 
-def test_version_when_outdated_then_it_does_not_prevail_over_one_that_is_not() -> None:
+def test_outdated_version_loses_despite_majority() -> None:
     assert prevailing([Held("b"), Held("b"), Held("a")], outdated=["b"]) == "a"

@@ -1,6 +1,4 @@
-"""Base: the words that all packages share: ids, events, errors, limits, log events and interfaces.
+"""Definitions shared by all packages: identifiers, errors, limits, wire formats and interfaces.
 
-Interface:   nothing on its own; it has no state and no protocol.
-Invariants:  one definition of each id, each bound and each error.
-Must not:    imports another package.
+This is the lowest layer. It imports no other Unisono package.
 """

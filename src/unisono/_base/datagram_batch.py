@@ -1,7 +1,6 @@
-"""Datagram batch: datagrams of one size in one piece of memory, as the kernel cuts and joins them.
+"""Equal-sized datagrams in one contiguous buffer, for UDP segmentation offload.
 
-Interface:   a sequence of datagrams; who knows better takes `data` and `step` as they are.
-See also:    UDP_SEGMENT and UDP_GRO, udp(7).
+See UDP_SEGMENT and UDP_GRO in udp(7).
 """
 
 from collections.abc import Iterator, Sequence
@@ -11,14 +10,20 @@ from unisono._base.errors import UsageError
 
 
 class DatagramBatch(Sequence[bytes]):
-    """`data` cut into datagrams of `step` bytes, of which the last may be shorter; at least one."""
+    """A non-empty sequence of datagrams stored back to back in `data`.
+
+    Every datagram is `step` bytes long, except that the last may be shorter. Code that supports
+    offload uses `data` and `step` directly, which avoids copying.
+    """
 
     __slots__ = ("data", "step")
 
     def __init__(self, data: bytes, step: int) -> None:
-        """UsageError when there is nothing to cut."""
         if step <= 0 or not data:
-            raise UsageError(f"run of {len(data)} bytes in steps of {step}")
+            raise UsageError(
+                f"invalid datagram batch: size ({len(data)}) and step ({step}) must both be "
+                "positive"
+            )
         self.data: Final = data
         self.step: Final = step
 
@@ -41,6 +46,6 @@ class DatagramBatch(Sequence[bytes]):
         return self.data[start : start + self.step]
 
     def cut(self) -> list[bytes]:
-        """The datagrams."""
+        """Return the individual datagrams as a list."""
         data, step = self.data, self.step
         return [data[start : start + step] for start in range(0, len(data), step)]

@@ -1,6 +1,7 @@
-"""`@event`: the one kind of value that crosses between machines.
+"""The `@event` decorator for records that state machines exchange.
 
-Invariants:  values are plain slots dataclasses, treated as frozen once emitted.
+Records are not frozen, because that would slow down their construction. Treat them as immutable
+once they have been emitted.
 """
 
 from dataclasses import dataclass
@@ -11,16 +12,16 @@ _T = TypeVar("_T")
 
 @dataclass_transform()
 def event(cls: type[_T]) -> type[_T]:
-    """Make `cls` an event, effect or request: slots, equality by value, no freezing cost.
+    """Turn `cls` into a slotted, unhashable dataclass that compares by value.
 
-    `dataclass` would write and compile `__repr__` and `__eq__` anew for each: a tenth of the time
-    that a daemon takes to load.
+    All such classes share one `__repr__` and one `__eq__`. Letting `dataclass` generate them for
+    each class would account for a tenth of the daemon's import time.
     """
     made: Any = dataclass(slots=True, repr=False, eq=False)(cls)
     made.__eq__, made.__hash__ = _eq, None
-    if "__repr__" not in vars(cls):  # some hide secrets
+    if "__repr__" not in vars(cls):  # a custom repr may hide secrets
         made.__repr__ = _repr
-    return made  # type: ignore[no-any-return]  # the class that came in, with slots
+    return made  # type: ignore[no-any-return]  # a slotted copy of `cls`
 
 
 def _repr(self: Any) -> str:

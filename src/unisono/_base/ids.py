@@ -1,37 +1,56 @@
-"""Identifiers of nodes, rings, messages and processes, and the one way to compare sequences.
+"""Identifier types and sequence number arithmetic.
 
-Corosync:    corosync exec/totemsrp.c, `sq_lt_compare` (include/corosync/sq.h).
-Invariants:  wrap-around arithmetic lives here and nowhere else.
+Sequence numbers wrap around at 32 bits. All comparisons must use the functions in this module,
+which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
 """
 
 from typing import Final, NamedTuple, NewType
 
 NodeId = NewType("NodeId", int)
-"""32-bit node id; 0 is never a node (nodeid 0 in a header makes it a leave message)."""
+"""A 32-bit node ID. Zero is reserved: in a header, it marks a leave message."""
 Seq = NewType("Seq", int)
-"""32-bit message or token sequence number; wraps, so compare with `seq_less` only."""
+"""A 32-bit message or token sequence number. It wraps around, so compare it with `seq_less`."""
 RingSeq = NewType("RingSeq", int)
-"""64-bit ring sequence: +4 per ring formed, +1 per start of a daemon."""
+"""A 64-bit ring sequence number. It grows by 4 with each ring and by 1 with each daemon start."""
 Pid = NewType("Pid", int)
 Nanos = NewType("Nanos", int)
-"""Nanoseconds of a monotonic clock, or a duration in nanoseconds."""
+"""A monotonic timestamp or a duration, in nanoseconds."""
 ClientId = NewType("ClientId", int)
-"""Number of a local IPC connection; never reused while the daemon runs."""
+"""The ID of a local IPC connection, unique for the lifetime of the daemon."""
 
 NO_NODE: Final = NodeId(0)
 SEQ_MASK: Final = 0xFFFF_FFFF
 SEQ_BEFORE_FIRST: Final = Seq(0xFFFF_FFFF)
-"""Initial `aru` of a new ring's token and initial `my_token_seq`: one before the first, which is 0
-(corosync exec/totemsrp.c, SEQNO_START_MSG and SEQNO_START_TOKEN)."""
+"""The sequence number that precedes 0.
+
+It is the initial value of a new token's `aru` and of `my_token_seq` (SEQNO_START_MSG and
+SEQNO_START_TOKEN in Corosync's exec/totemsrp.c).
+"""
 _WRAP_ZONE: Final = 0x8000_0000
 _WRAP_SHIFT: Final = 0x1_0000
 MS: Final = 1_000_000
-"""Nanoseconds in a millisecond."""
+"""Number of nanoseconds in a millisecond."""
 SECOND: Final = 1_000 * MS
 
 
 class RingId(NamedTuple):
-    """Identity of a regular configuration: its representative and its ring sequence."""
+    """The identifier of a ring (a regular configuration).
+
+    Its string form matches Corosync's: the representative in decimal, a dot, and the sequence
+    number in hexadecimal.
+
+    Attributes:
+        rep: The ID of the ring's representative, which is its member with the lowest ID.
+        seq: The ring sequence number, which increases with each new ring.
+
+    Example:
+        >>> async with node.group("orders", rings=True) as group:
+        ...     async for event in group:
+        ...         if isinstance(event, unisono.Ring):
+        ...             break
+        >>> event.ring_id.rep
+        1
+    """
 
     rep: NodeId
     seq: RingSeq
@@ -44,27 +63,27 @@ NO_RING: Final = RingId(NO_NODE, RingSeq(0))
 
 
 def seq_less(a: int, b: int) -> bool:
-    """Whether sequence `a` comes before `b`, with Corosync's wrap rule (include/corosync/sq.h)."""
+    """Return True if sequence number `a` precedes `b`, using Corosync's wrap-around rule."""
     if a > _WRAP_ZONE or b > _WRAP_ZONE:
         return (a - _WRAP_SHIFT) & SEQ_MASK < (b - _WRAP_SHIFT) & SEQ_MASK
     return a < b
 
 
 def seq_less_equal(a: int, b: int) -> bool:
-    """Whether sequence `a` is `b` or comes before it."""
+    """Return True if sequence number `a` precedes or equals `b`."""
     return a == b or seq_less(a, b)
 
 
 def seq_add(a: int, count: int) -> int:
-    """The sequence `count` steps after `a` (before it, when `count` is negative)."""
+    """Add `count`, which may be negative, to a sequence number, modulo 2**32."""
     return (a + count) & SEQ_MASK
 
 
 def seq_min(a: int, b: int) -> int:
-    """The one that comes first."""
+    """Return the earlier of two sequence numbers."""
     return a if seq_less(a, b) else b
 
 
 def seq_distance(start: int, end: int) -> int:
-    """Steps from `start` up to `end`, 0 to 2**32 - 1."""
+    """Return the number of increments from `start` to `end`, modulo 2**32."""
     return (end - start) & SEQ_MASK

@@ -1,9 +1,7 @@
-"""The IPC interface: all that the local IPC servers and the services say to each other.
+"""Events and effects exchanged between the local IPC servers and the services.
 
-Interface:   requests up (`ClientConnected`, `ClientRequest`, `ClientGone`), effects down
-             (`Reply`, `Notify`, ...).
-Corosync:    corosync exec/ipc_glue.c.
-Invariants:  ipc never decodes a service's message; services never see a socket.
+The servers never decode a service message, and the services never touch a socket. In Corosync,
+exec/ipc_glue.c plays this role.
 """
 
 from enum import IntEnum
@@ -17,7 +15,7 @@ from unisono._base.ring_interface import Buffer
 
 
 class Service(IntEnum):
-    """Local services: Corosync's numbers, and ours from 100 on."""
+    """IDs of the local services. Those below 100 match Corosync's."""
 
     CMAP = 0
     CFG = 1
@@ -28,24 +26,27 @@ class Service(IntEnum):
 
 
 ANSWERING: Final = frozenset((Service.CMAP, Service.CFG, Service.QUORUM, Service.VOTEQUORUM))
-"""They answer while the membership changes, which takes long when a quorum device is silent."""
+"""Services that stay available during a membership change.
+
+A change can take a long time if a quorum device is unresponsive.
+"""
 
 
 @event
 class Credentials:
-    """Who is at the other end, as the kernel says (SCM_CREDENTIALS or SO_PEERCRED)."""
+    """A client's credentials as reported by the kernel (SCM_CREDENTIALS or SO_PEERCRED)."""
 
     pid: Pid
     uid: int
     gid: int
 
 
-# -- requests, ipc to services --------------------------------------------------------------------
+# -- Events from the IPC servers to the services ---------------------------------------------------
 
 
 @event
 class ClientConnected:
-    """A client passed the access check and may now speak to `service`."""
+    """Notification that a client has passed the access check and connected to `service`."""
 
     client: ClientId
     service: Service
@@ -54,7 +55,7 @@ class ClientConnected:
 
 @event
 class ClientRequest:
-    """One whole message of a client, valid only during the call: copy what you keep."""
+    """A complete client message. The buffer is valid only during the call; copy it to keep it."""
 
     client: ClientId
     message: memoryview
@@ -62,7 +63,7 @@ class ClientRequest:
 
 @event
 class DumpReport:
-    """The answer to a `DumpAsked` with the same fields; `text` is the file's path, or why not."""
+    """The result of a `DumpRequested`. `text` is the path of the dump or an error message."""
 
     client: ClientId
     request: int
@@ -72,40 +73,40 @@ class DumpReport:
 
 @event
 class KeysChanged:
-    """Other values may stand under the keys of CMAP that begin so, which the daemon provides."""
+    """Notification that daemon-provided CMAP keys under `prefix` may have changed."""
 
     prefix: str
 
 
 @event
 class ClientGone:
-    """The client disconnected, died, or was disconnected."""
+    """Notification that a client's connection has been closed, by either side."""
 
     client: ClientId
 
 
 @event
 class ClientBehind:
-    """The client has not taken all that was written to it."""
+    """Notification that a client has unread output."""
 
     client: ClientId
     is_slow: bool = False
-    """Whether it leaves so much unread that others have to wait for it."""
+    """Whether the backlog is so large that senders must wait for this client."""
 
 
 @event
 class ReadersBehind:
-    """These clients read, and leave much unread: all of them, each time."""
+    """The complete current set of clients that are still reading but have a large backlog."""
 
     clients: frozenset[ClientId]
 
 
-# -- effects, services to ipc ---------------------------------------------------------------------
+# -- Effects from the services to the IPC servers --------------------------------------------------
 
 
 @event
 class Reply:
-    """The answer to the client's oldest unanswered request."""
+    """A response to the client's oldest outstanding request."""
 
     client: ClientId
     message: Buffer
@@ -113,7 +114,7 @@ class Reply:
 
 @event
 class Notify:
-    """What the client did not ask for just now: a delivery, a view. Pieces are gathered."""
+    """An asynchronous event for a client, such as a delivery or a view, as a list of buffers."""
 
     client: ClientId
     pieces: list[Buffer]
@@ -121,7 +122,7 @@ class Notify:
 
 @event
 class Disconnect:
-    """Drop this client: it broke the protocol, or does what `event` says. `ClientGone` follows."""
+    """A request to disconnect a client and log `event`. `ClientDisconnected` follows."""
 
     client: ClientId
     reason: str
@@ -130,58 +131,58 @@ class Disconnect:
 
 @event
 class PauseClients:
-    """Read no requests of clients until `ResumeClients`; connections may end meanwhile."""
+    """A request to stop reading from clients until `ResumeClients`. Disconnects still occur."""
 
 
 @event
 class AnswerClients:
-    """Read requests to the services of `ANSWERING`, until `PauseClients` comes again."""
+    """A request to resume reading from clients of `CONTROL_SERVICES` only."""
 
 
 @event
 class ResumeClients:
-    """Read requests again."""
+    """A request to resume reading from clients after `PauseClients`."""
 
 
 @event
 class HoldClient:
-    """Read no requests of this client until `ReleaseClient`."""
+    """A request to stop reading from one client until `ReleaseClient`."""
 
     client: ClientId
 
 
 @event
 class ReleaseClient:
-    """Read its requests again."""
+    """A request to resume reading from a client after `HoldClient`."""
 
     client: ClientId
 
 
 @event
 class DumpAsked:
-    """A client, which may, wants the blackbox written to a file; answer by `DumpReport`."""
+    """An authorised client's request to dump the blackbox, to be answered with `DumpReport`."""
 
     client: ClientId
     request: int
     for_libqb: bool = False
-    """It will read the file with libqb's tools."""
+    """Whether the client intends to read the dump with libqb's tools."""
 
 
 @event
 class ReopenLogs:
-    """An administrator has moved the log files away."""
+    """A request to reopen the log files, typically after log rotation."""
 
 
 @event
 class StoreExpectedVotes:
-    """The most votes that were ever expected: the next life of this daemon must know them."""
+    """A request to persist the highest expected votes so that the value survives a restart."""
 
     votes: int
 
 
 @event
 class ShutDown:
-    """The daemon must end now: `clean` leaves the ring first; `status` is the exit status."""
+    """A request to exit with `status`. If `clean` is set, the daemon leaves the ring first."""
 
     reason: str
     clean: bool

@@ -1,8 +1,6 @@
-"""The keyring interface: what the ring and the operators say to the rotation of authkeys.
+"""Events that the services pass to the authkey rotation, in delivery order.
 
-Interface:   effects of the services, in the ring's order: `KeyringView`, `KeyringDelivered`,
-             `KeyringAsked`.
-Invariants:  services and secure never import each other; both import this.
+The services and the secure transport both import this module, so neither has to import the other.
 """
 
 from unisono._base.event import event
@@ -11,14 +9,14 @@ from unisono._base.ids import ClientId, NodeId
 
 @event
 class KeyringView:
-    """A regular configuration was installed."""
+    """Notification that a regular configuration has been installed."""
 
     members: tuple[NodeId, ...]
 
 
 @event
 class KeyringDelivered:
-    """A message about authkeys, at its place in the order; `body` as in wire.service.keyring."""
+    """A key rotation message delivered by the ring. `wire.service.keyring` decodes its `body`."""
 
     origin: NodeId
     body: bytes
@@ -26,7 +24,11 @@ class KeyringDelivered:
 
 @event
 class KeyringAsked:
-    """A local client, which may, shows or changes authkeys; fields as in the KEYRING frame."""
+    """An authorised local client's request to list or change the authkeys.
+
+    The fields mirror the stream protocol's KEYRING frame. The repr omits `argument`, which may be a
+    key.
+    """
 
     client: ClientId
     request: int
@@ -36,4 +38,4 @@ class KeyringAsked:
     argument: bytes
 
     def __repr__(self) -> str:
-        return f"KeyringAsked({self.client}, {self.verb}, {len(self.argument)} bytes)"
+        return f"KeyringRequested({self.client}, {self.verb}, {len(self.argument)} bytes)"

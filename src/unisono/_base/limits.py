@@ -1,102 +1,114 @@
-"""Resource limits that more than one package depends on."""
+"""Resource limits shared by several packages.
+
+Limits that are inherited from Corosync, libqb or libknet name their origin.
+"""
 
 from typing import Final
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
-# -- ring (corosync exec/totemsrp.c, exec/totem.h) ---------------------------
+# -- Ring (Corosync's exec/totemsrp.c and exec/totem.h) --------------------------------------------
 NODES_MAX: Final = 384
-"""PROCESSOR_COUNT_MAX: nodes in a join list or a commit token."""
+"""Maximum number of nodes in a join message or commit token (PROCESSOR_COUNT_MAX)."""
 
-# -- transport and daemon (ours) -----------------------------------------------------------------
+# -- Transport and daemon --------------------------------------------------------------------------
 READS_PER_WAKE_UP_MAX: Final = 64
-"""Reads of one datagram socket before the loop gets its turn again."""
+"""Maximum number of reads from one datagram socket before yielding to the event loop."""
 SOCKET_BUFFER_BYTES: Final = 4 * MIB
-"""Receive and send buffer asked for each ring socket: two windows of 64 kB frames."""
+"""Requested send and receive buffer size of a ring socket: two windows of 64 kB frames."""
 LOG_WINDOW_SECONDS: Final = 10
 LOG_SUBSYSTEMS_MAX: Final = 32
-"""LOGSYS_MAX_SUBSYS_COUNT: subsystems with settings of their own."""
+"""Maximum number of separately configured log subsystems (LOGSYS_MAX_SUBSYS_COUNT)."""
 RELOAD_REPORT_BYTES_MAX: Final = 16 * KIB
-"""What one node says of a configuration that it has read; longer lists are cut."""
+"""Maximum size of a node's reload report. Its lists are truncated to fit."""
 BLACKBOX_BYTES_MIN: Final = 64 * KIB
 BLACKBOX_BYTES_MAX: Final = 64 * MIB
-"""Memory of the blackbox: some thousand records, and no more than a node can spare."""
+"""Maximum configurable size of the blackbox."""
 
-# -- service messages (corosync exec/cpg.c, sync.c) ----------------------------------------------
+# -- Service messages (Corosync's exec/cpg.c and exec/sync.c) --------------------------------------
 SYNC_SERVICE_LIST_MAX: Final = 128
 GROUP_NAME_BYTES_MAX: Final = 128
 CPG_MEMBERS_MAX: Final = 128
-"""libcpg copies member lists into arrays of this size without a check."""
+"""Capacity of libcpg's member arrays, which libcpg fills without a bounds check."""
 CMAP_VALUE_BYTES_MAX: Final = 16 * KIB
-"""ICMAP_MAX_VALUE_LEN."""
+"""Maximum size of a CMAP value (ICMAP_MAX_VALUE_LEN)."""
 
-# -- local IPC (libqb) -------------------------------------------------------------------------
+# -- Local IPC -------------------------------------------------------------------------------------
 IPC_MESSAGE_BYTES_MIN: Final = 12_328
 IPC_MESSAGE_BYTES_MAX: Final = MIB
 CPG_ATOMIC_BYTES_MAX: Final = MIB - KIB
 CLIENT_DESCRIPTORS_MAX: Final = 8_192
-"""File descriptors of all local clients together: 1 each for stream clients, 8 over libqb's shared
-memory. One user may have as many as remain free, half of them at most (ours)."""
+"""Maximum number of file descriptors used by all local clients together.
+
+A stream client needs one and a libqb shared-memory client needs eight. A single user may hold only
+as many as remain free, and therefore at most half.
+"""
 DESCRIPTORS_RESERVED: Final = 128
-"""File descriptors that the daemon keeps for itself, but no more than half of its limit (ours)."""
+"""Number of file descriptors reserved for the daemon itself, capped at half of its limit."""
 HANDSHAKE_SECONDS_MAX: Final = 5
 HELD_GROUPS_MAX: Final = 1_024
-"""Groups for which one node may ask others to wait; beyond that the ring is slowed down (ours)."""
+"""Maximum number of groups for which a node can hold senders. Beyond it, the ring is throttled."""
 
-# -- stream protocol (ours; DESIGN D6a) ------------------------------------------------------------
+# -- Stream protocol -------------------------------------------------------------------------------
 BATCH_BYTES_MAX: Final = 32 * KIB
-"""A batch is flushed before it grows beyond this; a larger message has a batch of its own."""
+"""Size at which a batch is flushed. A larger message is sent in a batch of its own."""
 MESSAGE_BYTES_MAX: Final = MIB
-"""Largest message of a stream client."""
+"""Maximum size of a message sent by a stream client."""
 STREAM_FRAME_BYTES_MAX: Final = MIB + 4 * KIB
 
-# -- client library (ours) -----------------------------------------------------------------------
+# -- Client library --------------------------------------------------------------------------------
 CLIENT_UNSENT_BYTES_MAX: Final = 256 * KIB
-"""Unsent messages of one group above which `send` waits."""
+"""Size of a group's send buffer above which `send` blocks."""
 
-# -- configuration (corosync exec/coroparse.c, include/corosync/icmap.h) -------------------------
+# -- Configuration (Corosync's exec/coroparse.c and include/corosync/icmap.h) ----------------------
 CONFIG_LINE_BYTES_MAX: Final = 510
-"""parse_section reads lines into 512 bytes, newline and NUL included."""
+"""Maximum line length. Corosync's 512-byte line buffer also holds the newline and a NUL."""
 CONFIG_PATH_BYTES_MIN: Final = 3
-"""ICMAP_KEYNAME_MINLEN: section path and key, joined by dots."""
+"""Minimum length of a dotted key path (ICMAP_KEYNAME_MINLEN)."""
 CONFIG_PATH_BYTES_MAX: Final = 255
-"""ICMAP_KEYNAME_MAXLEN; a path stays below."""
+"""Exclusive upper bound on the length of a dotted key path (ICMAP_KEYNAME_MAXLEN)."""
 CONFIG_BYTES_MAX: Final = MIB
-"""Size of one configuration file (ours)."""
+"""Maximum size of a configuration file."""
 CONFIG_ERRORS_MAX: Final = 100
-"""Faults collected from one configuration before reading stops (ours)."""
+"""Number of errors after which the parser gives up on a configuration."""
 CONFIG_WARNINGS_MAX: Final = 100
-"""Warnings kept about one configuration; the rest is counted (ours)."""
+"""Maximum number of warnings kept for a configuration. Further ones are only counted."""
 LINKS_MAX: Final = 8
-"""INTERFACE_MAX: links 0 to 7."""
+"""Maximum number of links, which are numbered from 0 (INTERFACE_MAX)."""
 
-# -- secure transport (ours) -------------------------------------------------------------------
+# -- Secure transport ------------------------------------------------------------------------------
 SECURE_FRAME_BYTES_MAX: Final = 62_400
-"""Largest Totem frame on UST: sealed and cut for an MTU of 1280..9000 it leaves in one GSO send,
-which carries 65,507 bytes and 64 segments at most."""
+"""Maximum size of a Totem frame on the secure transport.
+
+After encryption and fragmentation for any MTU from 1280 to 9000, such a frame still fits in one GSO
+send, which is limited to 65,507 bytes and 64 segments.
+"""
 UDP_PAYLOAD_BYTES_MAX: Final = 65_507
-"""65,535 less the headers of IPv4 and UDP: no path carries more in one datagram."""
+"""Maximum UDP payload: 65,535 bytes minus the IPv4 and UDP headers."""
 
-# -- knet (libknet) ----------------------------------------------------------------------------
+# -- knet ------------------------------------------------------------------------------------------
 KNET_FRAME_BYTES_MAX: Final = 60_000
-"""Largest Totem datagram that we send over knet: cut and sealed under the usual settings it leaves
-in one GSO send. Corosync's are larger (ours)."""
+"""Maximum size of a Totem datagram that Unisono sends over knet.
+
+Corosync sends larger ones. With typical settings, this size fits in one GSO send after
+fragmentation and encryption.
+"""
 KNET_MESSAGE_BYTES_MAX: Final = 65_536
-"""KNET_MAX_PACKET_SIZE: a datagram of the ring, before it is cut and after it was decompressed."""
+"""Maximum size of an uncompressed, unfragmented knet message (KNET_MAX_PACKET_SIZE)."""
 KNET_LZMA_BYTES_MAX: Final = 80 * MIB
-"""Memory for one message that a peer has compressed by lzma: its highest level needs 65 (ours)."""
+"""Memory limit for decompressing an LZMA message. The highest preset needs 65 MiB."""
 
-# -- rotation of authkeys (ours) ---------------------------------------------------------------
+# -- Key rotation ----------------------------------------------------------------------------------
 KEYS_RETIRED_MAX: Final = 16
-"""Fingerprints of removed authkeys that a node remembers; the oldest is forgotten."""
+"""Maximum number of fingerprints of removed authkeys that a node keeps. The oldest is dropped."""
 KEYRING_SECONDS_MAX: Final = 3_600
-"""Longest that one of them may wait for the other nodes."""
+"""Maximum time for which a keyring command waits for the other nodes."""
 
-# -- blackbox (ours; libqb lib/log_blackbox.c, lib/ringbuffer.c) --------------------------
+# -- Blackbox --------------------------------------------------------------------------------------
 BLACKBOX_CELLS_MAX: Final = 1 << 21
-"""Largest ring that a reader believes in: 80 MiB."""
+"""Maximum number of cells that the dump reader accepts (80 MiB)."""
 
-# -- AIS services (ours) -------------------------------------------------------------------------
+# -- AIS services ----------------------------------------------------------------------------------
 AIS_GROUPS_MAX: Final = 256
-"""Supplementary groups of a user: Python reads no more from a socket."""
+"""Maximum number of supplementary groups per user, limited by what Python reads from a socket."""

@@ -1,6 +1,7 @@
-"""Log events: named noteworthy moments; one id is record, counter and a test's expectation.
+"""Identifiers of the events that the daemon counts, logs and records in the blackbox.
 
-Invariants:  the number of a log event never changes its meaning; new ones follow in their hundred.
+The numbers are stored in blackbox dumps, so a number must never change its meaning. Append new
+events to the range of their subsystem.
 """
 
 from enum import IntEnum, unique
@@ -8,9 +9,9 @@ from enum import IntEnum, unique
 
 @unique
 class LogEvent(IntEnum):
-    """What can be logged; hundreds by package."""
+    """A loggable event. Each subsystem has a range of 100 numbers."""
 
-    # ring input that was dropped
+    # Dropped ring input
     DATAGRAM_MALFORMED = 100
     DATAGRAM_FOREIGN_VERSION = 101
     DATAGRAM_UNLISTED_SOURCE = 102
@@ -27,7 +28,7 @@ class LogEvent(IntEnum):
     NODE_UNKNOWN = 113
     SOURCE_DIFFERS = 114
 
-    # ring life
+    # Ring protocol
     STATE_ENTERED = 200
     TOKEN_LOST = 201
     TOKEN_RETRANSMITTED = 202
@@ -48,7 +49,7 @@ class LogEvent(IntEnum):
     NODE_REFUSES = 217
     GATHER_ORDERED = 218
 
-    # services
+    # Services
     SYNC_STARTED = 300
     SYNC_FINISHED = 301
     SYNC_ABORTED = 302
@@ -70,7 +71,7 @@ class LogEvent(IntEnum):
     QUORUM_DEVICE_SILENT = 318
     EXPECTED_VOTES_FILE = 319
 
-    # local clients
+    # Local clients
     CLIENT_CONNECTED = 400
     CLIENT_GONE = 401
     CLIENT_REFUSED = 402
@@ -81,7 +82,7 @@ class LogEvent(IntEnum):
     CLIENT_FILES_SWEPT = 407
     CLIENT_MISCOUNTED = 408
 
-    # transport
+    # Transport
     SEND_FAILED = 500
     RECEIVE_FAILED = 501
     SEGMENTATION_REFUSED = 502
@@ -110,7 +111,7 @@ class LogEvent(IntEnum):
     KEY_NOT_TAKEN = 534
     KEYS_NOT_STORED = 535
 
-    # daemon
+    # Daemon
     STARTED = 600
     STOPPING = 601
     PRIORITY_REFUSED = 602
@@ -151,11 +152,11 @@ class LogEvent(IntEnum):
     RELOAD_ENDED = 656
     SETTINGS_DIFFER = 657
 
-    # fencing
+    # Fencing
     FENCING_REQUEST_DROPPED = 700
     HYPERVISOR_TOLD = 701
 
-    # the ring while nothing is wrong: for the blackbox, too many for the log
+    # Normal ring operation: recorded in the blackbox, but too frequent to log
     TOKEN_VISITED = 900
     FLOW_LIMITED = 901
     TOKEN_USED = 902

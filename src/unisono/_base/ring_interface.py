@@ -1,10 +1,8 @@
-"""The ring interface: all that an ordering layer and the services above it say to each other.
+"""Requests, events and effects exchanged between the ordering layer and the services.
 
-Interface:   requests down (`Multicast`, `SyncFinished`, `Leave`), events up (`Delivered`,
-             `ConfigurationChanged`).
-Corosync:    corosync exec/totempg.h (totempg_groups_*); paper "The Totem Single-Ring Ordering
-             and Membership Protocol", section 2.
-Invariants:  totem and services never import each other; both import this.
+Totem and the services both import this module, so neither has to import the other. It corresponds
+to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of section 2 of "The Totem
+Single-Ring Ordering and Membership Protocol".
 """
 
 from enum import Enum, IntEnum
@@ -18,32 +16,35 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 
 
 class Guarantee(IntEnum):
-    """Delivery guarantee of a multicast: agreed order, or agreed order and held by every member."""
+    """The delivery guarantee of a multicast.
+
+    AGREED delivers in total order. SAFE also waits until every member has received the message.
+    """
 
     AGREED = 0
     SAFE = 1
 
 
 class ConfigurationKind(Enum):
-    """Extended virtual synchrony announces a transitional configuration before each regular one."""
+    """The type of a configuration. A transitional one precedes each regular one."""
 
     TRANSITIONAL = "transitional"
     REGULAR = "regular"
 
 
 class Submitted(Enum):
-    """Answer of a machine to a request: taken for certain, or refused because a queue is full."""
+    """The outcome of submitting a request: accepted, or rejected because the queue is full."""
 
     ACCEPTED = "accepted"
     FULL = "full"
 
 
-# -- requests, services to the ordering layer -------------------------------------------------
+# -- Requests from the services to the ordering layer ----------------------------------------------
 
 
 @event
 class Multicast:
-    """Send `payload` to every member that listens to the process group `group`."""
+    """A request to send `payload` to all members of the process group `group`."""
 
     group: bytes
     payload: Buffer
@@ -52,9 +53,10 @@ class Multicast:
 
 @event
 class SyncFinished:
-    """The services agree after the change to `ring`: application messages may flow again.
+    """Notification that the services have synchronised on `ring` and normal traffic may resume.
 
-    `all_unisono` is True when every member is known to be Unisono; the same at all members.
+    `all_unisono` is True if all members are known to run Unisono. Every member computes the same
+    value.
     """
 
     all_unisono: bool
@@ -63,34 +65,34 @@ class SyncFinished:
 
 @event
 class Leave:
-    """Leave the ring cleanly; the machine answers with `Left`."""
+    """A request to leave the ring gracefully. `Left` signals completion."""
 
 
 @event
 class FormAnew:
-    """An administrator wants a new ring, of whoever answers."""
+    """An administrator's request to form a new ring from all reachable nodes."""
 
 
 @event
 class NodeDown:
-    """There can be no ring with `node` (it has ended, or not all hear it): form one without it."""
+    """A request to form a ring without `node`, which has exited or cannot reach all members."""
 
     node: NodeId
 
 
 @event
 class Throttle:
-    """Slow the ring down because local readers are behind: 0 not at all, PACE_LEVELS the most."""
+    """A request to slow the ring down for lagging clients, from 0 (off) to `PACE_LEVELS`."""
 
     level: int
 
 
-# -- events, the ordering layer to services -----------------------------------------------------
+# -- Events from the ordering layer to the services ------------------------------------------------
 
 
 @event
 class Delivered:
-    """A message in agreed (or safe) order: `seq` on `ring` is the packet that completed it."""
+    """A message delivered in total order. `ring` and `seq` identify its last packet."""
 
     origin: NodeId
     group: bytes
@@ -101,7 +103,7 @@ class Delivered:
 
 @event
 class ConfigurationChanged:
-    """A configuration is installed. `ring` is the new regular ring, for both kinds."""
+    """A configuration change. `ring` is the new regular ring, even for a transitional one."""
 
     kind: ConfigurationKind
     ring: RingId
@@ -112,15 +114,18 @@ class ConfigurationChanged:
 
 @event
 class RingLost:
-    """This node has had no ring for longer than it takes to form one: others may have one now."""
+    """Notification that this node has been without a ring for longer than forming one takes.
+
+    The other nodes may have formed a ring without it.
+    """
 
 
-# -- effects that drivers carry out -------------------------------------------------------------
+# -- Effects that the drivers execute --------------------------------------------------------------
 
 
 @event
 class SendTo:
-    """Send one datagram to the node `target` (a token)."""
+    """A request to unicast a datagram, such as the token, to `target`."""
 
     target: NodeId
     datagram: bytes
@@ -128,21 +133,21 @@ class SendTo:
 
 @event
 class SendAll:
-    """Send each datagram, in order, to every other configured node, never to the sender."""
+    """A request to send datagrams, in order, to all configured nodes except the local one."""
 
     datagrams: list[bytes]
 
 
 @event
 class StoreRingSeq:
-    """Store the ring sequence durably before any later effect of the same list is carried out."""
+    """A request to persist the ring sequence before executing any subsequent effect."""
 
     seq: int
 
 
 @event
 class Log:
-    """Something noteworthy happened: feeds the blackbox, the counters and the tests."""
+    """An occurrence of a log event, to be counted, logged and recorded in the blackbox."""
 
     event: LogEvent
     a: int = 0
@@ -152,9 +157,9 @@ class Log:
 
 @event
 class Left:
-    """The machine said its goodbye and will not speak again."""
+    """Notification that the state machine has left the ring and will send nothing more."""
 
 
 @event
 class Discard:
-    """Throw away what waits unread in the sockets: it was queued while this process was paused."""
+    """A request to drop the datagrams that the sockets queued while the process was paused."""

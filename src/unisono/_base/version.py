@@ -1,4 +1,4 @@
-"""The version: also of the package, whose metadata takes long to read."""
+"""The package version, kept here because reading the package metadata is slow."""
 
 from typing import Final
 

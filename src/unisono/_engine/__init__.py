@@ -1,1 +1,1 @@
-"""The Corosync replacement: Totem, its services, transports, IPC and the daemon."""
+"""The cluster engine that replaces Corosync: Totem, services, transports, IPC and the daemon."""

@@ -1,10 +1,10 @@
-"""Agreement: all members of a ring report, and from one place of its order on all act alike.
+"""Unanimous decisions over the ring's total order.
 
-Interface:   `Agreement`: somebody proposes, every member reports, and where the last report is
-             delivered it is complete. `prevailing`, for members that come from different rings.
-Invariants:  copies that have seen the same messages are equal; nothing counts before every member
-             of the present ring has spoken; another ring begins anew.
-Must not:    know what is agreed on: the services do that for settings, the rotation for authkeys.
+Every member multicasts a report. The agreement is complete when the last member's report is
+delivered, which happens at the same position in the order on all nodes, so they all reach the same
+decision. A new ring restarts the agreement.
+
+This module does not interpret the reports. Configuration reloads and key rotation both build on it.
 """
 
 from collections import Counter
@@ -17,27 +17,27 @@ Report = TypeVar("Report")
 
 
 class Agreement(Generic[Report]):
-    """What the members of one ring have reported."""
+    """The reports collected from the members of one ring."""
 
     __slots__ = ("members", "reports")
 
     def __init__(self, members: Collection[NodeId] = ()) -> None:
         self.members = tuple(members)
         self.reports: dict[NodeId, Report] = {}
-        """The last report of each."""
+        """The latest report from each member."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether every member has reported."""
+        """Whether there is a ring and all of its members have reported."""
         return bool(self.members) and len(self.reports) == len(self.members)
 
     def begin(self, members: Collection[NodeId]) -> None:
-        """These are the members from now on, and report anew."""
+        """Discard all reports and start over with a new set of members."""
         self.members = tuple(members)
         self.reports.clear()
 
     def report(self, origin: NodeId, report: Report) -> bool:
-        """Take a report; whether it counts: only a member's does."""
+        """Record a member's report. Return False and ignore it if `origin` is not a member."""
         if origin not in self.members:
             return False
         self.reports[origin] = report
@@ -45,22 +45,23 @@ class Agreement(Generic[Report]):
 
 
 class Held(Protocol):
-    """Which version of something a member has, and which it had before."""
+    """A member's current and previous version of a shared value."""
 
     @property
     def active(self) -> Any:
-        """The present one."""
+        """The version in use."""
 
     @property
     def previous(self) -> Any:
-        """The one before it, or None."""
+        """The version that `active` replaced, or None."""
 
 
 def prevailing(held: Iterable[Held], outdated: Collection[Any] = ()) -> Any:
-    """The version that all shall have, although rings that were apart may differ.
+    """Choose the version that all members should adopt after rings have merged.
 
-    One that is `outdated`, or that somebody had before its present one, is older than that. Of the
-    others most members decide, and the larger one where they are equal. `held` is not empty.
+    Versions that are in `outdated` or that some member has already replaced are considered only if
+    there is no other. Among the candidates, the one with the most members wins, and ties go to the
+    greater value. `states` must not be empty.
     """
     held = list(held)
     count = Counter(each.active for each in held)

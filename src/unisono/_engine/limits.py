@@ -1,147 +1,174 @@
-"""Resource limits of the cluster engine."""
+"""Resource limits of the cluster engine.
+
+Limits that are inherited from Corosync or Linux name their origin.
+"""
 
 from typing import Final
 
 from unisono._base.limits import KIB, MIB
 
-# -- ring (corosync exec/totemsrp.c, exec/totem.h) ---------------------------
+# -- Ring (Corosync's exec/totemsrp.c and exec/totem.h) --------------------------------------------
 RTR_ENTRIES_MAX: Final = 30
-"""RETRANSMIT_ENTRIES_MAX: retransmit requests in one token."""
+"""Maximum number of retransmit requests in a token (RETRANSMIT_ENTRIES_MAX)."""
 STORED_MESSAGES_MAX: Final = 16_384
-"""QUEUE_RTR_ITEMS_SIZE_MAX: messages a ring store holds."""
+"""Maximum number of messages stored per ring (QUEUE_RTR_ITEMS_SIZE_MAX)."""
 TOKEN_BYTES_MAX: Final = 1_500
-"""Largest regular token accepted."""
+"""Maximum accepted size of a regular token."""
 DATAGRAM_BYTES_MAX: Final = 65_535
-"""Largest UDP payload read."""
+"""Maximum size of a received UDP payload."""
 MULTICAST_BYTES_MAX: Final = MIB + 64 * KIB
-"""Largest process-group message: Corosync's assembly buffer."""
+"""Maximum size of a process group message, equal to Corosync's assembly buffer."""
 SEND_QUEUE_BYTES_MAX: Final = 4 * MIB
-"""totempg's send queue, in bytes of packets (MESSAGE_QUEUE_MAX * net_mtu)."""
+"""Capacity of the totempg send queue (MESSAGE_QUEUE_MAX * net_mtu in Corosync)."""
 RING_SEQ_TRUSTED_MAX: Final = 1 << 48
-"""A ring sequence up to here is believed at once: rings never get so far by themselves (ours)."""
+"""Highest ring sequence accepted without clamping. Normal operation never reaches it."""
 RING_SEQ_STEP_MAX: Final = 1 << 32
-"""Beyond it, one message raises the ring sequence by this much at most (ours)."""
+"""Maximum increase of the ring sequence per message above `RING_SEQ_TRUSTED_MAX`."""
 RING_SEQ_STORED_MAX: Final = 1 << 63
-"""A stored ring sequence beyond it is damage: what follows has to fit into 64 bits (ours)."""
+"""Highest stored ring sequence that is not treated as corrupt. Its successors must fit 64 bits."""
 SELF_DELIVERY_ROUNDS_MAX: Final = 64
-"""Datagrams that a machine sends itself within one call (ours)."""
+"""Maximum number of datagrams that the state machine loops back to itself in one call."""
 
-# -- transport and daemon (ours) -----------------------------------------------------------------
+# -- Transport and daemon --------------------------------------------------------------------------
 DISCARD_READS_MAX: Final = 65_536
-"""Reads of one socket when everything unread is thrown away."""
+"""Maximum number of reads when draining a socket of stale datagrams."""
 BUSY_READ_BYTES: Final = 16_384
-"""Who brought so much at once has more: others run before the next read, which finds more, too."""
+"""Read size that marks a socket as busy.
+
+More data is likely to follow, so the reader yields first and then reads a larger batch.
+"""
 GSO_SEGMENTS_MAX: Final = 64
-"""UDP_MAX_SEGMENTS of Linux before 6.9."""
+"""Maximum number of segments in a GSO send (UDP_MAX_SEGMENTS before Linux 6.9)."""
 GSO_BYTES_MAX: Final = 65_000
-"""Bytes of one batch: below 65,507, the largest UDP payload over IPv4."""
+"""Maximum size of a GSO send, just below the IPv4 UDP payload limit of 65,507 bytes."""
 TURN_ROUNDS_MAX: Final = 64
-"""Exchanges between ring and services within one turn of the loop; the rest waits for the next."""
+"""Maximum number of exchanges between the ring and the services per event-loop iteration."""
 REFUSED_MULTICASTS_MAX: Final = 1 << 21
-"""Service messages kept while the ring's queue is full; clients are paused long before. Blocks that
-waited there when a Corosync member came are sent again as single messages: a full queue of batches
-holds a million of them at most (ours)."""
+"""Maximum number of service messages buffered while the ring's send queue is full.
+
+Clients are paused long before this is reached. However, when a Corosync node joins, queued batches
+are resent as individual messages, and a full queue can hold up to a million of them.
+"""
 RELOADS_WAITING_MAX: Final = 256
-"""Reloads that wait for one reading of the configuration; more of them are refused."""
+"""Maximum number of reload requests waiting for the configuration to be read."""
 RELOAD_TRIES_MAX: Final = 5
-"""Changes of the membership that a reload survives by beginning anew."""
+"""Maximum number of times that a reload restarts because the membership changed."""
 LEAVE_SECONDS_MAX: Final = 1
-"""Longest wait for a clean goodbye."""
+"""Maximum time to wait for a graceful leave."""
 
-# -- service messages (corosync exec/cpg.c, sync.c) ----------------------------------------------
+# -- Services --------------------------------------------------------------------------------------
 CPG_PROCESSES_MAX: Final = 32_768
-"""Processes in all groups of the ring together (ours: the view of all fits a stream frame)."""
+"""Maximum number of processes in all groups, chosen so that a view fits in a stream frame."""
 ITERATIONS_PER_CLIENT_MAX: Final = 64
-"""Open iterations (CPG, CMAP) of one local client (ours)."""
+"""Maximum number of open CPG or CMAP iterations per client."""
 CMAP_KEYS_PER_USER_MAX: Final = 4_096
-"""Keys that one user has written through CMAP (ours)."""
+"""Maximum number of CMAP keys that one user may write."""
 CMAP_BYTES_PER_USER_MAX: Final = MIB
-"""Their names and values together (ours)."""
+"""Maximum total size of the CMAP keys and values written by one user."""
 CPG_LISTED_PER_USER_MAX: Final = 1 << 20
-"""Processes that the open iterations of one user have still to tell: 70 MB (ours)."""
+"""Maximum number of processes pending in one user's open CPG iterations (about 70 MB)."""
 ZERO_COPY_BUFFERS_MAX: Final = 256
-"""Zero-copy buffers of one libcpg client (ours)."""
+"""Maximum number of zero-copy buffers per libcpg client."""
 CMAP_TRACKERS_PER_CLIENT_MAX: Final = 64
-"""Trackers of one local client (ours)."""
+"""Maximum number of CMAP trackers per client."""
 CMAP_TRACKERS_PER_USER_MAX: Final = 256
-"""The same of all clients of one user: each may have to hear of a change before anybody else gets a
-turn, some 10 microseconds long (ours)."""
+"""Maximum number of CMAP trackers across all clients of one user.
+
+A change notifies all matching trackers without yielding, at about 10 microseconds each.
+"""
 CMAP_LISTED_KEYS_PER_USER_MAX: Final = 1 << 20
-"""Keys that the open iterations of one user have still to tell: 70 MB (ours)."""
+"""Maximum number of keys pending in one user's open CMAP iterations (about 70 MB)."""
 
-# -- local IPC (libqb) -------------------------------------------------------------------------
+# -- Local IPC -------------------------------------------------------------------------------------
 GREETINGS_PER_UID_MAX: Final = 256
-"""Connections of one user that have not spoken yet; one more ends the oldest (ours)."""
+"""Maximum number of pending handshakes per user. A further connection closes the oldest."""
 GREETINGS_REFUSED_MAX: Final = 8
-"""The same of all whom the daemon will refuse: they are told why if they speak at once (ours)."""
+"""Maximum number of pending handshakes from all unauthorised users together.
+
+They are kept only so that a prompt client receives the reason for its rejection.
+"""
 CLIENT_OUTPUT_BYTES_SLOW: Final = 4 * MIB
-"""Unread output of one client above which those who send to its group have to wait (ours). A client
-of a service without groups is disconnected: nothing else would end its growth."""
+"""Client backlog above which senders to the client's group must wait.
+
+A client of a service without groups is disconnected instead, since there is no sender to hold.
+"""
 CLIENT_OUTPUT_BYTES_FAR: Final = 16 * MIB
-"""The same above which the ring is slowed down, the more the more it grows: somebody goes on
-sending, as the clients of a Corosync daemon do (ours)."""
+"""Client backlog above which the ring is throttled, increasingly as the backlog grows.
+
+This catches senders that cannot be held, such as the clients of a Corosync daemon.
+"""
 CLIENT_OUTPUT_BYTES_MAX: Final = 64 * MIB
-"""Unread output of one client above which it is disconnected (ours)."""
+"""Client backlog above which the client is disconnected."""
 CLIENTS_OUTPUT_BYTES_MAX: Final = 256 * MIB
-"""Unread output of all clients above which those that read nothing are disconnected (ours)."""
+"""Total backlog of all clients above which stalled clients are disconnected."""
 CLIENT_ASLEEP_SECONDS: Final = 30
-"""After so long without reading nobody waits any more for a client that is behind (ours). A program
-that reads has up to a mebibyte in its library, and is not seen to read while it works on that."""
+"""Time without reading after which a lagging client no longer holds up senders.
+
+This is generous because the client library buffers up to 1 MiB, and an application that is working
+through that buffer does not read from the daemon.
+"""
 CLIENT_AWAKE_BYTES: Final = 64 * KIB
-"""Least that it has to read within this time to count as a reader (ours)."""
+"""Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
 PACE_LEVELS: Final = 16
-"""Steps in which the ring is slowed down (ours)."""
+"""Number of levels by which the ring can be throttled."""
 
-# -- client library (ours) -----------------------------------------------------------------------
+# -- In-process clients ----------------------------------------------------------------------------
 IN_PROCESS_BYTES_MAX: Final = 256 * KIB
-"""Requests of one client in the member's own process that wait; about what a socket takes."""
+"""Maximum size of an in-process client's queued requests, similar to a socket buffer."""
 
-# -- secure transport (ours) -------------------------------------------------------------------
+# -- Secure transport ------------------------------------------------------------------------------
 SECURE_PAYLOAD_BYTES_MIN: Final = 1_200
-"""UDP payload that every path is assumed to carry: IPv6's least MTU, 1280, less the headers."""
+"""UDP payload size assumed to work on any path, based on IPv6's minimum MTU of 1280."""
 SECURE_PAYLOAD_BYTES_LEAST: Final = 512
-"""Below this even the interface's own word is not taken: handshakes would not fit."""
+"""Lower bound on the payload size, whatever the interface reports. Handshakes need this much."""
 PINGS_OUTSTANDING_MAX: Final = 64
-"""Unanswered pings remembered per link; the oldest is forgotten and counts as lost."""
+"""Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
 PROBES_WAITING_MAX: Final = 128
-"""Pings that wait until the owner takes them: a round of suspicion on eight links, and more."""
+"""Maximum number of pings queued for sending: enough to probe a suspect on all eight links."""
 LINK_CHANGES_MAX: Final = 64
-"""Links that went up or down and were not told yet."""
+"""Maximum number of link state changes waiting to be reported."""
 PONGS_NEEDED_MAX: Final = 64
-"""However often a link flaps, after so many pongs in a row it is used again."""
+"""Maximum number of consecutive pongs that a flapping link needs to be used again."""
 COMPLAINTS_MAX: Final = 256
-"""Source addresses and reasons whose complaints are counted apart; one entry counts the rest."""
+"""Maximum number of (source, reason) pairs for which bad packets are counted separately."""
 COMPLAINT_LINES_MAX: Final = 32
-"""Lines about unreadable packets per 30 s, over all sources: addresses can be invented."""
+"""Maximum number of log lines about bad packets per 30 s.
+
+The limit covers all sources together, because source addresses can be spoofed.
+"""
 SOURCES_REMEMBERED_MAX: Final = 1_024
-"""Source addresses that one link's reader remembers; all are forgotten beyond."""
+"""Capacity of a link's source address cache, which is cleared when it is full."""
 CONNECTIONS_PER_LOOK_MAX: Final = 256
-"""TCP connections that one link accepts in ten seconds; those beyond wait in the kernel's queue."""
+"""Maximum number of TCP connections accepted per link in 10 s. Others stay in the backlog."""
 ROUTES_REMEMBERED_MAX: Final = 256
-"""Combinations of nodes and links whose addresses are remembered; all are forgotten beyond."""
+"""Capacity of the cache of destination addresses, which is cleared when it is full."""
 LOOK_UPS_MAX: Final = 4
-"""Names being resolved at once; the others wait for the next round."""
+"""Maximum number of concurrent host name lookups."""
 
-# -- knet (libknet) ----------------------------------------------------------------------------
+# -- knet ------------------------------------------------------------------------------------------
 KNET_CRYPTO_SLOTS_MAX: Final = 4
-"""Settings under which packets are read while keys or ciphers change: libknet has two, which is too
-few when another change begins before the last one is over (ours)."""
+"""Maximum number of crypto configurations accepted at once during a key or cipher change.
 
-# -- rotation of authkeys (ours) ---------------------------------------------------------------
+libknet has two, which is not enough if a change starts before the previous one has finished.
+"""
+
+# -- Key rotation and reachability -----------------------------------------------------------------
 KEYRING_COMMANDS_MAX: Final = 8
-"""Commands of operators that one daemon works on at once."""
+"""Maximum number of concurrent keyring commands per daemon."""
 KEY_TRANSFERS_MAX: Final = 150
-"""Times that a member of the ring is told a key: 30 s; the next change of the ring begins anew."""
+"""Maximum number of attempts to send a key to a ring member (30 s). A new ring resets it."""
 KEY_TRANSFERS_OUTSIDE_MAX: Final = 5
-"""Times that a node beside the ring is told the active key after a handshake with the former."""
+"""Maximum number of attempts to send the active key to a non-member that uses the previous key."""
 CLIQUE_STEPS_MAX: Final = 1_000
-"""Choices tried for the largest group of nodes that hear each other; then the best so far is taken:
-some hundredths of a second."""
+"""Step limit of the search for the largest set of mutually reachable nodes.
+
+The search returns its best result so far at this point, after some tens of milliseconds.
+"""
 UNHEARD_NODES_MAX: Final = 256
-"""Nodes that one node says it does not hear; the others count as heard. Fits every datagram."""
+"""Maximum number of peers that a node reports as unreachable, so that the list fits a datagram."""
 HEARING_BYTES_MAX: Final = 1_000
-"""Of what nodes do not hear, so much is told beside one heartbeat; the rest goes with the next."""
+"""Maximum size of the reachability reports in one heartbeat. The rest go in the next one."""
 SECURE_PARTIAL_FRAMES_MAX: Final = 64
-"""Frames of one peer of which some pieces have come; the oldest makes space for another."""
+"""Maximum number of partially reassembled frames per peer. The oldest is evicted."""
 SECURE_PARTIAL_BYTES_MAX: Final = 4 * MIB
-"""Bytes of these pieces."""
+"""Maximum total size of a peer's partially reassembled frames."""

@@ -1,4 +1,4 @@
-"""Hashes and MACs: the values of the standard library, without it."""
+"""Tests for the hash and MAC helpers."""
 
 import hashlib
 import hmac
@@ -11,7 +11,7 @@ KEY = bytes(range(32))
 
 
 @pytest.mark.parametrize("data", [b"", b"abc", memoryview(bytes(1_000))])
-def test_hashes_when_compared_with_the_standard_library_then_the_same(
+def test_digests_match_standard_library(
     data: bytes | memoryview,
 ) -> None:
     assert sha256(data) == hashlib.sha256(data).digest()
@@ -19,7 +19,7 @@ def test_hashes_when_compared_with_the_standard_library_then_the_same(
     assert len(sha256(data)) == HASH_BYTES
 
 
-def test_values_when_compared_then_equal_only_if_they_are() -> None:
+def test_constant_time_equal_detects_differences() -> None:
     assert is_equal(KEY, b"0123456789abcdef", b"0123456789abcdef")
     assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcdeg")
     assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcde")

@@ -1,4 +1,4 @@
-"""The handshake: vectors of another implementation, and every way in which it must not open."""
+"""Tests for the Noise handshake, including test vectors from an independent implementation."""
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -40,7 +40,7 @@ def public(secret: bytes) -> bytes:
     return X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
 
 
-def test_handshake_when_nnpsk0_then_equals_the_vector_of_another_implementation() -> None:
+def test_nnpsk0_matches_reference_vector() -> None:
     initiator, responder = pair()
     hello = initiator.write(FIRST, b"hello-1")
     assert hello == M1
@@ -53,7 +53,7 @@ def test_handshake_when_nnpsk0_then_equals_the_vector_of_another_implementation(
     assert (theirs.hash, theirs.send, theirs.receive) == (HASH, TO_INITIATOR, TO_RESPONDER)
 
 
-def test_handshake_when_kkpsk0_then_both_agree_and_differ_from_nnpsk0() -> None:
+def test_kkpsk0_derives_matching_keys() -> None:
     a, b = b"\x0a" * 32, b"\x0b" * 32
     initiator, responder = pair(static_keys=(StaticKeys(a, public(b)), StaticKeys(b, public(a))))
     assert responder.read(initiator.write(FIRST, b"1")) == b"1"
@@ -63,7 +63,7 @@ def test_handshake_when_kkpsk0_then_both_agree_and_differ_from_nnpsk0() -> None:
     assert ours.send not in (TO_RESPONDER, TO_INITIATOR)
 
 
-def test_handshake_when_the_peer_has_another_static_key_then_does_not_open() -> None:
+def test_wrong_static_key_fails_authentication() -> None:
     a, b, rogue = b"\x0a" * 32, b"\x0b" * 32, b"\x0c" * 32
     initiator, responder = pair(
         static_keys=(StaticKeys(rogue, public(b)), StaticKeys(b, public(a)))
@@ -77,7 +77,7 @@ def test_handshake_when_the_peer_has_another_static_key_then_does_not_open() -> 
     [((PSK, PSK[::-1]), (PROLOGUE, PROLOGUE)), ((PSK, PSK), (PROLOGUE, PROLOGUE + b"x"))],
     ids=["psk", "prologue"],
 )
-def test_handshake_when_keys_or_names_differ_then_does_not_open(
+def test_wrong_psk_or_prologue_fails_authentication(
     psks: tuple[bytes, bytes], prologues: tuple[bytes, bytes]
 ) -> None:
     initiator, responder = pair(psks, prologues)
@@ -86,18 +86,18 @@ def test_handshake_when_keys_or_names_differ_then_does_not_open(
 
 
 @given(at=st.integers(0, len(M1) * 8 - 1))
-def test_hello_when_a_bit_flips_then_does_not_open(at: int) -> None:
+def test_bit_flip_in_first_message_is_detected(at: int) -> None:
     spoiled = bytearray(M1)
     spoiled[at // 8] ^= 1 << at % 8
     _, responder = pair()
-    if at == 255:  # X25519 ignores the highest bit of a key, but the hash does not
+    if at == 255:  # X25519 ignores a key's top bit, but the transcript hash covers it
         assert spoiled != M1
     with pytest.raises(WireError):
         responder.read(bytes(spoiled))
 
 
 @given(at=st.integers(0, len(M2) * 8 - 1))
-def test_answer_when_a_bit_flips_then_does_not_open(at: int) -> None:
+def test_bit_flip_in_second_message_is_detected(at: int) -> None:
     spoiled = bytearray(M2)
     spoiled[at // 8] ^= 1 << at % 8
     initiator, _ = pair()
@@ -107,20 +107,20 @@ def test_answer_when_a_bit_flips_then_does_not_open(at: int) -> None:
 
 
 @in_one_test("length", range(len(M1)))
-def test_hello_when_cut_then_wire_error(length: int) -> None:
+def test_truncated_first_message_is_rejected(length: int) -> None:
     _, responder = pair()
     with pytest.raises(WireError):
         responder.read(M1[:length])
 
 
-def test_answer_when_its_key_has_small_order_then_wire_error() -> None:
+def test_low_order_public_key_is_rejected() -> None:
     initiator, _ = pair()
     initiator.write(FIRST, b"")
     with pytest.raises(WireError, match="degenerate"):
         initiator.read(bytes(32) + bytes(16))
 
 
-def test_handshake_when_used_out_of_turn_then_usage_error() -> None:
+def test_out_of_order_calls_raise_usage_error() -> None:
     initiator, responder = pair()
     with pytest.raises(UsageError):
         responder.write(SECOND, b"")
@@ -136,7 +136,7 @@ def test_handshake_when_used_out_of_turn_then_usage_error() -> None:
         initiator.read(M2)
 
 
-def test_handshake_when_a_message_failed_then_it_cannot_be_finished() -> None:
+def test_failed_handshake_cannot_be_resumed() -> None:
     initiator, responder = pair()
     hello = initiator.write(FIRST, b"")
     with pytest.raises(WireError):
@@ -147,6 +147,6 @@ def test_handshake_when_a_message_failed_then_it_cannot_be_finished() -> None:
         responder.split()
 
 
-def test_handshake_when_the_psk_has_a_wrong_length_then_usage_error() -> None:
+def test_psk_with_wrong_length_is_rejected() -> None:
     with pytest.raises(UsageError, match="32 bytes"):
         Handshake(initiator=True, psk=b"short", prologue=b"")

@@ -1,4 +1,4 @@
-"""The replay window against a set that remembers everything."""
+"""Tests for the replay window, using an unbounded set as the model."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ SIZE = 64
 
 
 @given(st.lists(st.one_of(st.integers(0, 300), st.integers(0, 2**64 - 1)), max_size=200))
-def test_window_when_fed_anything_then_nothing_twice_and_nothing_older(counters: list[int]) -> None:
+def test_window_rejects_duplicate_and_old_counters(counters: list[int]) -> None:
     window, seen, top = Window(SIZE), set[int](), -1
     for counter in counters:
         expected = counter not in seen and counter > top - SIZE
@@ -18,7 +18,7 @@ def test_window_when_fed_anything_then_nothing_twice_and_nothing_older(counters:
         top = max(top, counter)
 
 
-def test_window_when_the_last_of_it_comes_late_then_accepted_once() -> None:
+def test_oldest_counter_in_window_is_accepted_once() -> None:
     window = Window(SIZE)
     assert window.accept(SIZE - 1)
     assert window.accept(0)
@@ -27,7 +27,7 @@ def test_window_when_the_last_of_it_comes_late_then_accepted_once() -> None:
     assert not window.accept(0)
 
 
-def test_window_when_a_counter_is_huge_then_costs_no_memory() -> None:
+def test_window_handles_huge_counter_jump() -> None:
     window = Window(SIZE)
     assert window.accept(2**64 - 1)
     assert window.accept(2**64 - SIZE)
@@ -35,7 +35,7 @@ def test_window_when_a_counter_is_huge_then_costs_no_memory() -> None:
 
 
 @given(start=st.integers(1, 1000), back=st.integers(1, 200))
-def test_window_when_it_starts_late_then_nothing_before_is_accepted(start: int, back: int) -> None:
+def test_counters_below_start_are_rejected(start: int, back: int) -> None:
     window = Window(SIZE, start)
     assert not window.accept(max(0, start - back))
     assert window.accept(start)
@@ -47,7 +47,7 @@ def test_window_when_it_starts_late_then_nothing_before_is_accepted(start: int, 
     st.lists(st.integers(0, 300), max_size=50),
     st.one_of(st.integers(0, 400), st.just(2**64 - 1)),
 )
-def test_window_when_asked_what_it_has_seen_then_tells_what_it_would_refuse(
+def test_has_seen_predicts_accept_without_side_effects(
     start: int, counters: list[int], asked: int
 ) -> None:
     window = Window(SIZE, start)
@@ -59,7 +59,7 @@ def test_window_when_asked_what_it_has_seen_then_tells_what_it_would_refuse(
 
 
 @given(st.lists(st.tuples(st.integers(0, 200), st.booleans()), max_size=100))
-def test_window_when_advanced_then_as_if_the_numbers_up_to_there_were_still_to_come(
+def test_advance_slides_window_without_marking_counters(
     steps: list[tuple[int, bool]],
 ) -> None:
     window, seen, top = Window(SIZE), set[int](), -1

@@ -1,4 +1,4 @@
-"""Messages in fragments: whole again, or dropped, within their bounds."""
+"""Tests for the reassembly of CPG fragments."""
 
 import pytest
 
@@ -9,14 +9,14 @@ from unisono._base.wire.ipc.fragments import Assembler
 FIRST, NEXT, LAST = Fragment
 
 
-def test_fragments_when_senders_interleave_then_each_message_is_whole() -> None:
+def test_interleaved_senders_are_reassembled_separately() -> None:
     assembler = Assembler(bytes_max=3, senders_max=2)
     for sender in ((1, 9), (2, 9)):
         assert assembler.add(sender, FIRST, 3, b"a") is None
         assert assembler.add(sender, NEXT, 3, b"b") is None
     assert assembler.add((1, 9), LAST, 3, b"c") == b"abc"
     assembler.forget((2, 9))
-    with pytest.raises(WireError, match="beginning"):
+    with pytest.raises(WireError, match="first fragment"):
         assembler.add((2, 9), LAST, 3, b"c")
 
 
@@ -25,18 +25,18 @@ def test_fragments_when_senders_interleave_then_each_message_is_whole() -> None:
     [(NEXT, 3, b"abc"), (LAST, 3, b"abc"), (LAST, 3, b"b"), (NEXT, 4, b"b")],
     ids=["longer", "longer-last", "shorter", "too-long"],
 )
-def test_fragment_when_it_does_not_add_up_then_the_message_is_dropped(
+def test_message_with_inconsistent_size_is_dropped(
     fragment: Fragment, message_bytes: int, payload: bytes
 ) -> None:
     assembler = Assembler(bytes_max=3, senders_max=1)
     assembler.add((1, 9), FIRST, 3, b"a")
-    with pytest.raises(WireError, match="fragments of"):
+    with pytest.raises(WireError, match="fragments total"):
         assembler.add((1, 9), fragment, message_bytes, payload)
-    with pytest.raises(WireError, match="beginning"):
+    with pytest.raises(WireError, match="first fragment"):
         assembler.add((1, 9), LAST, 3, b"bc")
 
 
-def test_fragment_when_too_many_senders_begin_then_the_last_is_refused() -> None:
+def test_sender_beyond_limit_is_rejected() -> None:
     assembler = Assembler(bytes_max=3, senders_max=1)
     assembler.add((1, 9), FIRST, 2, b"a")
     with pytest.raises(WireError, match="too many"):

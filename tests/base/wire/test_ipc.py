@@ -1,4 +1,4 @@
-"""Local IPC codecs against recorded exchanges: both directions, and every truncation."""
+"""Tests for the IPC codecs against recorded Corosync traffic."""
 
 import json
 import re
@@ -23,7 +23,7 @@ NAME_TYPES = {"mar_cpg_name_t": 4, "mar_name_t": 2, "cs_name_t": 2}
 
 
 class Case(NamedTuple):
-    """One recorded message; `known` is 0xff where the sender defined the byte."""
+    """A recorded message. `known` is 0xff for each byte that the sender initialised."""
 
     name: str
     service: str
@@ -34,7 +34,7 @@ class Case(NamedTuple):
 
 
 def unpack_hex(text: str) -> tuple[bytes, bytes]:
-    """(data, known) of the vectors' compressed hex."""
+    """Expand the vectors' run-length encoded hex into the data and its mask of defined bytes."""
     data, known = bytearray(), bytearray()
     for kind, count, pair in TOKEN.findall(text):
         piece = bytes(int(count)) if kind else bytes.fromhex(pair)
@@ -44,7 +44,7 @@ def unpack_hex(text: str) -> tuple[bytes, bytes]:
 
 
 def layout_mask(case: Case) -> bytes:
-    """0xff over the fields of the C struct: what stands between is padding, undefined."""
+    """Return a mask that is 0xff for the C struct's fields and 0 for its padding."""
     if case.struct is None:
         return b"\xff" * len(case.data)
     mask = bytearray(len(case.data))
@@ -53,7 +53,7 @@ def layout_mask(case: Case) -> bytes:
 
 
 def spans(struct: str, base: int, mask: bytearray, data: bytes) -> None:
-    """Mark the bytes of `struct` at `base`; names only as far as their length says."""
+    """Set the mask for the fields of `struct` at offset `base`, excluding unused name bytes."""
     for _, offset, size, kind in LAYOUTS[struct]["fields"]:
         at, inner = base + offset, kind.removeprefix("struct ")
         if inner in NAME_TYPES:
@@ -70,7 +70,7 @@ def spans(struct: str, base: int, mask: bytearray, data: bytes) -> None:
 
 
 def load(file: str, *, mask_padding: bool = False) -> Iterator[Case]:
-    """Every message of a vector file."""
+    """Yield the messages in a vector file."""
     for item in json.loads((VECTORS / file).read_text())["items"]:
         data, known = unpack_hex(item["data"])
         assert len(data) == item["length"]
@@ -82,7 +82,7 @@ def load(file: str, *, mask_padding: bool = False) -> Iterator[Case]:
 
 
 def both(a: bytes, b: bytes) -> bytes:
-    """Bitwise and of two masks."""
+    """Return the bitwise AND of two byte strings."""
     assert len(a) == len(b)
     return (int.from_bytes(a) & int.from_bytes(b)).to_bytes(len(a))
 
@@ -91,12 +91,12 @@ Recode = Callable[[memoryview], bytes]
 
 
 def status(ident: int) -> Recode:
-    """A reply that is a header only."""
+    """Return a round-trip function for a reply without a body."""
     return lambda m: qb.encode_status(ident, qb.decode_status(m))
 
 
 def plain(encode: Callable[[], bytes]) -> Recode:
-    """A request that is a header only."""
+    """Return a round-trip function for a request without a body."""
 
     def recode(m: memoryview) -> bytes:
         qb.check_request(m, 16)
@@ -153,7 +153,7 @@ def recode_totem_confchg(m: memoryview) -> bytes:
 def swap(
     decode: Callable[[memoryview], tuple[int, int]], encode: Callable[[int, int], bytes]
 ) -> Recode:
-    """Decoders give (error, value), encoders take (value, error)."""
+    """Return a round-trip function that swaps a decoder's (error, value) for the encoder."""
 
     def recode(m: memoryview) -> bytes:
         error, value = decode(m)
@@ -325,7 +325,7 @@ def recode_get_reply(m: memoryview) -> bytes:
     if reply.error != CsError.OK:
         return cmap.encode_get_failure(reply.error)
     if not reply.value and reply.value_bytes > CMAP_VALUE_BYTES_MAX:
-        raise UsageError("a length alone costs the client nothing; here it would be that long")
+        raise UsageError("value length is too large to re-encode")
     value = reply.value or bytes(reply.value_bytes)
     return cmap.encode_get_reply(reply.type, value, len(m) - 40)
 
@@ -387,7 +387,7 @@ TABLES: dict[tuple[str, str], dict[int, Recode]] = {
     ("cmap", "response"): CMAP_REPLIES,
     ("cmap", "event"): CMAP_EVENTS,
 }
-"""Messages of CFG and CMAP that the product answers without decoding are absent."""
+"""Round-trip functions by service, channel and ID. Messages that have no decoder are omitted."""
 
 ALL = [
     *load("cpg.json"),
@@ -405,7 +405,7 @@ COVERED = [
 
 
 def recoder(case: Case) -> Recode:
-    """The function under test for a recorded message."""
+    """Return the round-trip function for a recorded message."""
     return TABLES[case.service, case.channel][qb.message_id(memoryview(case.data))]
 
 
@@ -429,7 +429,7 @@ def recoder(case: Case) -> Recode:
         ),
     ],
 )
-def test_message_when_it_was_never_recorded_then_it_is_as_the_struct(
+def test_unrecorded_messages_match_c_struct_layout(
     message: bytes, struct: str, fields: dict[str, bytes]
 ) -> None:
     layout = LAYOUTS[struct]
@@ -441,7 +441,7 @@ def test_message_when_it_was_never_recorded_then_it_is_as_the_struct(
 
 
 def undefined(case: Case) -> list[tuple[int, int]]:
-    """Spans that the sender left undefined though the recording shows bytes there."""
+    """Return the byte ranges of a recording that the sender left uninitialised."""
     size = len(case.data)
     match case.struct:
         case "req_lib_cpg_iterationinitialize" if case.data[152] != cpg.IterationType.ONE_GROUP:
@@ -462,14 +462,14 @@ def undefined(case: Case) -> list[tuple[int, int]]:
 
 
 def masked(data: bytes, case: Case) -> bytes:
-    """`data` with all that the recorded sender did not define as zeros."""
+    """Return `data` with the bytes that the recorded sender left uninitialised set to zero."""
     result = bytearray(both(data, case.known))
     for start, end in undefined(case):
         result[start:end] = bytes(end - start)
     return bytes(result)
 
 
-def test_vectors_of_cpg_are_all_covered() -> None:
+def test_all_cpg_vectors_are_covered() -> None:
     missing = {
         (case.name, qb.message_id(memoryview(case.data)))
         for case in ALL
@@ -481,28 +481,28 @@ def test_vectors_of_cpg_are_all_covered() -> None:
 
 
 @in_one_test("case", COVERED)
-def test_recorded_message_when_decoded_and_encoded_then_same_bytes(case: Case) -> None:
+def test_recorded_messages_round_trip(case: Case) -> None:
     again = recoder(case)(memoryview(case.data))
     assert masked(again, case) == masked(case.data, case)
 
 
 @in_one_test("case", COVERED)
-def test_recorded_message_when_cut_then_wire_error(case: Case) -> None:
+def test_truncated_messages_are_rejected(case: Case) -> None:
     recode = recoder(case)
     step = 1 if len(case.data) < 20_000 else 4_099
     for length in [*range(0, len(case.data), step), len(case.data) - 1]:
-        try:  # `pytest.raises` would take longer than what is tried
+        try:  # `pytest.raises` would be slower than the decoder
             recode(memoryview(case.data)[:length])
         except WireError:
             continue
-        pytest.fail(f"taken with {length} bytes")
+        pytest.fail(f"accepted a message truncated to {length} bytes")
 
 
 @in_one_test("case", COVERED)
-def test_recorded_message_when_cut_with_its_header_mended_then_wire_error_or_whole(
+def test_truncated_messages_with_matching_header_are_rejected(
     case: Case,
 ) -> None:
-    """A shorter message with a truthful header is refused, unless only padding was cut."""
+    """The only exception is a message that has lost nothing but padding."""
     recode = recoder(case)
     tail = 4 if case.channel == "event" else 0
     bare = 24 if case.channel == "response" and qb.decode_status(memoryview(case.data)) != 1 else -1
@@ -519,7 +519,7 @@ def test_recorded_message_when_cut_with_its_header_mended_then_wire_error_or_who
 
 
 def shrinks(case: Case, length: int) -> bool:
-    """Messages with space for more (9248, GET's buffer) stay whole when unused space is cut."""
+    """Return True if truncating the message to `length` removes only unused buffer space."""
     if case.struct == "res_lib_cpg_membership_get":
         return length >= 32 + 24 * case.data[24]
     if case.struct == "res_lib_cmap_get":
@@ -528,7 +528,7 @@ def shrinks(case: Case, length: int) -> bool:
 
 
 @given(st.binary(max_size=300))
-def test_decoders_when_given_noise_then_wire_error_only(noise: bytes) -> None:
+def test_random_input_raises_only_wire_error(noise: bytes) -> None:
     for table in TABLES.values():
         for recode in table.values():
             try:
@@ -538,7 +538,7 @@ def test_decoders_when_given_noise_then_wire_error_only(noise: bytes) -> None:
 
 
 @given(st.data())
-def test_decoders_when_a_vector_is_spoiled_then_wire_error_only(data: Any) -> None:
+def test_corrupted_vectors_raise_only_expected_errors(data: Any) -> None:
     case = data.draw(st.sampled_from([c for c in COVERED if len(c.data) < 3_000]))
     spoiled = bytearray(case.data)
     for _ in range(data.draw(st.integers(1, 4))):
@@ -550,27 +550,27 @@ def test_decoders_when_a_vector_is_spoiled_then_wire_error_only(data: Any) -> No
         return
 
 
-def test_join_when_name_claims_129_bytes_then_name_too_long() -> None:
+def test_join_with_overlong_name_raises_name_too_long() -> None:
     message = bytearray(cpg.encode_join(b"g", 7))
     message[16] = 129
     with pytest.raises(cpg.NameTooLong):
         cpg.decode_join(memoryview(message))
 
 
-def test_encode_name_when_too_long_then_usage_error() -> None:
+def test_encode_name_rejects_overlong_name() -> None:
     assert cpg.decode_name(cpg.encode_name(b"x" * 128)) == b"x" * 128
     with pytest.raises(UsageError):
         cpg.encode_name(b"x" * 129)
 
 
-def test_mcast_when_payload_length_exceeds_message_then_wire_error() -> None:
+def test_mcast_with_excessive_payload_length_is_rejected() -> None:
     message = bytearray(cpg.encode_mcast(b"hello"))
     message[32:36] = (600).to_bytes(4, "little")
     with pytest.raises(WireError):
         cpg.decode_mcast(memoryview(message))
 
 
-def test_confchg_lists_stand_in_the_order_members_left_joined() -> None:
+def test_confchg_lists_are_ordered_members_left_joined() -> None:
     members = [cpg.Member(NodeId(1), Pid(10))]
     left = [cpg.Member(NodeId(2), Pid(20), cpg.Reason.LEAVE)]
     joined = [cpg.Member(NodeId(1), Pid(10), cpg.Reason.JOIN)] * 2
@@ -581,27 +581,27 @@ def test_confchg_lists_stand_in_the_order_members_left_joined() -> None:
     assert (event.members, event.left, event.joined) == (members, left, joined)
 
 
-def test_membership_reply_when_members_exceed_libcpg_array_then_cut_to_128() -> None:
+def test_membership_reply_is_truncated_to_128_members() -> None:
     reply = cpg.encode_membership_reply([cpg.Member(NodeId(n), Pid(1)) for n in range(1, 200)])
     assert len(reply) == 9_248
     assert len(cpg.decode_membership_reply(memoryview(reply)).members) == 128
 
 
-def test_deliver_headers_when_sizes_vary_then_memory_stays_bounded() -> None:
+def test_deliver_header_cache_is_bounded() -> None:
     headers = cpg.DeliverHeaders(b"g")
     for size in range(1_000):
         headers.header(1, 2, size)
     assert len(headers._known) <= cpg.DeliverHeaders.KNOWN_MAX
 
 
-def test_iteration_initialize_when_type_is_not_one_group_then_name_is_ignored() -> None:
+def test_iteration_name_is_ignored_unless_type_is_one_group() -> None:
     message = bytearray(cpg.encode_iteration_initialize(cpg.IterationType.ALL))
     message[16:20] = b"\xff" * 4
     assert cpg.decode_iteration_initialize(memoryview(message)) == (cpg.IterationType.ALL, b"")
 
 
 @pytest.mark.parametrize("name", ["cpg connect, shm", "cpg connect, socket"])
-def test_connect_request_when_recorded_then_same_bytes(name: str) -> None:
+def test_recorded_connect_request_round_trips(name: str) -> None:
     case = next(c for c in load("handshake.json") if c.name == name)
     wish = qb.decode_connect_request(memoryview(case.data))
     assert wish == 1_048_576
@@ -617,14 +617,14 @@ def test_connect_request_when_recorded_then_same_bytes(name: str) -> None:
         ("daemon not ready yet", -11, 0),
     ],
 )
-def test_connect_reply_when_recorded_then_same_bytes(name: str, error: int, kind: int) -> None:
+def test_recorded_connect_reply_round_trips(name: str, error: int, kind: int) -> None:
     case = next(c for c in load("handshake.json") if c.name == name)
     reply = qb.decode_connect_reply(memoryview(case.data))
     assert (reply.error, reply.kind) == (error, kind)
     assert both(qb.encode_connect_reply(reply), case.known) == case.data
 
 
-def test_connect_reply_when_cut_then_wire_error() -> None:
+def test_truncated_connect_messages_are_rejected() -> None:
     for case in load("handshake.json"):
         if case.name.startswith("scm"):
             continue
@@ -636,7 +636,7 @@ def test_connect_reply_when_cut_then_wire_error() -> None:
                 decode(memoryview(case.data)[:length])
 
 
-def test_connect_reply_when_a_path_has_no_end_then_wire_error() -> None:
+def test_connect_reply_with_unterminated_path_is_rejected() -> None:
     data = bytearray(qb.CONNECT_REPLY.size)
     data[0:12] = b"\xff\xff\xff\xff\0\0\0\0" + (12_328).to_bytes(4, "little")
     data[40 : 40 + 4_096] = b"x" * 4_096
@@ -644,7 +644,7 @@ def test_connect_reply_when_a_path_has_no_end_then_wire_error() -> None:
         qb.decode_connect_reply(memoryview(data))
 
 
-def test_totem_confchg_when_without_tail_padding_then_accepted() -> None:
+def test_totem_confchg_without_trailing_padding_is_accepted() -> None:
     ring = RingId(NodeId(1), RingSeq(5))
     message = bytearray(cpg.encode_totem_confchg(ring, [1, 2])[:-4])
     message[8] = len(message)
@@ -652,7 +652,7 @@ def test_totem_confchg_when_without_tail_padding_then_accepted() -> None:
 
 
 @in_one_test("kind", list(cmap.ValueType))
-def test_cmap_value_when_encoded_then_decodes_to_itself(kind: cmap.ValueType) -> None:
+def test_cmap_values_round_trip(kind: cmap.ValueType) -> None:
     value: int | float | str | bytes = 5
     if kind is cmap.ValueType.STRING:
         value = "udpu"
@@ -661,7 +661,7 @@ def test_cmap_value_when_encoded_then_decodes_to_itself(kind: cmap.ValueType) ->
     assert cmap.decode_value(kind, cmap.encode_value(kind, value)) == value
 
 
-def test_cmap_value_when_unfit_then_errors() -> None:
+def test_invalid_cmap_values_are_rejected() -> None:
     with pytest.raises(UsageError):
         cmap.encode_value(cmap.ValueType.UINT8, 256)
     with pytest.raises(WireError):

@@ -1,4 +1,4 @@
-"""What members tell each other about authkeys: written, read, and nothing else is."""
+"""Tests for the codecs of key rotation messages."""
 
 import contextlib
 
@@ -29,7 +29,7 @@ HELD = st.builds(
 
 
 @given(HELD)
-def test_held_when_written_then_read_and_refused_when_cut(held: Held) -> None:
+def test_key_state_round_trips_and_rejects_truncation(held: Held) -> None:
     body = encode_held(held)
     assert decode_keyring(body) == held
     for length in range(len(body)):
@@ -38,9 +38,7 @@ def test_held_when_written_then_read_and_refused_when_cut(held: Held) -> None:
 
 
 @given(st.sampled_from(Order), KIDS)
-def test_order_when_written_then_read_and_nothing_but_a_fingerprint(
-    order: Order, kid: bytes
-) -> None:
+def test_key_command_contains_only_action_and_fingerprint(order: Order, kid: bytes) -> None:
     body = encode_ordered(Ordered(order, kid))
     assert body == bytes([order, 0, 0, 0]) + kid
     assert decode_keyring(memoryview(body)) == Ordered(order, kid)
@@ -56,17 +54,17 @@ def test_order_when_written_then_read_and_nothing_but_a_fingerprint(
         b"\x41" + bytes(19),
     ],
 )
-def test_body_when_it_is_neither_then_refused(body: bytes) -> None:
+def test_malformed_body_is_rejected(body: bytes) -> None:
     with pytest.raises(WireError):
         decode_keyring(body)
 
 
 @given(st.binary(max_size=120))
-def test_body_when_random_then_wire_error_or_nothing(body: bytes) -> None:
+def test_random_body_raises_only_wire_error(body: bytes) -> None:
     with contextlib.suppress(WireError):
         decode_keyring(body)
 
 
-def test_message_when_it_is_about_keys_then_its_body_is_passed_on() -> None:
+def test_extension_message_preserves_keyring_body() -> None:
     message = extension.encode_keyring(b"body")
     assert extension.decode_body(memoryview(message)) == b"body"

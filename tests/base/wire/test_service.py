@@ -1,4 +1,4 @@
-"""Service messages of real daemons decode to what was recorded, and encode to the same bytes."""
+"""Tests for the service message codecs against recorded Corosync traffic."""
 
 import contextlib
 import json
@@ -20,11 +20,11 @@ from unisono._engine.totem.wire.pg import decode_prefix
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 Record = dict[str, Any]
 HEADER_PADDING = [(4, 8), (12, 16)]
-"""C senders leave the header's padding unset in some messages."""
+"""Byte ranges of header padding, which Corosync leaves uninitialised in some messages."""
 
 
 def load() -> dict[str, tuple[Record, bytes]]:
-    """Each distinct recorded message (without the sender's pointer) by a readable name."""
+    """Return the recorded messages, keyed by file, line number and message type."""
     found: dict[str, tuple[Record, bytes]] = {}
     for path in sorted(VECTORS.glob("*.app.jsonl")):
         for number, line in enumerate(path.read_text().splitlines()):
@@ -45,7 +45,10 @@ def ring_of(decoded: Record) -> RingId:
 
 
 def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]]:
-    """Decode, compare with the record, encode; and the byte ranges that are not ours to choose."""
+    """Decode a message, check it against the recording and encode it again.
+
+    Return the encoded bytes and the byte ranges that may differ from the original.
+    """
     view = memoryview(payload)
     match decoded.get("sync") or f"{decoded['service']} {decoded['name']}":
         case "barrier":
@@ -79,7 +82,7 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
         case "CPG downlist":
             downlist = cpg.decode_downlist(view)
             assert downlist == cpg.Downlist(decoded["old_members"], decoded["nodeids"])
-            # Entries beyond the count are those of an earlier list.
+            # Entries beyond the count are left over from an earlier list.
             free = (32 + 4 * len(downlist.left), 1568)
             encoded = cpg.encode_downlist(downlist.old_members, downlist.left)
             return encoded, [*HEADER_PADDING, free]
@@ -88,7 +91,7 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
             assert field == encode_name(decoded["group"].encode())
             assert (pid, len(data)) == (decoded["pid"], decoded["msglen"])
             headers = cpg.McastHeaders(decoded["group"].encode(), pid, decoded["source_nodeid"])
-            # source.conn is an address in the sender's memory.
+            # source.conn is a pointer in the sender's address space.
             return headers.header(len(data)) + data, [*HEADER_PADDING, (176, 184)]
         case "VOTEQUORUM nodeinfo":
             info = votequorum.decode_nodeinfo(view)
@@ -108,7 +111,7 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
                 decoded["nodeid"],
                 decoded["reason"],
             )
-            # The reason's field is not cleared beyond its end.
+            # Corosync does not clear the field beyond the end of the reason.
             end = 32 + len(kill.reason) + 1
             return cfg.encode_killnode(kill), [*HEADER_PADDING, (20, 24), (26, 32), (end, 288)]
         case "CFG reload_config":
@@ -122,7 +125,7 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
 
 
 @in_one_test("name", RECORDS)
-def test_recorded_message_when_decoded_and_encoded_then_fields_and_bytes_are_equal(
+def test_recorded_messages_round_trip(
     name: str,
 ) -> None:
     record, payload = RECORDS[name]
@@ -135,7 +138,7 @@ def test_recorded_message_when_decoded_and_encoded_then_fields_and_bytes_are_equ
     assert masked_own.hex() == masked_theirs.hex()
 
 
-def test_recorded_messages_when_counted_then_every_kind_is_there() -> None:
+def test_recordings_cover_expected_message_types() -> None:
     kinds = {name.rsplit("-", 1)[1] for name in RECORDS}
     assert kinds == {
         "barrier",
@@ -242,15 +245,15 @@ DECODERS = sorted({decode for _, decode, _ in SAMPLES.values()}, key=lambda f: f
 
 
 @in_one_test("name", SAMPLES)
-def test_sample_when_encoded_and_decoded_then_it_is_equal(name: str) -> None:
+def test_samples_round_trip(name: str) -> None:
     encoded, decode, value = SAMPLES[name]
     assert decode(memoryview(encoded)) == value
 
 
 @in_one_test("name", SAMPLES)
-def test_sample_when_cut_at_any_byte_then_wire_error(name: str) -> None:
+def test_truncated_samples_are_rejected(name: str) -> None:
     encoded, decode, _ = SAMPLES[name]
-    # A batch has no length of its own: totem's message ends it, the batch checks itself.
+    # A batch message has no length field. Its payload is validated separately.
     end = extension.HEADER_BYTES + len(GROUP) if name == "batch" else len(encoded)
     for length in range(end):
         with pytest.raises(WireError):
@@ -258,19 +261,19 @@ def test_sample_when_cut_at_any_byte_then_wire_error(name: str) -> None:
 
 
 @in_one_test("name", RECORDS)
-def test_recorded_message_when_cut_then_wire_error(name: str) -> None:
+def test_truncated_recordings_are_rejected(name: str) -> None:
     record, payload = RECORDS[name]
     step = 1 if len(payload) < 400 else 7
     for length in range(0, len(payload), step):
-        try:  # `pytest.raises` would take longer than what is tried
+        try:  # `pytest.raises` would be slower than the decoder
             again(record["decoded"], payload[:length])
         except WireError:
             continue
-        pytest.fail(f"taken with {length} bytes")
+        pytest.fail(f"accepted a message truncated to {length} bytes")
 
 
 @given(data=st.data())
-def test_decoder_when_bytes_are_spoiled_then_it_raises_wire_error_or_nothing(
+def test_corrupted_samples_raise_only_wire_error(
     data: st.DataObject,
 ) -> None:
     encoded, decode, _ = SAMPLES[data.draw(st.sampled_from(sorted(SAMPLES)))]
@@ -283,14 +286,14 @@ def test_decoder_when_bytes_are_spoiled_then_it_raises_wire_error_or_nothing(
 
 
 @given(st.binary(max_size=700), st.sampled_from(DECODERS))
-def test_decoder_when_bytes_are_random_then_it_raises_wire_error_or_nothing(
+def test_random_input_raises_only_wire_error(
     payload: bytes, decode: Callable[[memoryview], object]
 ) -> None:
     with contextlib.suppress(WireError):
         decode(memoryview(payload))
 
 
-def test_mcast_headers_when_sizes_are_many_then_memory_stays_bounded() -> None:
+def test_mcast_header_cache_is_bounded() -> None:
     headers = cpg.McastHeaders(b"g", 1, 1)
     for size in range(1_000):
         assert len(headers.header(size)) == cpg.MCAST_BYTES
@@ -298,9 +301,7 @@ def test_mcast_headers_when_sizes_are_many_then_memory_stays_bounded() -> None:
 
 
 @pytest.mark.parametrize(("version", "size"), [(7, 336), (0, 328)])
-def test_config_version_when_set_or_absent_then_sizes_are_the_daemons(
-    version: int, size: int
-) -> None:
+def test_config_version_message_size_matches_corosync(version: int, size: int) -> None:
     encoded = cmap.encode_config_version(version, cmap.REASON_SYNC)
     assert len(encoded) == size
     assert cmap.config_version(cmap.decode_mcast(memoryview(encoded)).items) == version
@@ -315,7 +316,7 @@ def test_config_version_when_set_or_absent_then_sizes_are_the_daemons(
         lambda: extension.batch_prefix(b"n" * 129, 1),
     ],
 )
-def test_encoder_when_given_more_than_fits_then_usage_error(encode: Callable[[], bytes]) -> None:
+def test_encoders_reject_oversized_input(encode: Callable[[], bytes]) -> None:
     with pytest.raises(UsageError):
         encode()
 
@@ -347,13 +348,11 @@ def changed(encoded: bytes, at: int, value: int) -> memoryview:
         ("batch", 2, 500),
     ],
 )
-def test_sample_when_a_count_is_out_of_bounds_then_wire_error(
-    name: str, at: int, value: int
-) -> None:
+def test_out_of_range_fields_are_rejected(name: str, at: int, value: int) -> None:
     encoded, decode, _ = SAMPLES[name]
     with pytest.raises(WireError):
         decode(changed(encoded, at, value))
 
 
-def test_config_version_when_the_key_is_not_told_then_none() -> None:
+def test_config_version_is_none_without_key() -> None:
     assert cmap.config_version([]) is None

@@ -1,4 +1,4 @@
-"""The stream protocol: every frame round-trips, every cut frame is refused by WireError alone."""
+"""Tests for the stream protocol's codecs."""
 
 import contextlib
 
@@ -78,17 +78,17 @@ def encode(frame: stream_protocol.ToDaemon | stream_protocol.ToClient) -> bytes:
 
 
 @given(TO_DAEMON)
-def test_request_when_decoded_then_equals_what_was_encoded(frame: stream_protocol.ToDaemon) -> None:
+def test_client_frames_round_trip(frame: stream_protocol.ToDaemon) -> None:
     assert stream_protocol.decode_to_daemon(memoryview(encode(frame))) == frame
 
 
 @given(TO_CLIENT)
-def test_event_when_decoded_then_equals_what_was_encoded(frame: stream_protocol.ToClient) -> None:
+def test_daemon_frames_round_trip(frame: stream_protocol.ToClient) -> None:
     assert stream_protocol.decode_to_client(memoryview(encode(frame))) == frame
 
 
 @given(st.one_of(TO_DAEMON, TO_CLIENT))
-def test_frame_when_cut_or_extended_at_any_byte_then_wire_error(
+def test_truncated_or_padded_frame_is_rejected(
     frame: stream_protocol.ToDaemon | stream_protocol.ToClient,
 ) -> None:
     whole = encode(frame)
@@ -103,7 +103,7 @@ def test_frame_when_cut_or_extended_at_any_byte_then_wire_error(
 
 
 @given(st.one_of(TO_DAEMON, TO_CLIENT), st.integers(0, 200))
-def test_body_when_cut_under_a_right_header_then_wire_error_or_another_meaning(
+def test_truncated_body_round_trips_or_raises_wire_error(
     frame: stream_protocol.ToDaemon | stream_protocol.ToClient, cut: int
 ) -> None:
     whole = encode(frame)
@@ -115,7 +115,7 @@ def test_body_when_cut_under_a_right_header_then_wire_error_or_another_meaning(
 
 
 @given(st.binary(max_size=60))
-def test_frame_when_bytes_are_random_then_only_wire_error_escapes(junk: bytes) -> None:
+def test_random_input_raises_only_wire_error(junk: bytes) -> None:
     framed = len(junk + b"x" * 8).to_bytes(4, "little") + junk + b"x" * 4
     for view in (memoryview(junk), memoryview(framed)):
         for decode in (
@@ -128,7 +128,7 @@ def test_frame_when_bytes_are_random_then_only_wire_error_escapes(junk: bytes) -
 
 
 @given(st.lists(TO_CLIENT, max_size=6), st.data())
-def test_stream_when_split_anywhere_then_gives_each_frame_once(
+def test_split_stream_yields_each_frame_once(
     frames: list[stream_protocol.ToClient], data: st.DataObject
 ) -> None:
     wholes = [encode(frame) for frame in frames]
@@ -141,7 +141,7 @@ def test_stream_when_split_anywhere_then_gives_each_frame_once(
 
 
 @pytest.mark.parametrize("length", [0, 7, STREAM_FRAME_BYTES_MAX + 1, 0xFFFF_FFFF])
-def test_stream_when_a_length_is_impossible_then_wire_error_at_once(length: int) -> None:
+def test_invalid_length_is_rejected_before_body_arrives(length: int) -> None:
     good = stream_protocol.encode_leave()
     with pytest.raises(WireError):
         stream_protocol.split_frames(
@@ -160,19 +160,19 @@ def test_stream_when_a_length_is_impossible_then_wire_error_at_once(length: int)
     ],
     ids=["reserved", "flag-of-leave", "unknown-flag", "long-name", "unknown-kind"],
 )
-def test_request_when_it_breaks_a_rule_then_wire_error(frame: bytes) -> None:
+def test_malformed_request_is_rejected(frame: bytes) -> None:
     with pytest.raises(WireError):
         stream_protocol.decode_to_daemon(memoryview(frame))
 
 
-def test_client_when_it_speaks_as_the_daemon_then_wire_error() -> None:
+def test_frame_sent_in_wrong_direction_is_rejected() -> None:
     with pytest.raises(WireError):
         stream_protocol.decode_to_daemon(memoryview(stream_protocol.encode_reply(Kind.JOIN)))
     with pytest.raises(WireError):
         stream_protocol.decode_to_client(memoryview(stream_protocol.encode_leave()))
 
 
-def test_frame_when_too_long_to_send_then_usage_error() -> None:
+def test_encoders_reject_oversized_input() -> None:
     with pytest.raises(UsageError):
         stream_protocol.send_header(STREAM_FRAME_BYTES_MAX)
     with pytest.raises(UsageError):
@@ -181,13 +181,13 @@ def test_frame_when_too_long_to_send_then_usage_error() -> None:
         stream_protocol.encode_join(b"n" * 129)
 
 
-def test_keyring_when_shown_then_without_the_key() -> None:
+def test_keyring_repr_hides_key() -> None:
     frame = stream_protocol.encode_keyring(1, stream_protocol.Verb.INSTALL, b"s3cret" * 30)
     assert "s3cret" not in repr(stream_protocol.decode_to_daemon(memoryview(frame)))
 
 
 @given(TO_CLIENT)
-def test_batch_when_split_then_as_decoded_and_for_other_frames_none(
+def test_split_batch_matches_only_plain_batch_frames(
     message: stream_protocol.ToClient,
 ) -> None:
     frame = memoryview(encode(message))
@@ -199,6 +199,6 @@ def test_batch_when_split_then_as_decoded_and_for_other_frames_none(
         assert stream_protocol.split_batch(frame) is None
 
 
-def test_frame_bytes_when_asked_for_a_place_then_of_the_frame_that_begins_there() -> None:
+def test_frame_bytes_reads_length_at_offset() -> None:
     stream = stream_protocol.encode_leave() + stream_protocol.encode_hello()
     assert [stream_protocol.frame_bytes(stream, start) for start in (0, 8)] == [8, 12]

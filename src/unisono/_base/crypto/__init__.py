@@ -1,8 +1,6 @@
-"""Crypto: keys, seals, handshakes and windows of the transports, as pure computations.
+"""Cryptographic building blocks of the transports: key derivation, handshake and replay protection.
 
-Interface:   bytes in, bytes out; entropy and time come in as arguments.
-See also:    libknet's crypto modules (packet_seal); WireGuard for the handshake's shape.
-Invariants:  primitives come from `cryptography` and the standard library; only their composition is
-             ours, and the handshake stands in one file.
-Must not:    I/O, clocks, randomness; key bytes in an error, a log event or a repr.
+The primitives come from `cryptography`. This package only combines them, and the handshake follows
+the design of WireGuard's. It performs no I/O and reads no clock or random source; callers supply
+the entropy. Key material must never appear in an error message, a log event or a repr.
 """

@@ -1,8 +1,7 @@
-"""SHA-256 and its MAC, by the library that seals packets.
+"""SHA-256 and HMAC-SHA-256 on top of `cryptography`.
 
-Interface:   `sha256`, `hmac_sha256`, `is_equal`.
-Invariants:  hashlib and hmac stay out of the daemon: they would load another OpenSSL beside the one
-             that `cryptography` contains, for 4 MB in each.
+The daemon avoids hashlib and hmac. They would load a second copy of OpenSSL in addition to the one
+bundled with `cryptography`, at a cost of 4 MB per daemon.
 """
 
 from typing import Final
@@ -17,22 +16,23 @@ _ALGORITHM: Final = SHA256()
 
 
 def sha256(data: Buffer) -> bytes:
-    """The hash of `data`, 32 bytes."""
+    """Return the 32-byte SHA-256 digest of `data`."""
     whole = Hash(_ALGORITHM)
     whole.update(data)
     return whole.finalize()
 
 
 def hmac_sha256(key: bytes, data: Buffer) -> bytes:
-    """The MAC of `data` under `key`, 32 bytes (RFC 2104)."""
+    """Return the 32-byte HMAC-SHA-256 of `data` (RFC 2104)."""
     mac = HMAC(key, _ALGORITHM)
     mac.update(data)
     return mac.finalize()
 
 
 def is_equal(key: bytes, one: bytes, other: bytes) -> bool:
-    """Whether two values are equal; the time that it takes tells nothing about them.
+    """Compare two values without leaking their contents through timing.
 
-    Their MACs are compared: who lacks `key` cannot choose how far those are alike.
+    This compares their MACs. An attacker who does not know `key` cannot control how long a prefix
+    the MACs share.
     """
     return hmac_sha256(key, one) == hmac_sha256(key, other)

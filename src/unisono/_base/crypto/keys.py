@@ -1,8 +1,7 @@
-"""Keys: what one authkey file means in one cluster.
+"""Derivation of a cluster's keys from its authkey.
 
-Interface:   `derive(authkey, cluster) -> ClusterKeys`.
-Corosync:    corosync-keygen(8)'s file, 128 to 4096 bytes as libknet demands.
-Invariants:  each purpose has a key of its own, bound to the cluster's name (HKDF, RFC 5869).
+The authkey is a file written by corosync-keygen(8); libknet requires it to be 128 to 4096 bytes
+long. HKDF (RFC 5869) derives a separate key for each purpose and binds it to the cluster name.
 """
 
 from dataclasses import dataclass, field
@@ -23,30 +22,36 @@ _SALT: Final = b"unisono/ust1/psk"
 
 @dataclass(frozen=True, slots=True)
 class ClusterKeys:
-    """The keys of one authkey; only `kid` and `authkey_id` may be shown."""
+    """The keys derived from one authkey. All fields except `kid` and `authkey_id` are secret."""
 
     kid: bytes
-    """Public fingerprint, 4 bytes: equal keys in equal clusters have equal fingerprints."""
+    """The public 4-byte key ID, which depends on both the authkey and the cluster name."""
     psk: bytes = field(repr=False)
-    """Noise pre-shared key, 32 bytes."""
+    """The 32-byte pre-shared key for the Noise handshake."""
     mac1: bytes = field(repr=False)
-    """Key of the first MAC of a handshake message: proves the authkey for two microseconds."""
+    """The key for a handshake message's first MAC, a cheap proof that the sender has the authkey.
+    """
     cookie: bytes = field(repr=False)
-    """Key under which cookies travel."""
+    """The key that encrypts cookies."""
     authkey_id: bytes = bytes(4)
-    """Public fingerprint of the authkey alone, 4 bytes: tells another key from another cluster."""
+    """A public 4-byte ID of the authkey alone, to tell a wrong key from a wrong cluster name."""
 
     @property
     def fingerprint(self) -> str:
-        """`kid` as people compare it: 8 hexadecimal digits."""
+        """The key ID as 8 hexadecimal digits, for display."""
         return self.kid.hex()
 
 
 def derive(authkey: bytes, cluster: str) -> ClusterKeys:
-    """The keys of `authkey` in the cluster of that name; UsageError for a wrong size."""
+    """Derive the keys of the cluster named `cluster` from `authkey`.
+
+    Raises:
+        UsageError: If the authkey is too short or too long.
+    """
     if not AUTHKEY_BYTES_MIN <= len(authkey) <= AUTHKEY_BYTES_MAX:
         raise UsageError(
-            f"an authkey has {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} bytes, not {len(authkey)}"
+            f"authkey must be {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} bytes long, got "
+            f"{len(authkey)}"
         )
     root = hmac_sha256(_SALT, authkey)
     name = cluster.encode()
@@ -60,7 +65,7 @@ def derive(authkey: bytes, cluster: str) -> ClusterKeys:
 
 
 def group_key(sender_key: bytes, sender: int, generation: int) -> bytes:
-    """The AEAD key under which `sender` (node id) seals its frames of one generation."""
+    """Derive the AEAD key with which node `sender` encrypts its frames in one key generation."""
     context = sender.to_bytes(4, "big") + generation.to_bytes(4, "big")
     return HKDFExpand(SHA256(), KEY_BYTES, b"ust1 group" + context).derive(sender_key)
 

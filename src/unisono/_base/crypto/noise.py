@@ -1,20 +1,20 @@
-"""Noise: the handshake by which two nodes that hold one authkey agree on fresh keys. All of it.
+"""The Noise handshake, in which two nodes that share an authkey negotiate session keys.
 
-Interface:   `write(ephemeral, payload) -> message`, `read(message) -> payload`, `split()`.
-Corosync:    the Noise Protocol Framework, revision 34, patterns NNpsk0 and KKpsk0 with X25519,
-             AES-256-GCM and SHA-256.
-Invariants:  a handshake is two messages; one that does not open raises WireError and leaves no key.
-Must not:    throws dice: the ephemeral secret comes in, and belongs to one handshake only.
+This implements the NNpsk0 and KKpsk0 patterns of the Noise Protocol Framework (revision 34) with
+X25519, AES-256-GCM and SHA-256. The caller supplies a fresh ephemeral key for each handshake; this
+module generates no randomness. A message that fails authentication raises WireError, and the
+handshake must then be discarded.
 
-A handshake is a running hash `h` of all that both have seen, a chaining key `ck` into which every
-secret is mixed, and a cipher key that follows from it. Each message is a list of tokens:
+The state consists of the transcript hash `h`, the chaining key `ck` into which all secrets are
+mixed, and a cipher key derived from it. Each of the two messages is a sequence of tokens:
 
     NNpsk0   -> psk, e            <- e, ee
-    KKpsk0   -> psk, e, es, ss    <- e, ee, se      (both know each other's static key before)
+    KKpsk0   -> psk, e, es, ss    <- e, ee, se      (static public keys are known in advance)
 
-`psk` mixes in the pre-shared key, `e` sends an ephemeral public key, two letters are a
-Diffie-Hellman between the initiator's (first letter) and the responder's key. With pre-shared keys
-an ephemeral public key is mixed into the keys, too, so that no cipher key is ever used twice.
+`psk` mixes in the pre-shared key and `e` sends an ephemeral public key. A two-letter token is a
+Diffie-Hellman exchange between a key of the initiator (first letter) and one of the responder. In
+PSK patterns the ephemeral public key is also mixed into the chaining key, which prevents cipher key
+reuse.
 """
 
 from dataclasses import dataclass
@@ -33,7 +33,10 @@ TAG_BYTES: Final = 16
 
 
 class Pattern(Enum):
-    """A handshake pattern: its full name (32 bytes, so it is the first hash) and its tokens."""
+    """A handshake pattern: the protocol name and the tokens of each message.
+
+    The name is exactly 32 bytes long, so it serves as the initial hash without padding.
+    """
 
     NN = b"Noise_NNpsk0_25519_AESGCM_SHA256", (("psk", "e"), ("e", "ee"))
     KK = b"Noise_KKpsk0_25519_AESGCM_SHA256", (("psk", "e", "es", "ss"), ("e", "ee", "se"))
@@ -46,7 +49,7 @@ class Pattern(Enum):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class StaticKeys:
-    """Long-lived keys of the KK pattern: own secret and peer's public key, 32 bytes each."""
+    """The long-term keys for the KK pattern: the local private key and the peer's public key."""
 
     own: bytes
     peer_public: bytes
@@ -54,16 +57,20 @@ class StaticKeys:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Secrets:
-    """What a finished handshake gives: 32-byte keys for each direction, and the final hash."""
+    """The result of a handshake: a 32-byte key for each direction and the transcript hash."""
 
     send: bytes
     receive: bytes
     hash: bytes
-    """Names this session; the same at both ends, and no secret."""
+    """The transcript hash. It identifies the session, is equal on both sides and is not secret."""
 
 
 class Handshake:
-    """One side of one handshake: the initiator writes and then reads, the responder the reverse."""
+    """The state of one party in a handshake.
+
+    The initiator calls `write` and then `read`; the responder does the opposite. Both finish with
+    `split`.
+    """
 
     __slots__ = ("_ck", "_done", "_ephemeral", "_h", "_initiator", "_key", "_nonce", "_pattern",
                  "_peer_ephemeral", "_psk", "_static")  # fmt: skip
@@ -71,9 +78,9 @@ class Handshake:
     def __init__(
         self, *, initiator: bool, psk: bytes, prologue: bytes, static_keys: StaticKeys | None = None
     ) -> None:
-        """KKpsk0 with `static_keys`, NNpsk0 without. UsageError unless keys have 32 bytes."""
+        """Start a KKpsk0 handshake if `static_keys` is given, or an NNpsk0 handshake otherwise."""
         if len(psk) != KEY_BYTES:
-            raise UsageError(f"a pre-shared key has {KEY_BYTES} bytes, not {len(psk)}")
+            raise UsageError(f"pre-shared key must be {KEY_BYTES} bytes long, got {len(psk)}")
         self._pattern = Pattern.NN if static_keys is None else Pattern.KK
         self._initiator = initiator
         self._psk = psk
@@ -89,16 +96,16 @@ class Handshake:
             self._know(static_keys)
 
     def copy(self) -> "Handshake":
-        """The same state once more: a message that may be forged is read by a copy."""
+        """Return a copy, so that a forged message cannot corrupt this state."""
         twin = Handshake.__new__(Handshake)
         for name in self.__slots__:
             setattr(twin, name, getattr(self, name))
         return twin
 
-    # -- messages ----------------------------------------------------------------------------------
+    # -- Messages ----------------------------------------------------------------------------------
 
     def write(self, ephemeral: bytes, payload: bytes) -> bytes:
-        """The next message; `ephemeral` is 32 fresh random bytes that nothing else ever uses."""
+        """Return the next handshake message. `ephemeral` must be 32 fresh random bytes."""
         tokens = self._next(writing=True)
         self._ephemeral = X25519PrivateKey.from_private_bytes(ephemeral)
         public = self._ephemeral.public_key().public_bytes_raw()
@@ -110,10 +117,13 @@ class Handshake:
         return public + self._seal(payload)
 
     def read(self, message: bytes) -> bytes:
-        """The payload of the peer's next message; WireError when it is not genuine."""
+        """Authenticate the peer's message and return its payload, or raise WireError."""
         tokens = self._next(writing=False)
         if len(message) < KEY_BYTES + TAG_BYTES:
-            raise WireError(f"handshake message of {len(message)} bytes")
+            raise WireError(
+                f"handshake message too short: {len(message)} bytes (minimum "
+                f"{KEY_BYTES + TAG_BYTES})"
+            )
         public = message[:KEY_BYTES]
         self._peer_ephemeral = X25519PublicKey.from_public_bytes(public)
         for token in tokens:
@@ -124,9 +134,9 @@ class Handshake:
         return self._open(message[KEY_BYTES:])
 
     def split(self) -> Secrets:
-        """The keys of the session; UsageError before both messages have passed."""
+        """Return the session keys. Raise UsageError if the handshake is incomplete."""
         if self._done != len(self._pattern.messages):
-            raise UsageError("the handshake is not finished")
+            raise UsageError("cannot derive session keys: the handshake is incomplete")
         first, second = _expand(self._ck, b"", 2)
         to_responder, to_initiator = first, second
         if self._initiator:
@@ -134,19 +144,23 @@ class Handshake:
         return Secrets(send=to_initiator, receive=to_responder, hash=self._h)
 
     def _next(self, *, writing: bool) -> tuple[str, ...]:
-        """The tokens of the next message. A handshake that failed is never advanced again."""
+        """Advance to the next message and return its tokens. A failed message cannot be retried."""
         if self._done >= len(self._pattern.messages):
-            raise UsageError("the handshake is over")
+            raise UsageError("cannot process another message: the handshake is already complete")
         if writing is not (self._initiator is (self._done == 0)):
-            raise UsageError("it is the peer's turn to write" if writing else "it is our turn")
+            raise UsageError(
+                "cannot write a handshake message: expected read()"
+                if writing
+                else "cannot read a handshake message: expected write()"
+            )
         tokens = self._pattern.messages[self._done]
         self._done += 1
         return tokens
 
-    # -- tokens ------------------------------------------------------------------------------------
+    # -- Tokens ------------------------------------------------------------------------------------
 
     def _know(self, static_keys: StaticKeys) -> None:
-        """The pre-messages of KK: both static public keys, the initiator's first."""
+        """Process the KK pre-messages by hashing both static public keys, the initiator's first."""
         own = X25519PrivateKey.from_private_bytes(static_keys.own)
         publics = [own.public_key().public_bytes_raw(), static_keys.peer_public]
         for public in publics if self._initiator else reversed(publics):
@@ -167,14 +181,16 @@ class Handshake:
         mine, theirs = (initiators, responders) if self._initiator else (responders, initiators)
         own = self._ephemeral if mine == "e" else self._static and self._static[0]
         peer = self._peer_ephemeral if theirs == "e" else self._static and self._static[1]
-        assert own is not None, "the pattern names only keys that exist by then"
-        assert peer is not None, "the pattern names only keys that exist by then"
+        assert own is not None, "the pattern uses a local key that is not set yet"
+        assert peer is not None, "the pattern uses a peer key that is not set yet"
         try:
             self._mix_key(own.exchange(peer))
-        except ValueError as reason:  # a point of small order: no peer chooses one
-            raise WireError("handshake message with a degenerate key") from reason
+        except ValueError as reason:  # a low-order point, which no honest peer sends
+            raise WireError(
+                "handshake message contains a degenerate (low-order) public key"
+            ) from reason
 
-    # -- symmetric state ---------------------------------------------------------------------------
+    # -- Symmetric state ---------------------------------------------------------------------------
 
     def _mix_hash(self, data: bytes) -> None:
         self._h = sha256(self._h + data)
@@ -188,17 +204,17 @@ class Handshake:
         self._nonce = 0
 
     def _seal(self, payload: bytes) -> bytes:
-        assert self._key is not None, "each message begins with a key"
+        assert self._key is not None, "the cipher key must be set before the payload is encrypted"
         sealed = self._key.encrypt(self._next_nonce(), payload, self._h)
         self._mix_hash(sealed)
         return sealed
 
     def _open(self, sealed: bytes) -> bytes:
-        assert self._key is not None, "each message begins with a key"
+        assert self._key is not None, "the cipher key must be set before the payload is decrypted"
         try:
             payload = self._key.decrypt(self._next_nonce(), sealed, self._h)
         except InvalidTag:
-            raise WireError("handshake message that does not open") from None
+            raise WireError("handshake message failed authentication") from None
         self._mix_hash(sealed)
         return payload
 
@@ -209,7 +225,7 @@ class Handshake:
 
 
 def _expand(chaining_key: bytes, material: bytes, count: int) -> tuple[bytes, ...]:
-    """HKDF as Noise section 4.3 defines it: `count` outputs of 32 bytes."""
+    """Derive `count` 32-byte keys with HKDF, as in section 4.3 of the Noise specification."""
     temporary = hmac_sha256(chaining_key, material)
     outputs: list[bytes] = []
     previous = b""

@@ -1,8 +1,6 @@
-"""Wire: bytes to objects and back, for every format that leaves or enters the process.
+"""Codecs for the wire formats that the daemon and its clients share.
 
-Interface:   Totem ring datagrams, process-group packets, service messages, libqb IPC, the stream
-             stream.
-Corosync:    corosync exec/totemsrp.c, totempg.c, cpg.c, sync.c; libqb ipc_int.h.
-Invariants:  a decoder raises WireError and nothing else, for every input.
-Must not:    state, policy, defaults.
+`service` covers messages between daemons, `ipc` covers libqb's local IPC, and `stream_protocol`
+covers Unisono's own client protocol. Whatever the input, a decoder raises no exception other than
+WireError. Codecs contain no protocol logic or policy.
 """

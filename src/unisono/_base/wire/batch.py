@@ -1,9 +1,9 @@
-"""Batch: many small messages as one, so that nobody on the way does work for each of them.
+"""The batch format, which packs many small messages into one to avoid per-message work in transit.
 
-Interface:   u32 count, u32 end_offsets[count] (from the start of the payload area), payloads.
-Corosync:    none, this format is ours; the stream protocol and extension messages carry it.
-Invariants:  a decoded batch is whole: ends never fall, and the last one is the end of the bytes.
-Must not:    who sent it, or what a payload means.
+A batch consists of a u32 count, one u32 end offset per payload (relative to the first payload), and
+the payloads. The offsets never decrease, and the last one marks the end of the batch.
+
+The format is specific to Unisono. Stream protocol frames and extension messages carry it.
 """
 
 from array import array
@@ -18,53 +18,55 @@ from unisono._base.ring_interface import Buffer
 _Bytes = TypeVar("_Bytes", bytes, memoryview)
 _WORD: Final = Struct("<I")
 _SOLE: Final = Struct("<II")
-"""All that precedes the payload of a batch that has one."""
+"""Header of a batch with a single payload: the count and one end offset."""
 WORD_BYTES: Final = 4
-"""Bytes of the count, and of each end offset."""
+"""Size of the count and of each end offset."""
 HEADER_BYTES: Final = WORD_BYTES
 assert _WORD.size == WORD_BYTES
 assert array("I").itemsize == WORD_BYTES
 
 
 def encode_batch(payloads: Sequence[Buffer]) -> bytes:
-    """One batch of `payloads` in order; memoryviews must have items of one byte."""
+    """Pack `payloads` into a batch. Memoryviews must have an item size of one byte."""
     words = array("I", [len(payloads), *accumulate(map(len, payloads))])
     return b"".join([words, *payloads])
 
 
 def encode_sole(payload_bytes: int) -> bytes:
-    """What precedes the payload in a batch that has one; to gather pieces."""
+    """Return the header of a single-payload batch, for vectored writes."""
     return _SOLE.pack(1, payload_bytes)
 
 
 def sole_payload(batch: memoryview) -> memoryview | None:
-    """The payload of a batch that has one, as a view; None for all others, malformed or not."""
+    """Return a view of the payload of a well-formed single-payload batch, or None otherwise."""
     if len(batch) >= _SOLE.size and _SOLE.unpack_from(batch) == (1, len(batch) - _SOLE.size):
         return batch[_SOLE.size :]
     return None
 
 
 def batch_bytes(count: int, payload_bytes: int) -> int:
-    """Size of a batch of `count` payloads with `payload_bytes` bytes in all."""
+    """Return the encoded size of a batch of `count` payloads that total `payload_bytes`."""
     return HEADER_BYTES + WORD_BYTES * count + payload_bytes
 
 
 def count_batch(batch: Buffer) -> int:
-    """Number of payloads that the batch claims; WireError if it has no space for their ends."""
+    """Return a batch's payload count. Raise WireError if the batch is too short for its offsets."""
     if len(batch) < HEADER_BYTES:
-        raise WireError(f"batch of {len(batch)} bytes has no count")
+        raise WireError(f"batch too short: {len(batch)} bytes (minimum {HEADER_BYTES})")
     count = int(_WORD.unpack_from(batch)[0])
     if batch_bytes(count, 0) > len(batch):
-        raise WireError(f"batch of {len(batch)} bytes claims {count} payloads")
+        raise WireError(f"batch of {len(batch)} bytes is too short for its {count} payloads")
     return count
 
 
 def decode_batch(batch: _Bytes) -> list[_Bytes]:
-    """The payloads: copies when `batch` is bytes, views into it when it is a memoryview."""
+    """Return a batch's payloads: copies if `batch` is bytes, or views if it is a memoryview."""
     area_start = batch_bytes(count_batch(batch), 0)
     ends: list[int] = memoryview(batch)[HEADER_BYTES:area_start].cast("I").tolist()
     area = batch[area_start:]
-    # Sorting a sorted list is one pass in C: the cheapest check that no end falls.
+    # Sorting sorted data takes a single pass in C, which is the fastest monotonicity check.
     if ends != sorted(ends) or (ends[-1] if ends else 0) != len(area):
-        raise WireError(f"batch of {len(batch)} bytes: ends fall, or the last is not its end")
+        raise WireError(
+            f"invalid batch offsets: they must not decrease and must end at {len(area)}"
+        )
     return [area[start:end] for start, end in zip([0, *ends], ends, strict=False)]

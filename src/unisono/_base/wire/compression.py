@@ -1,9 +1,8 @@
-"""Compression of messages, by the models of libknet.
+"""Message compression compatible with libknet (libknet/compress.c and its modules).
 
-Interface:   `compress`, `decompress`; `missing_package` says what has to be installed for a model.
-Corosync:    libknet/compress.c and its modules.
-Invariants:  a few bytes cannot become more than the largest message. Libraries are loaded when they
-             are used: hardly any cluster compresses, and some are in packages of their own.
+Decompressed output is bounded by the maximum message size, which defeats decompression bombs.
+Libraries are imported on first use, because few clusters enable compression and some libraries are
+optional dependencies.
 """
 
 from collections.abc import Callable
@@ -16,23 +15,26 @@ from unisono._base.ring_interface import Buffer
 
 
 class _Model(NamedTuple):
-    """One library; both functions are given its module, the first the level as well."""
+    """A compression algorithm. Both functions take the imported module as their first argument."""
 
     number: int
     module: str
     compress: Callable[[Any, bytes, int], bytes]
-    """Level 0 is the library's own."""
+    """The compression function. Level 0 selects the library's default."""
     decompress: Callable[[Any, Buffer], bytes]
-    """Raises what it likes for damaged data; at most one byte more than the largest message."""
+    """The decompression function, which may raise any exception on corrupt data.
+
+    It returns at most one byte more than the maximum message size.
+    """
     levels: range = range(10)
-    """Those that it takes."""
+    """The valid compression levels."""
 
 
 def _read(stream: Any, data: Buffer) -> bytes:
-    """The content of one whole stream."""
+    """Decompress a complete stream, stopping one byte past the maximum message size."""
     message: bytes = stream.decompress(data, KNET_MESSAGE_BYTES_MAX + 1)
     if not stream.eof and len(message) <= KNET_MESSAGE_BYTES_MAX:
-        raise EOFError("cut short")
+        raise EOFError("compressed stream is truncated")
     return message
 
 
@@ -57,8 +59,10 @@ def _to_lz4hc(lz4: Any, message: bytes, level: int) -> bytes:
 
 def _from_zstd(zstandard: Any, data: Buffer) -> bytes:
     size = zstandard.get_frame_parameters(data).content_size
-    if not 0 < size <= KNET_MESSAGE_BYTES_MAX:  # so much memory would be taken
-        raise ValueError(f"{size} bytes")
+    if not 0 < size <= KNET_MESSAGE_BYTES_MAX:  # the library allocates this size up front
+        raise ValueError(
+            f"invalid content size {size}: expected 1 to {KNET_MESSAGE_BYTES_MAX} bytes"
+        )
     message: bytes = zstandard.ZstdDecompressor().decompress(data)
     return message
 
@@ -96,12 +100,12 @@ _MODELS: Final = {
     ),
 }
 MODELS: Final = {name: model.levels for name, model in _MODELS.items()}
-"""What `totem.knet_compression_model` may name besides `none`, and the levels of each."""
+"""The values of `totem.knet_compression_model` other than `none`, with their valid levels."""
 _BY_NUMBER: Final = {model.number: name for name, model in _MODELS.items()}
 
 
 def missing_package(model: str) -> str:
-    """The Python package without which this model does not work here; empty when nothing lacks."""
+    """Return the package to install for `model`, or an empty string if it is available."""
     try:
         import_module(_MODELS[model].module)
     except ModuleNotFoundError:
@@ -114,33 +118,42 @@ def _package(model: str) -> str:
 
 
 def compress(model: str, level: int, message: bytes) -> tuple[int, bytes]:
-    """The model's number and a shorter message; 0 and the same one where it gets no shorter.
+    """Compress a message and return libknet's model number and the compressed data.
 
-    UsageError when the model is unknown, or its package is not installed.
+    If compression does not shrink the message, return 0 and the original.
+
+    Raises:
+        UsageError: If the model is unknown or its package is not installed.
     """
     found = _MODELS.get(model)
     if found is None:
-        raise UsageError(f"compression model {model}; allowed: {', '.join(MODELS)}")
+        raise UsageError(f"unknown compression model {model}: expected one of {', '.join(MODELS)}")
     try:
         library = import_module(found.module)
     except ModuleNotFoundError as error:
-        raise UsageError(f"compression model {model} needs package {_package(model)}") from error
+        raise UsageError(
+            f"compression model {model} requires the Python package {_package(model)}"
+        ) from error
     shorter = found.compress(library, message, level)
     return (found.number, shorter) if len(shorter) < len(message) else (0, message)
 
 
 def decompress(number: int, data: Buffer) -> bytes:
-    """The message; WireError."""
+    """Decompress `data` with the model that has libknet's ID `number`, or raise WireError."""
     model = _BY_NUMBER.get(number)
     if model is None:
-        raise WireError(f"message compressed by model {number}; known: {', '.join(MODELS)}")
+        raise WireError(
+            f"unsupported compression model {number}: expected one of {', '.join(MODELS)}"
+        )
     found = _MODELS[model]
     try:
         message = found.decompress(import_module(found.module), data)
     except ModuleNotFoundError as error:
-        raise WireError(f"message compressed by {model}; install {_package(model)}") from error
-    except Exception as error:  # each library has errors of its own
-        raise WireError(f"message compressed by {model}: {error}") from error
+        raise WireError(f"cannot decompress {model} message: install {_package(model)}") from error
+    except Exception as error:  # the libraries have no common exception type
+        raise WireError(f"cannot decompress {model} message: {error}") from error
     if len(message) > KNET_MESSAGE_BYTES_MAX:
-        raise WireError(f"message compressed by {model} is too long")
+        raise WireError(
+            f"decompressed {model} message is too long (maximum {KNET_MESSAGE_BYTES_MAX} bytes)"
+        )
     return message

@@ -1,9 +1,9 @@
-"""The stream protocol: frames between our client library and our daemon, one group a connection.
+"""Frames of the stream protocol between Unisono's client library and its daemon.
 
-Interface:   frame header (8 bytes) and the kinds of frame below, protocol version 1.
-Corosync:    none, this format is ours; its meaning equals CPG's (corosync include/corosync/cpg.h).
-Invariants:  a decoded frame is as long as its header says; unknown kinds and flags are refused.
-Must not:    sockets, partial reads beyond `split_frames`, who is in a group.
+The protocol is specific to Unisono but has the semantics of CPG (Corosync's
+include/corosync/cpg.h). Each connection joins at most one group. A frame starts with an 8-byte
+header that holds its length, kind and flags. Decoders raise WireError for a wrong length or an
+unknown kind or flag.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,19 +19,19 @@ from unisono._base.ring_interface import Buffer
 
 VERSION: Final = 1
 JOIN_WANTS_RINGS: Final = 1
-"""Flag of JOIN: RING frames please."""
+"""JOIN flag that subscribes to RING frames."""
 SEND_SAFE: Final = 1
-"""Flag of SEND: deliver once every member of the ring holds it."""
+"""SEND flag that delays delivery until every ring member has received the message."""
 KEYRING_FORCE: Final = 1
-"""Flag of KEYRING: also where a rule of caution forbids it."""
+"""KEYRING flag that overrides the safety checks."""
 VIEW_QUORATE: Final = 1
-"""Flag of VIEW: the daemon's partition is quorate."""
+"""VIEW flag that is set if the daemon's partition is quorate."""
 BATCH_TRANSITIONAL: Final = 1
-"""Flag of BATCH: delivered in a transitional configuration, so perhaps not to every member."""
+"""BATCH flag for delivery in a transitional configuration, which some members may have missed."""
 
 
 class Kind(IntEnum):
-    """Kinds of frame: below 64 to the daemon, from 64 on to the client."""
+    """The frame type. Clients send values below 64, and the daemon sends the others."""
 
     HELLO = 1
     JOIN = 2
@@ -49,18 +49,18 @@ class Kind(IntEnum):
 
 
 class What(IntEnum):
-    """What a QUERY asks for."""
+    """The subject of a QUERY frame."""
 
     STATUS = 1
     MEMBERS = 2
     DUMP = 3
-    """Dump the blackbox; of root or the daemon's own user."""
+    """Dump the blackbox. Only root and the daemon's user may request this."""
     RELOAD = 4
-    """Read the configuration again, on the whole ring; of the same. The answer is JSON."""
+    """Reload the configuration on all members. Privileged like DUMP; the result is JSON."""
 
 
 class Verb(IntEnum):
-    """What a KEYRING asks for."""
+    """The operation that a KEYRING frame requests."""
 
     SHOW = 0
     INSTALL = 1
@@ -69,7 +69,7 @@ class Verb(IntEnum):
 
 
 class Member(NamedTuple):
-    """A process in a list of a VIEW; `reason` as in cpg_reason_t, 0 among the members."""
+    """A process in a VIEW. `reason` is a cpg_reason_t for joins and leaves, and 0 otherwise."""
 
     node_id: NodeId
     pid: Pid
@@ -78,14 +78,14 @@ class Member(NamedTuple):
 
 @event
 class Hello:
-    """First frame of a client."""
+    """A client's first frame, which announces its protocol version."""
 
     version: int
 
 
 @event
 class Join:
-    """Join the group `name`, at most 128 bytes of any value."""
+    """A request to join the group `name`, which is up to 128 arbitrary bytes."""
 
     name: bytes
     rings: bool
@@ -93,12 +93,12 @@ class Join:
 
 @event
 class Leave:
-    """Leave the group of this connection."""
+    """A request to leave the connection's group."""
 
 
 @event
 class Send:
-    """Multicast every payload of the batch to the group; no reply."""
+    """A request to multicast each payload in a batch to the group. It has no reply."""
 
     batch: memoryview
     safe: bool
@@ -106,7 +106,7 @@ class Send:
 
 @event
 class Query:
-    """Ask; `argument` is the group's name for What.MEMBERS, else empty."""
+    """A query. `argument` is the group name for `QueryType.MEMBERS` and empty otherwise."""
 
     request: int
     what: int
@@ -115,9 +115,10 @@ class Query:
 
 @event
 class Keyring:
-    """Show or change the authkeys; PROGRESS frames may precede the ANSWER.
+    """A request to list or change the authkeys. PROGRESS frames may precede its ANSWER.
 
-    `argument`: the new key for Verb.INSTALL, a fingerprint (4 bytes) for the others, or nothing.
+    `argument` is the new key for `Verb.INSTALL`. For the other verbs it is a 4-byte fingerprint or
+    empty.
     """
 
     request: int
@@ -132,7 +133,7 @@ class Keyring:
 
 @event
 class Welcome:
-    """Answer to HELLO; `pid` is the client's as the kernel told the daemon."""
+    """The reply to HELLO. `pid` is the client's process ID as the kernel reported it."""
 
     version: int
     node_id: NodeId
@@ -142,7 +143,7 @@ class Welcome:
 
 @event
 class Reply:
-    """Answer to JOIN or LEAVE (`kind`); `error` is a cs_error_t."""
+    """The reply to the JOIN or LEAVE named by `kind`. `error` is a cs_error_t."""
 
     kind: int
     error: int
@@ -150,7 +151,7 @@ class Reply:
 
 @event
 class View:
-    """The group or the verdict on quorum changed; the reasons stand in `joined` and `left`."""
+    """A change in the group's membership or in the quorum status."""
 
     members: list[Member]
     joined: list[Member]
@@ -160,7 +161,7 @@ class View:
 
 @event
 class Ring:
-    """The ring below changed."""
+    """A change in the membership of the underlying ring."""
 
     ring: RingId
     members: list[NodeId]
@@ -168,7 +169,7 @@ class Ring:
 
 @event
 class Batch:
-    """Messages of one sender in agreed order."""
+    """Messages from one sender, in agreed order."""
 
     node_id: NodeId
     pid: Pid
@@ -178,7 +179,7 @@ class Batch:
 
 @event
 class Answer:
-    """Answer to the QUERY with the same `request`; `error` is a cs_error_t."""
+    """The reply to the QUERY or KEYRING with the same `request`. `error` is a cs_error_t."""
 
     request: int
     error: int
@@ -187,7 +188,7 @@ class Answer:
 
 @event
 class Progress:
-    """How far the KEYRING with the same `request` has come, as JSON."""
+    """A JSON progress report for the KEYRING with the same `request`."""
 
     request: int
     body: memoryview
@@ -212,7 +213,7 @@ _PROGRESS: Final = Struct("<I")
 _BATCH_FRAME: Final = Struct("<IBBHII")
 HEADER_BYTES: Final = 8
 KIND_HEADER: Final = Struct("<4xB3x")
-"""The kind alone: what a dispatcher reads of every frame."""
+"""The kind field alone, for dispatching without unpacking the whole header."""
 assert KIND_HEADER.size == HEADER_BYTES
 assert _HEADER.size == HEADER_BYTES
 assert _HELLO.size == _PROGRESS.size == 4
@@ -232,40 +233,44 @@ _FLAGS: Final = {
 }
 
 ANSWER_BYTES_MAX: Final = STREAM_FRAME_BYTES_MAX - HEADER_BYTES - _ANSWER.size
-"""Of the body of an ANSWER."""
+"""Maximum size of the body of an ANSWER frame."""
 _BATCH_KIND: Final = int(Kind.BATCH)
-"""A plain int: comparing enums costs more than all the rest."""
+"""`Kind.BATCH` as a plain int, because the enum comparison would dominate the fast path."""
 
 
-# -- frames ----------------------------------------------------------------------------------------
+# -- Framing ---------------------------------------------------------------------------------------
 
 
 _SOLE_SEND: Final = Struct("<IBBHII")
-"""A frame's header, then the count and the only end offset of a batch of one message."""
+"""A frame header followed by the header of a single-payload batch."""
 _SEND_BYTES_MAX: Final = STREAM_FRAME_BYTES_MAX - _BATCH_FRAME.size + HEADER_BYTES
-"""Its batch has to fit a BATCH, which has a longer header."""
+"""Size of the largest SEND whose batch still fits in a BATCH frame, which has a longer header."""
 
 
 def frame_header(kind: int, body_bytes: int, flags: int = 0) -> bytes:
-    """The 8 bytes before a body of `body_bytes`; UsageError when the frame would be too long."""
+    """Return the 8-byte header of a frame. Raise UsageError if the frame would be too long."""
     length = HEADER_BYTES + body_bytes
     if length > STREAM_FRAME_BYTES_MAX:
-        raise UsageError(f"frame of {length} bytes; use at most {STREAM_FRAME_BYTES_MAX}")
+        raise UsageError(f"frame too long: {length} bytes (maximum {STREAM_FRAME_BYTES_MAX})")
     return _HEADER.pack(length, kind, flags, 0)
 
 
 def frame_bytes(stream: Buffer, start: int = 0) -> int:
-    """Length of the frame that begins at `start` (8 bytes or more); WireError out of bounds."""
+    """Return the length of the frame at offset `start`. Raise WireError if it is out of bounds."""
     length: int = _LENGTH.unpack_from(stream, start)[0]
     if not HEADER_BYTES <= length <= STREAM_FRAME_BYTES_MAX:
-        raise WireError(f"frame of {length} bytes")
+        raise WireError(
+            f"invalid frame length {length}: expected {HEADER_BYTES} to "
+            f"{STREAM_FRAME_BYTES_MAX} bytes"
+        )
     return length
 
 
 def split_frames(stream: memoryview) -> tuple[list[memoryview], int]:
-    """Whole frames at the start of `stream` (views), and the bytes they take; the rest is partial.
+    """Return views of the complete frames at the start of `stream`, and their total size.
 
-    WireError as soon as a length is out of bounds, however little of the frame has come.
+    Raises:
+        WireError: If a length is out of bounds, even if that frame is still incomplete.
     """
     frames: list[memoryview] = []
     start, end = 0, len(stream)
@@ -280,49 +285,52 @@ def split_frames(stream: memoryview) -> tuple[list[memoryview], int]:
 
 
 def decode_frame(frame: memoryview) -> tuple[int, int, memoryview]:
-    """(kind, flags, body) of one whole frame; the kind may be unknown."""
+    """Validate a complete frame's header and return its kind, flags and body.
+
+    The caller must check that the kind is known.
+    """
     if len(frame) < HEADER_BYTES:
-        raise WireError(f"frame of {len(frame)} bytes has no header")
+        raise WireError(f"frame too short: {len(frame)} bytes (minimum {HEADER_BYTES})")
     length, kind, flags, zero = _HEADER.unpack_from(frame)
     if length != len(frame) or length > STREAM_FRAME_BYTES_MAX or zero:
-        raise WireError(f"frame of {len(frame)} bytes: header says {length}, reserved {zero}")
+        raise WireError(
+            f"invalid header in frame of {len(frame)} bytes: length {length}, reserved field {zero}"
+        )
     if flags & ~_FLAGS.get(kind, 0):
         raise WireError(f"frame of kind {kind} has unknown flags {flags:#x}")
     return kind, flags, frame[HEADER_BYTES:]
 
 
-# -- client to daemon ------------------------------------------------------------------------------
+# -- Client to daemon ------------------------------------------------------------------------------
 
 
 def encode_hello(version: int = VERSION) -> bytes:
-    """HELLO, 12 bytes."""
     return frame_header(Kind.HELLO, 4) + _HELLO.pack(version)
 
 
 def encode_join(name: bytes, *, rings: bool = False) -> bytes:
-    """JOIN; UsageError for a name above 128 bytes."""
+    """Encode a JOIN frame. Raise UsageError if the name exceeds 128 bytes."""
     if len(name) > GROUP_NAME_BYTES_MAX:
-        raise UsageError(f"group name of {len(name)} bytes; use at most {GROUP_NAME_BYTES_MAX}")
+        raise UsageError(f"group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})")
     return frame_header(Kind.JOIN, len(name), JOIN_WANTS_RINGS if rings else 0) + name
 
 
 def encode_leave() -> bytes:
-    """LEAVE, 8 bytes."""
     return frame_header(Kind.LEAVE, 0)
 
 
 def send_header(batch_bytes: int, *, safe: bool = False) -> bytes:
-    """The 8 bytes before the batch of a SEND."""
+    """Return the 8-byte header of a SEND frame."""
     return frame_header(Kind.SEND, batch_bytes, SEND_SAFE if safe else 0)
 
 
 def encode_send(batch: Buffer, *, safe: bool = False) -> bytes:
-    """SEND as one piece; to gather pieces use `send_header`."""
+    """Encode a SEND frame. Use `send_header` to avoid copying the batch."""
     return send_header(len(batch), safe=safe) + batch
 
 
 def encode_query(request: int, what: int, argument: bytes = b"") -> bytes:
-    """QUERY; `what` is a What, `request` any 32-bit number that the answer repeats."""
+    """Encode a QUERY frame. `request` is any 32-bit number, which the ANSWER echoes."""
     body = _QUERY.pack(request, what) + argument
     return frame_header(Kind.QUERY, len(body)) + body
 
@@ -330,32 +338,32 @@ def encode_query(request: int, what: int, argument: bytes = b"") -> bytes:
 def encode_keyring(
     request: int, verb: int, argument: bytes = b"", *, force: bool = False, timeout_ms: int = 0
 ) -> bytes:
-    """KEYRING; `verb` is a Verb."""
     body = _KEYRING.pack(request, verb, timeout_ms) + argument
     return frame_header(Kind.KEYRING, len(body), KEYRING_FORCE if force else 0) + body
 
 
 def decode_to_daemon(frame: memoryview) -> ToDaemon:
-    """A client's frame of any kind. WireError."""
+    """Decode any frame that a client may send, or raise WireError."""
     kind = decode_frame(frame)[0]
     decode = _TO_DAEMON.get(kind)
     if decode is None:
-        raise WireError(f"a client sent a frame of kind {kind}")
+        raise WireError(f"unexpected frame kind {kind} from client")
     return decode(frame)
 
 
 def decode_send(frame: memoryview) -> Send:
-    """SEND; the batch is a view into the frame and is not looked into. WireError."""
+    """Decode a SEND frame. The batch is an unvalidated view of the frame."""
     _, flags, body = decode_frame(frame)
     if len(frame) > _SEND_BYTES_MAX:
-        raise WireError(f"SEND of {len(frame)} bytes")
+        raise WireError(f"SEND frame too long: {len(frame)} bytes (maximum {_SEND_BYTES_MAX})")
     return Send(body, flags == SEND_SAFE)
 
 
 def split_send(frame: memoryview) -> memoryview | None:
-    """The batch of a SEND without flags that has one message, as a view; None for all else.
+    """Return a view of the batch if the frame is a single-message SEND without flags.
 
-    What is malformed is left to `decode_send`.
+    This is the fast path. It returns None for all other frames, including malformed ones, which
+    `decode_send` then rejects.
     """
     size = len(frame)
     if not _SOLE_SEND.size <= size <= _SEND_BYTES_MAX:
@@ -367,31 +375,26 @@ def split_send(frame: memoryview) -> memoryview | None:
 
 
 def decode_hello(frame: memoryview) -> Hello:
-    """HELLO. WireError."""
     return Hello(*_exactly(_HELLO, decode_frame(frame)[2]))
 
 
 def decode_join(frame: memoryview) -> Join:
-    """JOIN. WireError."""
     _, flags, body = decode_frame(frame)
     return Join(_name(body), flags == JOIN_WANTS_RINGS)
 
 
 def decode_leave(frame: memoryview) -> Leave:
-    """LEAVE. WireError."""
-    _require(not decode_frame(frame)[2], "LEAVE has a body")
+    _require(not decode_frame(frame)[2], "LEAVE frame must not have a body")
     return Leave()
 
 
 def decode_query(frame: memoryview) -> Query:
-    """QUERY. WireError."""
     body = decode_frame(frame)[2]
     request, what = _at_least(_QUERY, body)
     return Query(request, what, _name(body[_QUERY.size :]))
 
 
 def decode_keyring(frame: memoryview) -> Keyring:
-    """KEYRING. WireError."""
     _, flags, body = decode_frame(frame)
     request, verb, timeout_ms = _at_least(_KEYRING, body)
     argument = bytes(body[_KEYRING.size :])
@@ -408,23 +411,22 @@ _TO_DAEMON: Final[dict[int, Callable[[memoryview], ToDaemon]]] = {
 }
 
 
-# -- daemon to client ------------------------------------------------------------------------------
+# -- Daemon to client ------------------------------------------------------------------------------
 
 
 def encode_welcome(node_id: int, pid: int, ring: RingId, version: int = VERSION) -> bytes:
-    """WELCOME, 32 bytes."""
     return frame_header(Kind.WELCOME, 24) + _WELCOME.pack(version, node_id, pid, *ring)
 
 
 def encode_reply(kind: int, error: int = CsError.OK) -> bytes:
-    """REPLY to a JOIN or LEAVE, 16 bytes."""
+    """Encode the reply to a JOIN or LEAVE."""
     return frame_header(Kind.REPLY, 8) + _REPLY.pack(kind, error)
 
 
 def view_body(
     members: Sequence[Member], joined: Sequence[Member] = (), left: Sequence[Member] = ()
 ) -> bytes:
-    """The body of a VIEW, and of the ANSWER to What.MEMBERS."""
+    """Encode the body of a VIEW frame or of the ANSWER to a MEMBERS query."""
     entries = (_MEMBER.pack(*member) for part in (members, joined, left) for member in part)
     return _VIEW.pack(len(members), len(joined), len(left)) + b"".join(entries)
 
@@ -436,45 +438,42 @@ def encode_view(
     *,
     quorate: bool = True,
 ) -> bytes:
-    """VIEW."""
     body = view_body(members, joined, left)
     return frame_header(Kind.VIEW, len(body), VIEW_QUORATE if quorate else 0) + body
 
 
 def encode_ring(ring: RingId, members: Sequence[int]) -> bytes:
-    """RING."""
     count = len(members)
     head = frame_header(Kind.RING, _RING.size + 4 * count)
     return head + _RING.pack(ring.rep, count, ring.seq) + Struct(f"<{count}I").pack(*members)
 
 
 def batch_header(node_id: int, pid: int, batch_bytes: int, flags: int = 0) -> bytes:
-    """The 16 bytes before the batch of a BATCH."""
+    """Return the 16-byte header of a BATCH frame."""
     length = _BATCH_FRAME.size + batch_bytes
     if length > STREAM_FRAME_BYTES_MAX:
-        raise UsageError(f"frame of {length} bytes; use at most {STREAM_FRAME_BYTES_MAX}")
+        raise UsageError(f"frame too long: {length} bytes (maximum {STREAM_FRAME_BYTES_MAX})")
     return _BATCH_FRAME.pack(length, Kind.BATCH, flags, 0, node_id, pid)
 
 
 def encode_batch_frame(node_id: int, pid: int, batch: Buffer, flags: int = 0) -> bytes:
-    """BATCH as one piece; to gather pieces use `batch_header`."""
+    """Encode a BATCH frame. Use `batch_header` to avoid copying the batch."""
     return batch_header(node_id, pid, len(batch), flags) + batch
 
 
 def encode_answer(request: int, body: Buffer = b"", error: int = CsError.OK) -> bytes:
-    """ANSWER to a QUERY."""
     return frame_header(Kind.ANSWER, 8 + len(body)) + _ANSWER.pack(request, error) + body
 
 
 def encode_progress(request: int, body: Buffer) -> bytes:
-    """PROGRESS of a KEYRING."""
     return frame_header(Kind.PROGRESS, _PROGRESS.size + len(body)) + _PROGRESS.pack(request) + body
 
 
 def split_batch(frame: memoryview) -> tuple[int, int, memoryview] | None:
-    """Sender (node, pid) and batch of a BATCH without flags, which is what comes most; else None.
+    """Return the node ID, process ID and batch if the frame is a BATCH without flags.
 
-    For frames of `split_frames`; what is malformed is left to `decode_to_client`.
+    This is the fast path for the most common frame, and assumes that the length has been checked.
+    It returns None for all other frames, which the caller passes to `decode_to_client`.
     """
     if len(frame) < _BATCH_FRAME.size:
         return None
@@ -485,7 +484,7 @@ def split_batch(frame: memoryview) -> tuple[int, int, memoryview] | None:
 
 
 def decode_to_client(frame: memoryview) -> ToClient:
-    """A daemon's frame; the batch of a Block and the body of an Answer are views into it."""
+    """Decode any frame that the daemon may send. Batches and bodies are views of `frame`."""
     kind, flags, body = decode_frame(frame)
     match kind:
         case Kind.BATCH:
@@ -509,14 +508,17 @@ def decode_to_client(frame: memoryview) -> ToClient:
             ring = RingId(NodeId(rep), RingSeq(seq))
             return Welcome(version, NodeId(node_id), Pid(pid), ring)
         case _:
-            raise WireError(f"the daemon sent a frame of kind {kind}")
+            raise WireError(f"unexpected frame kind {kind} from daemon")
 
 
 def decode_view_body(body: memoryview, *, quorate: bool = True) -> View:
-    """The body of a VIEW, and of the ANSWER to What.MEMBERS."""
+    """Decode the body of a VIEW frame or of the ANSWER to a MEMBERS query."""
     counts = _at_least(_VIEW, body)
     entries = body[_VIEW.size :]
-    _require(len(entries) == sum(counts) * _MEMBER.size, f"VIEW of {len(body)} bytes: {counts}")
+    _require(
+        len(entries) == sum(counts) * _MEMBER.size,
+        f"VIEW body of {len(body)} bytes does not match its counts {counts}",
+    )
     everyone = _members(_MEMBER.iter_unpack(entries))
     n_members, n_joined, _ = counts
     joined_end = n_members + n_joined
@@ -527,12 +529,12 @@ def decode_view_body(body: memoryview, *, quorate: bool = True) -> View:
 def _decode_ring(body: memoryview) -> Ring:
     rep, count, seq = _at_least(_RING, body)
     fits = count <= NODES_MAX and len(body) == _RING.size + 4 * count
-    _require(fits, f"RING of {len(body)} bytes claims {count} members")
+    _require(fits, f"invalid member count {count} in RING body of {len(body)} bytes")
     members = [NodeId(node) for node in Struct(f"<{count}I").unpack_from(body, _RING.size)]
     return Ring(RingId(NodeId(rep), RingSeq(seq)), members)
 
 
-# -- checks ----------------------------------------------------------------------------------------
+# -- Validation ------------------------------------------------------------------------------------
 
 
 def _require(condition: bool, text: str) -> None:
@@ -541,17 +543,25 @@ def _require(condition: bool, text: str) -> None:
 
 
 def _exactly(layout: Struct, body: memoryview) -> tuple[int, ...]:
-    _require(len(body) == layout.size, f"body of {len(body)} bytes, need {layout.size}")
+    _require(
+        len(body) == layout.size,
+        f"invalid frame body size {len(body)}: expected {layout.size} bytes",
+    )
     return layout.unpack(body)
 
 
 def _at_least(layout: Struct, body: memoryview) -> tuple[int, ...]:
-    _require(len(body) >= layout.size, f"body of {len(body)} bytes, need {layout.size}")
+    _require(
+        len(body) >= layout.size, f"frame body too short: {len(body)} bytes (minimum {layout.size})"
+    )
     return layout.unpack_from(body)
 
 
 def _name(field: memoryview) -> bytes:
-    _require(len(field) <= GROUP_NAME_BYTES_MAX, f"group name of {len(field)} bytes")
+    _require(
+        len(field) <= GROUP_NAME_BYTES_MAX,
+        f"group name too long: {len(field)} bytes (maximum {GROUP_NAME_BYTES_MAX})",
+    )
     return bytes(field)
 
 

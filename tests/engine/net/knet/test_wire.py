@@ -188,12 +188,12 @@ def test_compression_round_trips_and_limits_output_size(model: str, level: int) 
     assert decompress(number, text) == message
     assert not missing_package(model)
     for damaged in (text[:-9], text[:3], b"", text[:20] + b"~~~~" + text[24:]):
-        with pytest.raises(WireError, match=f"compressed by {model}"):
+        with pytest.raises(WireError, match=f"{model} message"):
             decompress(number, damaged)
     longest = bytes(KNET_MESSAGE_BYTES_MAX)
     assert decompress(number, compress(model, level, longest)[1]) == longest
     for size in (KNET_MESSAGE_BYTES_MAX + 1, 500_000):
-        with pytest.raises(WireError, match=f"compressed by {model}"):
+        with pytest.raises(WireError, match=f"{model} message"):
             decompress(number, compress(model, level, bytes(size))[1])
 
 
@@ -203,9 +203,9 @@ def test_incompressible_message_is_sent_uncompressed() -> None:
 
 def test_unknown_compression_error_lists_known_models() -> None:
     for number in (0, 4):
-        with pytest.raises(WireError, match="known: zlib, lz4"):
+        with pytest.raises(WireError, match="one of zlib, lz4"):
             decompress(number, b"text")
-    with pytest.raises(UsageError, match="allowed: zlib, lz4"):
+    with pytest.raises(UsageError, match="one of zlib, lz4"):
         compress("lzo2", 0, b"text")
 
 
@@ -217,5 +217,5 @@ def test_missing_compression_package_is_named_in_error(
     assert missing_package("lz4") == "lz4"
     with pytest.raises(WireError, match="install lz4"):
         decompress(2, b"text")
-    with pytest.raises(UsageError, match="needs package lz4"):
+    with pytest.raises(UsageError, match="requires the Python package lz4"):
         compress("lz4", 0, b"text")

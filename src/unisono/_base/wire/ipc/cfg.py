@@ -1,9 +1,7 @@
-"""CFG: requests and replies of the configuration service that tools and clients need.
+"""IPC codecs for the configuration service (CFG).
 
-Interface:   KILLNODE, TRYSHUTDOWN, GET_NODE_ADDRS, LOCAL_GET, TRACKSTART, TRACKSTOP; event
-             TESTSHUTDOWN.
-Corosync:    corosync include/corosync/ipc_cfg.h, lib/cfg.c, exec/cfg.c.
-Invariants:  response ids are Corosync's own enumeration, not the request ids.
+The layouts follow Corosync's include/corosync/ipc_cfg.h, lib/cfg.c and exec/cfg.c. Response IDs are
+numbered independently of request IDs.
 """
 
 from collections.abc import Sequence
@@ -18,7 +16,7 @@ from unisono._base.wire.ipc import qb
 
 
 class Request(IntEnum):
-    """Request ids (enum req_lib_cfg_types)."""
+    """CFG request IDs (enum req_lib_cfg_types)."""
 
     RINGSTATUSGET = 0
     RINGREENABLE = 1
@@ -35,7 +33,7 @@ class Request(IntEnum):
 
 
 class Response(IntEnum):
-    """Reply and event ids (enum res_lib_cfg_types)."""
+    """CFG reply and event IDs (enum res_lib_cfg_types)."""
 
     RINGSTATUSGET = 0
     RINGREENABLE = 1
@@ -64,7 +62,7 @@ AF_INET: Final = 2
 AF_INET6: Final = 10
 ADDRESS_BYTES: Final = 16
 ADDRESSES_MAX: Final = 8
-"""INTERFACE_MAX: links of a node."""
+"""Maximum number of addresses per node, one for each link (INTERFACE_MAX)."""
 REASON_BYTES_MAX: Final = 255
 _OK: Final = 1
 
@@ -78,7 +76,7 @@ assert _TRACKSTART.size == 24
 
 @event
 class KillNode:
-    """KILLNODE: `reason` without its NUL."""
+    """A KILLNODE request. `reason` excludes the terminating NUL."""
 
     node_id: NodeId
     reason: bytes
@@ -86,7 +84,7 @@ class KillNode:
 
 @event
 class NodeAddrsReply:
-    """Addresses of a node: each 4 (AF_INET) or 16 (AF_INET6) bytes."""
+    """A node's addresses, each 4 bytes (AF_INET) or 16 bytes (AF_INET6) long."""
 
     error: int
     family: int
@@ -94,108 +92,107 @@ class NodeAddrsReply:
 
 
 def encode_killnode(node_id: int, reason: bytes) -> bytes:
-    """KILLNODE, 288 bytes; `reason` is cut at 255 bytes, its length counts the NUL."""
+    """Encode a KILLNODE request, truncating `reason` to 255 bytes."""
     reason = reason[:REASON_BYTES_MAX]
     return _KILLNODE.pack(Request.KILLNODE, 288, node_id, len(reason) + 1, reason)
 
 
 def decode_killnode(message: memoryview) -> KillNode:
-    """KILLNODE."""
     qb.check_request(message, 288)
     _, _, node_id, length, reason = _KILLNODE.unpack_from(message)
     if length > 256:
-        raise WireError(f"KILLNODE: reason of {length} bytes")
+        raise WireError(f"KILLNODE reason too long: {length} bytes (maximum 256)")
     return KillNode(NodeId(node_id), bytes(reason[:length]).partition(b"\0")[0])
 
 
 def encode_tryshutdown(flags: int) -> bytes:
-    """TRYSHUTDOWN, 24 bytes."""
     return qb.encode_u32_request(Request.TRYSHUTDOWN, flags)
 
 
 def decode_tryshutdown(message: memoryview) -> int:
-    """TRYSHUTDOWN: a ShutdownFlag."""
+    """Return the `ShutdownFlag` value of a TRYSHUTDOWN request."""
     return qb.decode_u32_request(message)
 
 
 def encode_reply_to_shutdown(response: int) -> bytes:
-    """REPLYTOSHUTDOWN, 24 bytes: 0 no, 1 yes."""
+    """Encode a vote on a shutdown: 1 to allow it, 0 to veto it."""
     return qb.encode_u32_request(Request.REPLYTOSHUTDOWN, response)
 
 
 def decode_reply_to_shutdown(message: memoryview) -> int:
-    """REPLYTOSHUTDOWN: 0 no, 1 yes."""
+    """Return a client's vote on a shutdown: 1 to allow it, 0 to veto it."""
     return qb.decode_u32_request(message)
 
 
 def encode_get_node_addrs(node_id: int) -> bytes:
-    """GET_NODE_ADDRS, 24 bytes; 0 asks for the local node."""
+    """Encode a GET_NODE_ADDRS request. Node ID 0 means the local node."""
     return qb.encode_u32_request(Request.GET_NODE_ADDRS, node_id)
 
 
 def decode_get_node_addrs(message: memoryview) -> NodeId:
-    """GET_NODE_ADDRS: the node, 0 for the local one."""
+    """Return the node ID in a GET_NODE_ADDRS request. Zero means the local node."""
     return NodeId(qb.decode_u32_request(message))
 
 
 def encode_get_node_addrs_reply(family: int, addresses: Sequence[bytes], error: int = _OK) -> bytes:
-    """Reply to GET_NODE_ADDRS: each address is padded to 16 bytes."""
+    """Encode a GET_NODE_ADDRS reply, padding each address to 16 bytes."""
     size = _NODE_ADDRS.size + ADDRESS_BYTES * len(addresses)
     head = _NODE_ADDRS.pack(Response.GET_NODE_ADDRS, size, error, family, len(addresses))
     return head + b"".join([address.ljust(ADDRESS_BYTES, b"\0") for address in addresses])
 
 
 def decode_get_node_addrs_reply(message: memoryview) -> NodeAddrsReply:
-    """The addresses; none on an error (stock daemons leave the count undefined then)."""
+    """Decode a GET_NODE_ADDRS reply.
+
+    The body of an error reply is ignored, because Corosync leaves its count uninitialised.
+    """
     error = qb.check_reply(message, _NODE_ADDRS.size)
     if error != CsError.OK:
         return NodeAddrsReply(error, 0, [])
     _, _, _, family, count = _NODE_ADDRS.unpack_from(message)
     if count > ADDRESSES_MAX or len(message) < _NODE_ADDRS.size + ADDRESS_BYTES * count:
-        raise WireError(f"GET_NODE_ADDRS: {count} addresses in {len(message)} bytes")
+        raise WireError(
+            f"invalid address count {count} in GET_NODE_ADDRS reply of {len(message)} bytes"
+        )
     length = ADDRESS_BYTES if family == AF_INET6 else 4
     starts = range(_NODE_ADDRS.size, _NODE_ADDRS.size + ADDRESS_BYTES * count, ADDRESS_BYTES)
     return NodeAddrsReply(error, family, [bytes(message[at : at + length]) for at in starts])
 
 
 def encode_local_get() -> bytes:
-    """LOCAL_GET, 16 bytes."""
     return qb.encode_request(Request.LOCAL_GET)
 
 
 def encode_local_get_reply(node_id: int, error: int = _OK) -> bytes:
-    """Reply to LOCAL_GET, 32 bytes."""
     return qb.encode_u32_reply(Response.LOCAL_GET, error, node_id)
 
 
 def decode_local_get_reply(message: memoryview) -> tuple[int, NodeId]:
-    """(cs_error, node id)."""
+    """Return the error code and node ID in a LOCAL_GET reply."""
     error, value = qb.decode_u32_reply(message)
     return error, NodeId(value)
 
 
 def encode_trackstart(flags: int = 0) -> bytes:
-    """TRACKSTART, 24 bytes."""
     return _TRACKSTART.pack(Request.TRACKSTART, 24, flags)
 
 
 def decode_trackstart(message: memoryview) -> int:
-    """TRACKSTART: its flags."""
+    """Return the flags of a TRACKSTART request."""
     qb.check_request(message, 24)
     return int(_TRACKSTART.unpack_from(message)[2])
 
 
 def encode_trackstop() -> bytes:
-    """TRACKSTOP, 16 bytes."""
     return qb.encode_request(Request.TRACKSTOP)
 
 
 def encode_testshutdown(flags: int, error: int = _OK) -> bytes:
-    """TESTSHUTDOWN: a question (error OK), or its vote timed out (error TIMEOUT)."""
+    """Encode a TESTSHUTDOWN event. Error OK asks for a vote; TIMEOUT means the vote timed out."""
     return qb.encode_u32_reply(Response.TESTSHUTDOWN, error, flags)
 
 
 def decode_testshutdown(message: memoryview) -> tuple[int, int]:
-    """(cs_error, flags) of a TESTSHUTDOWN event."""
+    """Return the error code and flags of a TESTSHUTDOWN event."""
     qb.check_event(message, Response.TESTSHUTDOWN, 32)
     return qb.decode_u32_reply(message)

@@ -1,7 +1,6 @@
-"""CFG, the state of links and nodes: the two large replies of the configuration service.
+"""IPC codecs for the CFG service's link and node status (RINGSTATUSGET and NODESTATUSGET).
 
-Interface:   RINGSTATUSGET (reply of 10272 bytes), NODESTATUSGET version 1 (reply of 4200 bytes).
-Corosync:    corosync include/corosync/ipc_cfg.h, cfg.h (struct corosync_cfg_node_status_v1).
+The layouts follow Corosync's include/corosync/ipc_cfg.h and `corosync_cfg_node_status_v1` in cfg.h.
 """
 
 from collections.abc import Sequence
@@ -33,19 +32,19 @@ assert _REPLY_FAILED.size == 32
 
 @event
 class Link:
-    """One link from this node to another; addresses are text."""
+    """The status of one link to another node."""
 
     connected: bool
     mtu: int
     source: str
     destination: str
     dynamic: bool = False
-    """`dynconnected`: knet has learned the peer's address from its packets."""
+    """Whether knet learned the peer's address from incoming packets (`dynconnected`)."""
 
 
 @event
 class NodeStatus:
-    """What the asked node knows about another one; `links` are the enabled ones by number."""
+    """A node's status as seen by the queried daemon. `links` holds the enabled links by number."""
 
     node_id: NodeId
     reachable: bool
@@ -55,7 +54,7 @@ class NodeStatus:
 
 
 def encode_ring_status_reply(rings: Sequence[tuple[str, str]], error: int = CsError.OK) -> bytes:
-    """Reply to RINGSTATUSGET: (name, status) of each link, at most 16, cut to their fields."""
+    """Encode a RINGSTATUSGET reply from up to 16 (name, status) pairs, truncating long strings."""
     rings = rings[:RINGS_MAX]
     size = _RINGS.size + RINGS_MAX * (_NAME_BYTES + _STATUS_BYTES)
     names = b"".join([_field(name, _NAME_BYTES) for name, _ in rings])
@@ -66,12 +65,11 @@ def encode_ring_status_reply(rings: Sequence[tuple[str, str]], error: int = CsEr
 
 
 def encode_node_status_get(node_id: int, version: int = NODE_STATUS_VERSION) -> bytes:
-    """NODESTATUSGET, 32 bytes."""
     return _NODE_STATUS_GET.pack(Request.NODESTATUSGET, 32, node_id, version)
 
 
 def decode_node_status_get(message: memoryview) -> tuple[NodeId, int]:
-    """NODESTATUSGET: (node id, version of the answer)."""
+    """Return the node ID and the requested reply version in a NODESTATUSGET request."""
     qb.check_request(message, _NODE_STATUS_GET.size)
     _, _, node_id, version = _NODE_STATUS_GET.unpack_from(message)
     return NodeId(node_id), version
@@ -80,7 +78,11 @@ def decode_node_status_get(message: memoryview) -> tuple[NodeId, int]:
 def encode_node_status_reply(
     node_id: int, links: Sequence[Link | None], *, reachable: bool
 ) -> bytes:
-    """Reply to NODESTATUSGET, version 1, links by number; the protocol versions of knet are 0."""
+    """Encode a version 1 NODESTATUSGET reply.
+
+    `links` is indexed by link number, with None for a disabled link. The knet protocol versions are
+    reported as 0.
+    """
     size = _NODE_STATUS.size + ADDRESSES_MAX * _LINK.size
     head = _NODE_STATUS.pack(
         Response.NODESTATUSGET,
@@ -96,13 +98,13 @@ def encode_node_status_reply(
 
 
 def decode_node_status_reply(message: memoryview) -> tuple[int, NodeStatus | None]:
-    """(cs_error, what was told)."""
+    """Return the error code and node status (None on error) in a NODESTATUSGET reply."""
     size = _NODE_STATUS.size + ADDRESSES_MAX * _LINK.size
     error = qb.check_reply(message, _REPLY_FAILED.size)
     if error != CsError.OK:
         return error, None
     if len(message) < size:
-        raise WireError(f"NODESTATUSGET: reply of {len(message)} bytes")
+        raise WireError(f"NODESTATUSGET reply too short: {len(message)} bytes (expected {size})")
     _, _, _, _, node_id, reachable, remote, external, *_ = _NODE_STATUS.unpack_from(message)
     links = {}
     for number, start in enumerate(range(_NODE_STATUS.size, size, _LINK.size)):
@@ -116,7 +118,6 @@ def decode_node_status_reply(message: memoryview) -> tuple[int, NodeStatus | Non
 
 
 def encode_node_status_failure(error: int) -> bytes:
-    """Failed reply to NODESTATUSGET, 32 bytes."""
     return _REPLY_FAILED.pack(Response.NODESTATUSGET, _REPLY_FAILED.size, error)
 
 
@@ -128,7 +129,7 @@ def _encode_link(link: Link | None) -> bytes:
 
 
 def _field(text: str, size: int) -> bytes:
-    """NUL-terminated text in a field of `size` bytes."""
+    """Encode `text` as a NUL-terminated field of `size` bytes, truncating it if necessary."""
     return text.encode()[: size - 1].ljust(size, b"\0")
 
 

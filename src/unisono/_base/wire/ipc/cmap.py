@@ -1,7 +1,6 @@
-"""CMAP: requests, replies and events of the configuration map.
+"""IPC codecs for the configuration map service (CMAP).
 
-Corosync:    corosync include/corosync/ipc_cmap.h, lib/cmap.c, exec/cmap.c.
-Invariants:  a GET reply is 40 bytes plus the *requested* length, zero filled.
+The layouts follow Corosync's include/corosync/ipc_cmap.h, lib/cmap.c and exec/cmap.c.
 """
 
 from enum import IntEnum, IntFlag
@@ -16,7 +15,7 @@ from unisono._base.wire.ipc import qb
 
 
 class Request(IntEnum):
-    """Request ids (enum req_cmap_types)."""
+    """CMAP request IDs (enum req_cmap_types)."""
 
     SET = 0
     DELETE = 1
@@ -31,7 +30,7 @@ class Request(IntEnum):
 
 
 class Response(IntEnum):
-    """Reply and event ids (enum res_cmap_types)."""
+    """CMAP reply and event IDs (enum res_cmap_types)."""
 
     SET = 0
     DELETE = 1
@@ -47,24 +46,24 @@ class Response(IntEnum):
 
 
 class Track(IntFlag):
-    """What a tracker wants to hear of (CMAP_TRACK_*); the kind of change in an event."""
+    """The types of change that a tracker subscribes to or an event reports (CMAP_TRACK_*)."""
 
     DELETE = 1
     MODIFY = 2
     ADD = 4
     PREFIX = 8
-    """Of all keys that begin with its name; an event never has it."""
+    """Match all keys that start with the tracked name. Events never carry this flag."""
 
 
 class Map(IntEnum):
-    """The maps of a daemon (cmap_map_t)."""
+    """The maps that a client can select (cmap_map_t)."""
 
     ICMAP = 0
     STATS = 1
 
 
 class ValueType(IntEnum):
-    """cmap_value_types_t."""
+    """The type of a CMAP value (cmap_value_types_t)."""
 
     INT8 = 1
     UINT8 = 2
@@ -120,12 +119,12 @@ _NUMBERS: Final = {
 
 
 class NameTooLong(WireError):
-    """A key claims more than 255 bytes: the answer is CS_ERR_NAME_TOO_LONG."""
+    """Raised for a key longer than 255 bytes. The daemon replies with CS_ERR_NAME_TOO_LONG."""
 
 
 @event
 class GetReply:
-    """`value_bytes` is the length of the value, `value` what fitted (empty in a length probe)."""
+    """A GET reply. If only the length was requested, `value_bytes` is set and `value` is empty."""
 
     error: int
     value_bytes: int
@@ -135,7 +134,7 @@ class GetReply:
 
 @event
 class IterNextReply:
-    """One key; error NO_SECTIONS ends the iteration."""
+    """An ITER_NEXT reply. The error NO_SECTIONS marks the end of the iteration."""
 
     error: int
     key: bytes
@@ -145,7 +144,7 @@ class IterNextReply:
 
 @event
 class SetRequest:
-    """A new value for a key; `type` may be unknown."""
+    """A SET request. `type` has not been validated."""
 
     key: bytes
     type: int
@@ -154,7 +153,7 @@ class SetRequest:
 
 @event
 class TrackRequest:
-    """`flags` are of Track, and may be unknown; `token` comes back in each event."""
+    """A TRACK_ADD request. `flags` holds unvalidated `Track` bits; events echo `token`."""
 
     key: bytes
     flags: int
@@ -163,7 +162,7 @@ class TrackRequest:
 
 @event
 class Change:
-    """A key that has changed. On the side where it does not exist, type 0 and no value."""
+    """A change to a key. `new` and `old` are (type, value) pairs, or (0, b"") for a missing key."""
 
     key: bytes
     event: Track
@@ -171,11 +170,15 @@ class Change:
     old: tuple[int, bytes]
 
 
-# -- values --------------------------------------------------------------------------------------
+# -- Values ----------------------------------------------------------------------------------------
 
 
 def encode_value(kind: ValueType, value: float | str | bytes) -> bytes:
-    """A value as the map stores it: little endian, strings with their NUL; UsageError if unfit."""
+    """Serialise a CMAP value. Numbers are little-endian and strings are NUL-terminated.
+
+    Raises:
+        UsageError: If the value cannot be represented in the given type.
+    """
     if kind is ValueType.STRING:
         return str(value).encode("utf-8", "surrogateescape") + b"\0"
     if kind is ValueType.BINARY:
@@ -183,153 +186,149 @@ def encode_value(kind: ValueType, value: float | str | bytes) -> bytes:
     try:
         return _NUMBERS[kind].pack(value)
     except StructError as reason:
-        raise UsageError(f"{value!r} is no {kind.name}") from reason
+        raise UsageError(f"cannot represent {value!r} as {kind.name}") from reason
 
 
 def decode_value(kind: int, value: Buffer, errors: str = "replace") -> int | float | str | bytes:
-    """A value of the map by its type; strings lose their NUL.
+    """Deserialise a CMAP value, stripping the terminating NUL from a string.
 
-    With `surrogateescape` as `errors`, `encode_value` gives the same bytes again.
+    Pass `errors="surrogateescape"` to make invalid UTF-8 survive a round trip through
+    `encode_value`.
     """
     if kind == ValueType.STRING:
         return bytes(value).partition(b"\0")[0].decode(errors=errors)
     if kind == ValueType.BINARY:
         return bytes(value)
-    form = _NUMBERS.get(kind)  # type: ignore[call-overload]  # an int key finds its IntEnum
+    form = _NUMBERS.get(kind)  # type: ignore[call-overload]  # an int hashes like its IntEnum
     if form is None or len(value) != form.size:
-        raise WireError(f"value of type {kind} with {len(value)} bytes")
+        raise WireError(
+            f"invalid CMAP value: type {kind} is unknown or cannot be {len(value)} bytes long"
+        )
     number: int | float = form.unpack(value)[0]
     return number
 
 
 def wrap(kind: ValueType, number: int) -> int:
-    """What a whole number of this type becomes in C when it leaves the type's range."""
+    """Wrap `number` into the range of an integer type, as a C cast would."""
     form = _NUMBERS[kind]
     low = number & (1 << 8 * form.size) - 1
     wrapped: int = form.unpack(low.to_bytes(form.size, "little"))[0]
     return wrapped
 
 
-# -- requests ------------------------------------------------------------------------------------
+# -- Requests --------------------------------------------------------------------------------------
 
 
 def encode_get(key: bytes, buffer_bytes: int) -> bytes:
-    """GET, 288 bytes; `buffer_bytes` 0 asks for the length only."""
+    """Encode a GET request. A `buffer_bytes` of 0 requests only the value's length."""
     return _GET.pack(Request.GET, 288, _encode_key(key), buffer_bytes)
 
 
 def decode_get(message: memoryview) -> tuple[bytes, int]:
-    """GET: (key, size of the client's buffer in bytes)."""
+    """Return the key and the client's buffer size in a GET request."""
     qb.check_request(message, 288)
     _, _, field, buffer_bytes = _GET.unpack_from(message)
     return _decode_key(field), buffer_bytes
 
 
 def encode_iter_init(prefix: bytes = b"") -> bytes:
-    """ITER_INIT, 280 bytes; an empty prefix means all keys."""
+    """Encode an ITER_INIT request. An empty prefix matches all keys."""
     return _KEYED.pack(Request.ITER_INIT, 280, _encode_key(prefix))
 
 
 def decode_iter_init(message: memoryview) -> bytes:
-    """ITER_INIT: the prefix."""
+    """Return the key prefix in an ITER_INIT request."""
     return decode_key_request(message)
 
 
 def decode_key_request(message: memoryview) -> bytes:
-    """The key with which DELETE, ITER_INIT, SET, GET, ADJUST_INT and TRACK_ADD all begin."""
+    """Return the key of a DELETE, ITER_INIT, SET, GET, ADJUST_INT or TRACK_ADD request."""
     qb.check_request(message, 280)
     return _decode_key(_KEYED.unpack_from(message)[2])
 
 
 def encode_set(key: bytes, kind: int, value: bytes) -> bytes:
-    """SET, 296 bytes and the value, as `encode_value` makes it; libcmap leaves out the NUL."""
+    """Encode a SET request for a serialised value. Unlike `encode_value`, libcmap omits the NUL."""
     head = _SET.pack(Request.SET, _SET.size + len(value), _encode_key(key), len(value), kind)
     return head + value
 
 
 def decode_set(message: memoryview) -> SetRequest:
-    """SET."""
     qb.check_request(message, _SET.size)
     _, _, field, value_bytes, kind = _SET.unpack_from(message)
     value = message[_SET.size :]
     if value_bytes > len(value):
-        raise WireError(f"SET: value of {value_bytes} in {len(value)} bytes")
+        raise WireError(f"truncated SET value: expected {value_bytes} bytes, got {len(value)}")
     return SetRequest(_decode_key(field), kind, bytes(value[:value_bytes]))
 
 
 def encode_delete(key: bytes) -> bytes:
-    """DELETE, 280 bytes; read it with `decode_key_request`."""
+    """Encode a DELETE request. `decode_key_request` is its inverse."""
     return _KEYED.pack(Request.DELETE, _KEYED.size, _encode_key(key))
 
 
 def encode_adjust_int(key: bytes, step: int) -> bytes:
-    """ADJUST_INT, 288 bytes."""
     return _ADJUST.pack(Request.ADJUST_INT, _ADJUST.size, _encode_key(key), step)
 
 
 def decode_adjust_int(message: memoryview) -> tuple[bytes, int]:
-    """ADJUST_INT: (key, what to add to it)."""
+    """Return the key and the increment in an ADJUST_INT request."""
     qb.check_request(message, _ADJUST.size)
     _, _, field, step = _ADJUST.unpack_from(message)
     return _decode_key(field), step
 
 
 def encode_track_add(key: bytes, flags: int, token: int) -> bytes:
-    """TRACK_ADD, 296 bytes; an empty key means the whole map."""
+    """Encode a TRACK_ADD request. An empty key tracks the whole map."""
     size = _TRACK_ADD.size
     return _TRACK_ADD.pack(Request.TRACK_ADD, size, _encode_key(key), flags, token)
 
 
 def decode_track_add(message: memoryview) -> TrackRequest:
-    """TRACK_ADD."""
     qb.check_request(message, _TRACK_ADD.size)
     _, _, field, flags, token = _TRACK_ADD.unpack_from(message)
     return TrackRequest(_decode_key(field), flags, token)
 
 
 def encode_track_delete(handle: int) -> bytes:
-    """TRACK_DELETE, 24 bytes."""
     return qb.encode_u64_request(Request.TRACK_DELETE, handle)
 
 
 def decode_track_delete(message: memoryview) -> int:
-    """The handle in a TRACK_DELETE."""
+    """Return the tracker handle in a TRACK_DELETE request."""
     return qb.decode_u64_request(message)
 
 
 def encode_iter_next(handle: int) -> bytes:
-    """ITER_NEXT, 24 bytes."""
     return qb.encode_u64_request(Request.ITER_NEXT, handle)
 
 
 def encode_iter_finalize(handle: int) -> bytes:
-    """ITER_FINALIZE, 24 bytes."""
     return qb.encode_u64_request(Request.ITER_FINALIZE, handle)
 
 
 def decode_iter_handle(message: memoryview) -> int:
-    """The handle in an ITER_NEXT or ITER_FINALIZE."""
+    """Return the iterator handle in an ITER_NEXT or ITER_FINALIZE request."""
     return qb.decode_u64_request(message)
 
 
 def encode_set_current_map(which: int) -> bytes:
-    """SET_CURRENT_MAP, 24 bytes."""
     return _SET_MAP.pack(Request.SET_CURRENT_MAP, 24, which)
 
 
 def decode_set_current_map(message: memoryview) -> int:
-    """SET_CURRENT_MAP: a Map, or an unknown number."""
+    """Return the unvalidated `Map` value in a SET_CURRENT_MAP request."""
     qb.check_request(message, 24)
     return int(_SET_MAP.unpack_from(message)[2])
 
 
-# -- replies -------------------------------------------------------------------------------------
+# -- Replies and events ----------------------------------------------------------------------------
 
 
 def encode_get_reply(kind: int, value: bytes, buffer_bytes: int) -> bytes:
-    """Reply to GET: 40 bytes and `buffer_bytes` more, in which the value lies.
+    """Encode a GET reply, padding the value with zeros to the client's buffer size.
 
-    `buffer_bytes` is the client's; answer INVALID_PARAM if it is too small for the value.
+    The caller must reply with INVALID_PARAM instead if the value does not fit in `buffer_bytes`.
     """
     size = _GET_REPLY.size + buffer_bytes
     head = _GET_REPLY.pack(Response.GET, size, _OK, len(value), kind)
@@ -337,39 +336,38 @@ def encode_get_reply(kind: int, value: bytes, buffer_bytes: int) -> bytes:
 
 
 def encode_get_failure(error: int) -> bytes:
-    """Failed reply to GET, 40 bytes."""
     return _GET_REPLY.pack(Response.GET, _GET_REPLY.size, error, 0, 0)
 
 
 def decode_get_reply(message: memoryview) -> GetReply:
-    """Reply to GET."""
     error = qb.check_reply(message, _GET_REPLY.size)
     if error != CsError.OK:
         return GetReply(error, 0, 0, b"")
     _, _, _, value_bytes, kind = _GET_REPLY.unpack_from(message)
     value = message[_GET_REPLY.size :]
     if value and value_bytes > len(value):
-        raise WireError(f"GET reply: value of {value_bytes} in {len(value)} bytes")
+        raise WireError(
+            f"truncated value in GET reply: expected {value_bytes} bytes, got {len(value)}"
+        )
     return GetReply(error, value_bytes, kind, bytes(value[:value_bytes]))
 
 
 def encode_track_add_reply(handle: int, error: int = _OK) -> bytes:
-    """Reply to TRACK_ADD, 32 bytes."""
     return qb.encode_u64_reply(Response.TRACK_ADD, error, handle)
 
 
 def encode_track_delete_reply(token: int, error: int = _OK) -> bytes:
-    """Reply to TRACK_DELETE, 32 bytes, with the token of the tracker."""
+    """Encode a TRACK_DELETE reply, which echoes the tracker's token."""
     return qb.encode_u64_reply(Response.TRACK_DELETE, error, token)
 
 
 def decode_track_reply(message: memoryview) -> tuple[int, int]:
-    """Reply to TRACK_ADD or TRACK_DELETE: (cs_error, handle or token)."""
+    """Return the error code and the handle (TRACK_ADD) or token (TRACK_DELETE) in a reply."""
     return qb.decode_u64_reply(message)
 
 
 def encode_notify(token: int, change: Change) -> bytes:
-    """Event: a tracked key has changed; 336 bytes, the new value and the old one."""
+    """Encode the event that reports a change to a tracked key."""
     (new_type, new), (old_type, old) = change.new, change.old
     size = _NOTIFY.size + len(new) + len(old)
     field = _encode_key(change.key)
@@ -381,38 +379,37 @@ def encode_notify(token: int, change: Change) -> bytes:
 
 
 def decode_notify(message: memoryview) -> tuple[int, Change]:
-    """Event: (token of the tracker, what has changed)."""
+    """Return the tracker's token and the change in a NOTIFY event."""
     qb.check_reply(message, _NOTIFY.size)
     _, _, _, token, field, event, new_type, old_type, new_bytes, old_bytes = _NOTIFY.unpack_from(
         message
     )
     values = bytes(message[_NOTIFY.size :])
     if new_bytes + old_bytes > len(values):
-        raise WireError(f"NOTIFY: values of {new_bytes} and {old_bytes} in {len(values)} bytes")
+        raise WireError(
+            f"truncated NOTIFY values: expected {new_bytes + old_bytes} bytes, got {len(values)}"
+        )
     new, old = values[:new_bytes], values[new_bytes : new_bytes + old_bytes]
     return token, Change(_decode_key(field), Track(event), (new_type, new), (old_type, old))
 
 
 def encode_iter_init_reply(handle: int, error: int = _OK) -> bytes:
-    """Reply to ITER_INIT, 32 bytes."""
     return qb.encode_u64_reply(Response.ITER_INIT, error, handle)
 
 
 def decode_iter_init_reply(message: memoryview) -> tuple[int, int]:
-    """(cs_error, handle)."""
+    """Return the error code and iterator handle in an ITER_INIT reply."""
     return qb.decode_u64_reply(message)
 
 
 def encode_iter_next_reply(
     key: bytes = b"", value_bytes: int = 0, kind: int = 0, error: int = _OK
 ) -> bytes:
-    """Reply to ITER_NEXT, 304 bytes."""
     field = _encode_key(key)
     return _ITER_NEXT_REPLY.pack(Response.ITER_NEXT, 304, error, field, value_bytes, kind)
 
 
 def decode_iter_next_reply(message: memoryview) -> IterNextReply:
-    """Reply to ITER_NEXT."""
     error = qb.check_reply(message, 304)
     if error != CsError.OK:
         return IterNextReply(error, b"", 0, 0)
@@ -422,12 +419,12 @@ def decode_iter_next_reply(message: memoryview) -> IterNextReply:
 
 def _encode_key(key: bytes) -> bytes:
     if len(key) > KEY_BYTES_MAX:
-        raise UsageError(f"key of {len(key)} bytes; use at most {KEY_BYTES_MAX}")
+        raise UsageError(f"key too long: {len(key)} bytes (maximum {KEY_BYTES_MAX})")
     return _KEY.pack(len(key), key)
 
 
 def _decode_key(field: bytes) -> bytes:
     length, value = _KEY.unpack(field)
     if length > KEY_BYTES_MAX:
-        raise NameTooLong(f"key of {length} bytes")
+        raise NameTooLong(f"key too long: {length} bytes (maximum {KEY_BYTES_MAX})")
     return bytes(value[:length])

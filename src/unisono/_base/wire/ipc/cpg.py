@@ -1,9 +1,7 @@
-"""CPG: requests, replies and events of the closed process group service.
+"""IPC codecs for the closed process group service (CPG).
 
-Interface:   requests 0-8 and 12 (9-11, zero copy, are not supported); events 4, 5, 13, 17.
-Corosync:    corosync include/corosync/ipc_cpg.h, lib/cpg.c, exec/cpg.c.
-Invariants:  a length that a client claims is never larger than what it sent.
-Must not:    who is in a group, in which state a connection is (services).
+The layouts follow Corosync's include/corosync/ipc_cpg.h, lib/cpg.c and exec/cpg.c. Decoders check
+every length field against the number of bytes actually received.
 """
 
 from collections.abc import Sequence
@@ -26,7 +24,7 @@ from unisono._base.wire.ipc import qb
 
 
 class Request(IntEnum):
-    """Request ids (enum req_cpg_types)."""
+    """CPG request IDs (enum req_cpg_types)."""
 
     JOIN = 0
     LEAVE = 1
@@ -44,7 +42,7 @@ class Request(IntEnum):
 
 
 class Response(IntEnum):
-    """Reply and event ids (enum res_cpg_types)."""
+    """CPG reply and event IDs (enum res_cpg_types)."""
 
     JOIN = 0
     LEAVE = 1
@@ -64,7 +62,7 @@ class Response(IntEnum):
 
 
 class Reason(IntEnum):
-    """Why a member joined or left (cpg_reason_t)."""
+    """The reason why a member joined or left (cpg_reason_t)."""
 
     UNDEFINED = 0
     JOIN = 1
@@ -75,7 +73,7 @@ class Reason(IntEnum):
 
 
 class IterationType(IntEnum):
-    """cpg_iteration_type_t."""
+    """The scope of an iteration over groups (cpg_iteration_type_t)."""
 
     NAME_ONLY = 1
     ONE_GROUP = 2
@@ -83,7 +81,7 @@ class IterationType(IntEnum):
 
 
 class Fragment(IntEnum):
-    """Place of a fragment in its message (LIBCPG_PARTIAL_*)."""
+    """The position of a fragment within its message (LIBCPG_PARTIAL_*)."""
 
     FIRST = 1
     CONTINUED = 2
@@ -119,9 +117,9 @@ assert _ZC_FREE.size == 32
 assert _PARTIAL.size == 56
 MCAST_HEADER_BYTES: Final = 40
 ZC_TOKEN_AT: Final = 8
-"""Where the daemon puts a buffer's token into the client's file."""
+"""Offset in a zero-copy file at which the daemon writes the buffer's token."""
 ZC_MESSAGE_AT: Final = 16
-"""Where the MCAST begins in that file."""
+"""Offset of the MCAST request in a zero-copy file."""
 assert _MEMBER.size == 24
 assert _MEMBERSHIP.size == 32
 assert _ITERATED.size == 168
@@ -131,18 +129,18 @@ assert _PARTIAL_DELIVER.size == 200
 assert _TOTEM_CONFCHG.size == 44
 
 _MCAST_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _DELIVER.size + MCAST_HEADER_BYTES
-"""What is longer would not fit the DELIVER of those who get it; libcpg sends less."""
+"""Size of the largest MCAST whose payload still fits in a DELIVER. libcpg stays below it."""
 _PARTIAL_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _PARTIAL_DELIVER.size + _PARTIAL.size
 _MEMBERSHIP_BYTES: Final = _MEMBERSHIP.size + NODES_MAX * _MEMBER.size
 _OK: Final = 1
 
 
 class NameTooLong(WireError):
-    """A group name claims more than 128 bytes: JOIN answers CS_ERR_NAME_TOO_LONG."""
+    """Raised for a group name longer than 128 bytes. JOIN then fails with CS_ERR_NAME_TOO_LONG."""
 
 
 class Member(NamedTuple):
-    """One process in a group; `reason` is 0 in member lists."""
+    """A process in a group. `reason` is nonzero only in lists of joined or departed members."""
 
     node_id: NodeId
     pid: Pid
@@ -151,7 +149,7 @@ class Member(NamedTuple):
 
 @event
 class Join:
-    """JOIN: `pid` is what the client claims."""
+    """A JOIN request. `pid` is supplied by the client and has not been verified."""
 
     name: bytes
     pid: Pid
@@ -160,7 +158,7 @@ class Join:
 
 @event
 class Leave:
-    """LEAVE."""
+    """A LEAVE request."""
 
     name: bytes
     pid: Pid
@@ -168,7 +166,7 @@ class Leave:
 
 @event
 class PartialMcast:
-    """One fragment: `message_bytes` is the length of the whole message."""
+    """A fragment sent by a client. `message_bytes` is the size of the complete message."""
 
     guarantee: int
     message_bytes: int
@@ -178,7 +176,7 @@ class PartialMcast:
 
 @event
 class MembershipReply:
-    """Members of the group that was asked for."""
+    """A MEMBERSHIP reply, which lists the members of one group."""
 
     error: int
     members: list[Member]
@@ -186,7 +184,7 @@ class MembershipReply:
 
 @event
 class IterationReply:
-    """One process (or, by NAME_ONLY, one group with node id and pid 0)."""
+    """One process in an iteration. For NAME_ONLY it is a group, and `node_id` and `pid` are 0."""
 
     error: int
     name: bytes
@@ -196,7 +194,7 @@ class IterationReply:
 
 @event
 class Confchg:
-    """The group `name` changed."""
+    """A change in the membership of the group `name`."""
 
     name: bytes
     members: list[Member]
@@ -206,7 +204,7 @@ class Confchg:
 
 @event
 class Deliver:
-    """A message of the group in agreed order."""
+    """A group message delivered in agreed order."""
 
     name: bytes
     node_id: NodeId
@@ -216,7 +214,7 @@ class Deliver:
 
 @event
 class PartialDeliver:
-    """One fragment of a message: `message_bytes` is the length of the whole."""
+    """A fragment delivered to a client. `message_bytes` is the size of the complete message."""
 
     name: bytes
     message_bytes: int
@@ -228,128 +226,133 @@ class PartialDeliver:
 
 @event
 class TotemConfchg:
-    """The ring changed."""
+    """A change in the membership of the ring."""
 
     ring: RingId
     members: list[NodeId]
 
 
-# -- group names ---------------------------------------------------------------------------------
+# -- Group names -----------------------------------------------------------------------------------
 
 
 def encode_name(name: bytes) -> bytes:
-    """mar_cpg_name_t: 136 bytes; UsageError for a name above 128."""
+    """Encode a group name as a mar_cpg_name_t. Raise UsageError if it exceeds 128 bytes."""
     if len(name) > GROUP_NAME_BYTES_MAX:
-        raise UsageError(f"group name of {len(name)} bytes; use at most {GROUP_NAME_BYTES_MAX}")
+        raise UsageError(f"group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})")
     return _NAME.pack(len(name), name)
 
 
 def decode_name(field: bytes) -> bytes:
-    """The name in a mar_cpg_name_t; NameTooLong (a WireError) above 128 bytes."""
+    """Decode a mar_cpg_name_t. Raise NameTooLong if its length field exceeds 128."""
     length, value = _NAME.unpack(field)
     if length > GROUP_NAME_BYTES_MAX:
-        raise NameTooLong(f"group name of {length} bytes")
+        raise NameTooLong(f"group name too long: {length} bytes (maximum {GROUP_NAME_BYTES_MAX})")
     return bytes(value[:length])
 
 
-# -- requests ------------------------------------------------------------------------------------
+# -- Requests --------------------------------------------------------------------------------------
 
 
 def encode_join(name: bytes, pid: int, flags: int = 0) -> bytes:
-    """JOIN, 168 bytes."""
     return _JOIN.pack(Request.JOIN, 168, encode_name(name), pid, flags)
 
 
 def decode_join(message: memoryview) -> Join:
-    """JOIN; NameTooLong when the name is."""
+    """Decode a JOIN request. Raise NameTooLong if the group name exceeds 128 bytes."""
     qb.check_request(message, 168)
     _, _, field, pid, flags = _JOIN.unpack_from(message)
     return Join(decode_name(field), Pid(pid), flags)
 
 
 def encode_leave(name: bytes, pid: int) -> bytes:
-    """LEAVE, 160 bytes."""
     return _LEAVE.pack(Request.LEAVE, 160, encode_name(name), pid)
 
 
 def decode_leave(message: memoryview) -> Leave:
-    """LEAVE; NameTooLong when the name is."""
+    """Decode a LEAVE request. Raise NameTooLong if the group name exceeds 128 bytes."""
     qb.check_request(message, 160)
     _, _, field, pid = _LEAVE.unpack_from(message)
     return Leave(decode_name(field), Pid(pid))
 
 
 def mcast_header(payload_bytes: int, guarantee: int = GUARANTEE_AGREED) -> bytes:
-    """The 40 bytes that stand before the payload of a MCAST."""
+    """Return the 40-byte header of an MCAST request."""
     return _MCAST.pack(Request.MCAST, 40 + payload_bytes, guarantee, payload_bytes)
 
 
 def encode_mcast(payload: Buffer, guarantee: int = GUARANTEE_AGREED) -> bytes:
-    """MCAST as one piece; to gather pieces use `mcast_header`."""
+    """Encode an MCAST request. Use `mcast_header` to avoid copying the payload."""
     return mcast_header(len(payload), guarantee) + payload
 
 
 def decode_mcast(message: memoryview) -> tuple[int, memoryview]:
-    """MCAST: (guarantee, payload); the payload is a view into `message`."""
+    """Return the guarantee of an MCAST request and a view of its payload."""
     length = len(message)
     if not 40 <= length <= _MCAST_BYTES_MAX:
-        raise WireError(f"MCAST of {length} bytes")
+        raise WireError(f"invalid MCAST size {length}: expected 40 to {_MCAST_BYTES_MAX} bytes")
     _, size, guarantee, payload_bytes = _MCAST.unpack_from(message)
     if size != length or payload_bytes > length - 40:
-        raise WireError(f"MCAST of {length} bytes claims {size}, payload {payload_bytes}")
+        raise WireError(
+            f"MCAST length mismatch: got {length} bytes, header declares {size} with a "
+            f"payload of {payload_bytes}"
+        )
     return guarantee, message[40 : 40 + payload_bytes]
 
 
 def encode_zc_alloc(map_bytes: int, path: bytes) -> bytes:
-    """ZC_ALLOC, 152 bytes: the client has made a file of this size."""
+    """Encode a ZC_ALLOC request, which registers a file of `map_bytes` as a zero-copy buffer."""
     return _ZC_ALLOC.pack(Request.ZC_ALLOC, _ZC_ALLOC.size, map_bytes, path)
 
 
 def decode_zc_alloc(message: memoryview) -> tuple[int, bytes]:
-    """ZC_ALLOC: (size of the file, its path)."""
+    """Return the file size and path in a ZC_ALLOC request."""
     qb.check_request(message, _ZC_ALLOC.size)
     _, _, map_bytes, path = _ZC_ALLOC.unpack_from(message)
     return map_bytes, path.partition(b"\0")[0]
 
 
 def encode_zc_free(token: int) -> bytes:
-    """ZC_FREE, 32 bytes."""
     return _ZC_FREE.pack(Request.ZC_FREE, _ZC_FREE.size, token)
 
 
 def decode_zc_free(message: memoryview) -> int:
-    """ZC_FREE: the buffer's token."""
+    """Return the buffer token in a ZC_FREE request."""
     qb.check_request(message, _ZC_FREE.size)
     return int(_ZC_FREE.unpack_from(message)[2])
 
 
 def encode_zc_execute(token: int) -> bytes:
-    """ZC_EXECUTE, 24 bytes: send what is in the buffer."""
+    """Encode a ZC_EXECUTE request, which multicasts the contents of a zero-copy buffer."""
     return qb.encode_u64_request(Request.ZC_EXECUTE, token)
 
 
 def decode_zc_execute(message: memoryview) -> int:
-    """ZC_EXECUTE: the buffer's token."""
+    """Return the buffer token in a ZC_EXECUTE request."""
     return qb.decode_u64_request(message)
 
 
 def decode_zc_header(head: bytes) -> tuple[int, int]:
-    """What stands before the payload in a buffer: (guarantee, bytes of the payload)."""
+    """Return the guarantee and payload size from the MCAST header in a zero-copy buffer."""
     if len(head) < _MCAST.size:
-        raise WireError(f"zero-copy buffer with {len(head)} bytes before its payload")
+        raise WireError(f"zero-copy header too short: {len(head)} bytes (expected {_MCAST.size})")
     _, _, guarantee, payload_bytes = _MCAST.unpack(head)
     if payload_bytes > CPG_ATOMIC_BYTES_MAX:
-        raise WireError(f"zero-copy message of {payload_bytes} bytes")
+        raise WireError(
+            f"zero-copy message too long: {payload_bytes} bytes (maximum {CPG_ATOMIC_BYTES_MAX})"
+        )
     return guarantee, payload_bytes
 
 
 def encode_zc_send(payload: Buffer, guarantee: int = GUARANTEE_AGREED) -> bytes:
-    """A ZC_EXECUTE with its message in place of the token, as the IPC server hands it on."""
+    """Encode the internal form of ZC_EXECUTE, in which the message replaces the token.
+
+    The IPC server passes this form to the CPG service.
+    """
     return qb.encode_request(Request.ZC_EXECUTE, encode_mcast(payload, guarantee))
 
 
 def decode_zc_send(message: memoryview) -> tuple[int, memoryview]:
-    """The same, as `decode_mcast`."""
+    """Return the guarantee and payload of a request built by `encode_zc_send`."""
     qb.check_request(message, qb.REQUEST_HEADER.size)
     return decode_mcast(message[qb.REQUEST_HEADER.size :])
 
@@ -357,7 +360,7 @@ def decode_zc_send(message: memoryview) -> tuple[int, memoryview]:
 def partial_mcast_header(
     payload_bytes: int, message_bytes: int, fragment: int, guarantee: int = GUARANTEE_AGREED
 ) -> bytes:
-    """The 56 bytes that stand before the payload of a PARTIAL_MCAST."""
+    """Return the 56-byte header of a PARTIAL_MCAST request."""
     size = 56 + payload_bytes
     return _PARTIAL.pack(
         Request.PARTIAL_MCAST, size, guarantee, message_bytes, payload_bytes, fragment
@@ -365,7 +368,6 @@ def partial_mcast_header(
 
 
 def encode_partial_mcast(partial: PartialMcast) -> bytes:
-    """PARTIAL_MCAST as one piece."""
     header = partial_mcast_header(
         len(partial.payload), partial.message_bytes, partial.fragment, partial.guarantee
     )
@@ -373,89 +375,91 @@ def encode_partial_mcast(partial: PartialMcast) -> bytes:
 
 
 def decode_partial_mcast(message: memoryview) -> PartialMcast:
-    """PARTIAL_MCAST; the payload is a view into `message`."""
+    """Decode a PARTIAL_MCAST request. The payload is a view of `message`."""
     length = len(message)
     if not 56 <= length <= _PARTIAL_BYTES_MAX:
-        raise WireError(f"PARTIAL_MCAST of {length} bytes")
+        raise WireError(
+            f"invalid PARTIAL_MCAST size {length}: expected 56 to {_PARTIAL_BYTES_MAX} bytes"
+        )
     _, size, guarantee, message_bytes, payload_bytes, fragment = _PARTIAL.unpack_from(message)
     if size != length or payload_bytes > length - 56 or payload_bytes > message_bytes:
-        raise WireError(f"PARTIAL_MCAST of {length} bytes claims {size}, payload {payload_bytes}")
+        raise WireError(
+            f"PARTIAL_MCAST length mismatch: got {length} bytes, header declares {size} with "
+            f"a payload of {payload_bytes} out of {message_bytes}"
+        )
     if not Fragment.FIRST <= fragment <= Fragment.LAST:
-        raise WireError(f"PARTIAL_MCAST of type {fragment}")
+        raise WireError(f"invalid PARTIAL_MCAST fragment type {fragment}: expected 1 to 3")
     return PartialMcast(guarantee, message_bytes, fragment, message[56 : 56 + payload_bytes])
 
 
 def encode_membership_get(name: bytes) -> bytes:
-    """MEMBERSHIP, 152 bytes."""
     return _NAMED.pack(Request.MEMBERSHIP, 152, encode_name(name))
 
 
 def decode_membership_get(message: memoryview) -> bytes:
-    """MEMBERSHIP: the group's name."""
+    """Return the group name in a MEMBERSHIP request."""
     qb.check_request(message, 152)
     return decode_name(_NAMED.unpack_from(message)[2])
 
 
 def encode_local_get() -> bytes:
-    """LOCAL_GET, 16 bytes."""
     return qb.encode_request(Request.LOCAL_GET)
 
 
 def encode_iteration_initialize(kind: int, name: bytes = b"") -> bytes:
-    """ITERATIONINITIALIZE, 160 bytes; `kind` is an IterationType."""
+    """Encode an ITERATION_INITIALIZE request. `kind` is an `IterationType`."""
     return _LEAVE.pack(Request.ITERATION_INITIALIZE, 160, encode_name(name), kind)
 
 
 def decode_iteration_initialize(message: memoryview) -> tuple[int, bytes]:
-    """ITERATIONINITIALIZE: (kind, name); libcpg leaves the name undefined unless ONE_GROUP."""
+    """Return the iteration type and group name in an ITERATION_INITIALIZE request.
+
+    The name is empty unless the type is ONE_GROUP, because libcpg otherwise leaves it
+    uninitialised.
+    """
     qb.check_request(message, 160)
     _, _, field, kind = _LEAVE.unpack_from(message)
     return kind, decode_name(field) if kind == IterationType.ONE_GROUP else b""
 
 
 def encode_iteration_next(handle: int) -> bytes:
-    """ITERATIONNEXT, 24 bytes."""
     return qb.encode_u64_request(Request.ITERATION_NEXT, handle)
 
 
 def encode_iteration_finalize(handle: int) -> bytes:
-    """ITERATIONFINALIZE, 24 bytes."""
     return qb.encode_u64_request(Request.ITERATION_FINALIZE, handle)
 
 
 def decode_iteration_handle(message: memoryview) -> int:
-    """The handle in an ITERATIONNEXT or ITERATIONFINALIZE."""
+    """Return the iterator handle in an ITERATION_NEXT or ITERATION_FINALIZE request."""
     return qb.decode_u64_request(message)
 
 
 def encode_finalize() -> bytes:
-    """FINALIZE, 16 bytes."""
     return qb.encode_request(Request.FINALIZE)
 
 
-# -- replies -------------------------------------------------------------------------------------
+# -- Replies ---------------------------------------------------------------------------------------
 
 
 def encode_local_get_reply(node_id: int, error: int = _OK) -> bytes:
-    """Reply to LOCAL_GET, 32 bytes."""
     return qb.encode_u32_reply(Response.LOCAL_GET, error, node_id)
 
 
 def decode_local_get_reply(message: memoryview) -> tuple[int, NodeId]:
-    """(cs_error, node id)."""
+    """Return the error code and node ID in a LOCAL_GET reply."""
     error, value = qb.decode_u32_reply(message)
     return error, NodeId(value)
 
 
 def encode_membership_reply(members: Sequence[Member], error: int = _OK) -> bytes:
-    """Reply to MEMBERSHIP, always 9248 bytes; lists at most 128, as libcpg's array holds."""
+    """Encode a fixed-size MEMBERSHIP reply, truncated to the 128 members that libcpg can hold."""
     members = members[:CPG_MEMBERS_MAX]
     head = _MEMBERSHIP.pack(Response.MEMBERSHIP, _MEMBERSHIP_BYTES, error, len(members))
     return (head + _encode_members(members)).ljust(_MEMBERSHIP_BYTES, b"\0")
 
 
 def decode_membership_reply(message: memoryview) -> MembershipReply:
-    """The members, with reason 0."""
     error = qb.check_reply(message, _MEMBERSHIP.size)
     if len(message) < _MEMBERSHIP.size:
         return MembershipReply(error, [])
@@ -464,24 +468,26 @@ def decode_membership_reply(message: memoryview) -> MembershipReply:
 
 
 def encode_iteration_initialize_reply(handle: int, error: int = _OK) -> bytes:
-    """Reply to ITERATIONINITIALIZE, 32 bytes."""
     return qb.encode_u64_reply(Response.ITERATION_INITIALIZE, error, handle)
 
 
 def decode_iteration_initialize_reply(message: memoryview) -> tuple[int, int]:
-    """(cs_error, handle)."""
+    """Return the error code and iterator handle in an ITERATION_INITIALIZE reply."""
     return qb.decode_u64_reply(message)
 
 
 def encode_iteration_next_reply(
     name: bytes = b"", node_id: int = 0, pid: int = 0, error: int = _OK
 ) -> bytes:
-    """Reply to ITERATIONNEXT, 168 bytes; error NO_SECTIONS ends the iteration."""
+    """Encode an ITERATION_NEXT reply. The error NO_SECTIONS marks the end of the iteration."""
     return _ITERATED.pack(Response.ITERATION_NEXT, 168, error, encode_name(name), node_id, pid)
 
 
 def decode_iteration_next_reply(message: memoryview) -> IterationReply:
-    """One process; on an error the rest is empty (stock daemons leave it undefined)."""
+    """Decode an ITERATION_NEXT reply.
+
+    The body of an error reply is ignored, because Corosync leaves it uninitialised.
+    """
     error = qb.check_reply(message, 168)
     if error != _OK:
         return IterationReply(error, b"", NodeId(0), Pid(0))
@@ -489,13 +495,16 @@ def decode_iteration_next_reply(message: memoryview) -> IterationReply:
     return IterationReply(error, decode_name(field), NodeId(node_id), Pid(pid))
 
 
-# -- events --------------------------------------------------------------------------------------
+# -- Events ----------------------------------------------------------------------------------------
 
 
 def encode_confchg(
     name: bytes, members: Sequence[Member], left: Sequence[Member], joined: Sequence[Member]
 ) -> bytes:
-    """CONFCHG; each list at most 128. The counts stand in another order than the lists."""
+    """Encode a CONFCHG event. Each list may have at most 128 entries.
+
+    The counts are ordered members, joined, left, but the lists are ordered members, left, joined.
+    """
     entries = len(members) + len(left) + len(joined)
     head = _CONFCHG.pack(
         Response.CONFCHG,
@@ -510,7 +519,6 @@ def encode_confchg(
 
 
 def decode_confchg(message: memoryview) -> Confchg:
-    """CONFCHG."""
     qb.check_event(message, Response.CONFCHG, 184)
     _, _, _, field, n_members, n_joined, n_left = _CONFCHG.unpack_from(message)
     members = _decode_members(message, 184, n_members)
@@ -520,15 +528,15 @@ def decode_confchg(message: memoryview) -> Confchg:
 
 
 def deliver_header(name_field: bytes, node_id: int, pid: int, payload_bytes: int) -> bytes:
-    """The 184 bytes before the payload of a DELIVER; `name_field` comes from `encode_name`."""
+    """Return the 184-byte header of a DELIVER event. `name_field` comes from `encode_name`."""
     size = 184 + payload_bytes
     return _DELIVER.pack(Response.DELIVER, size, name_field, payload_bytes, node_id, pid)
 
 
 class DeliverHeaders:
-    """DELIVER headers of one group, remembered: equal sender and size, equal bytes.
+    """A cache of one group's DELIVER headers, keyed by sender and payload size.
 
-    One object per group; bounded, so that a flood of odd sizes costs time and never memory.
+    The cache is cleared when it is full, so varying sizes cannot exhaust memory.
     """
 
     __slots__ = ("_known", "_name_field")
@@ -539,7 +547,7 @@ class DeliverHeaders:
         self._known: dict[tuple[int, int, int], bytes] = {}
 
     def header(self, node_id: int, pid: int, payload_bytes: int) -> bytes:
-        """The header of a DELIVER from this sender with a payload of this size."""
+        """Return the DELIVER header for the given sender and payload size."""
         key = (node_id, pid, payload_bytes)
         header = self._known.get(key)
         if header is None:
@@ -551,18 +559,21 @@ class DeliverHeaders:
 
 
 def encode_deliver(name: bytes, node_id: int, pid: int, payload: Buffer) -> bytes:
-    """DELIVER as one piece; to gather pieces use `DeliverHeaders`."""
+    """Encode a DELIVER event. Use `DeliverHeaders` to avoid copying the payload."""
     return deliver_header(encode_name(name), node_id, pid, len(payload)) + payload
 
 
 def decode_deliver(message: memoryview) -> Deliver:
-    """DELIVER; the payload is a view into `message`."""
+    """Decode a DELIVER event. The payload is a view of `message`."""
     length = len(message)
     if length < 184:
-        raise WireError(f"DELIVER of {length} bytes")
+        raise WireError(f"DELIVER too short: {length} bytes (minimum 184)")
     ident, size, field, payload_bytes, node_id, pid = _DELIVER.unpack_from(message)
     if ident != Response.DELIVER or size != length or payload_bytes > length - 184:
-        raise WireError(f"DELIVER of {length} bytes: id {ident}, {size}, payload {payload_bytes}")
+        raise WireError(
+            f"invalid DELIVER of {length} bytes: header declares ID {ident}, size {size} and "
+            f"a payload of {payload_bytes}"
+        )
     return Deliver(decode_name(field), node_id, pid, message[184 : 184 + payload_bytes])
 
 
@@ -575,7 +586,7 @@ def partial_deliver_header(
     payload_bytes: int,
     fragment: int,
 ) -> bytes:
-    """The 200 bytes before the payload of a PARTIAL_DELIVER."""
+    """Return the 200-byte header of a PARTIAL_DELIVER event."""
     return _PARTIAL_DELIVER.pack(
         Response.PARTIAL_DELIVER,
         200 + payload_bytes,
@@ -589,7 +600,6 @@ def partial_deliver_header(
 
 
 def encode_partial_deliver(partial: PartialDeliver) -> bytes:
-    """PARTIAL_DELIVER as one piece."""
     header = partial_deliver_header(
         encode_name(partial.name),
         partial.node_id,
@@ -602,35 +612,36 @@ def encode_partial_deliver(partial: PartialDeliver) -> bytes:
 
 
 def decode_partial_deliver(message: memoryview) -> PartialDeliver:
-    """PARTIAL_DELIVER; the payload is a view into `message`."""
+    """Decode a PARTIAL_DELIVER event. The payload is a view of `message`."""
     qb.check_event(message, Response.PARTIAL_DELIVER, 200)
     fields = _PARTIAL_DELIVER.unpack_from(message)
     _, _, field, message_bytes, payload_bytes, node_id, pid, fragment = fields
     if payload_bytes > len(message) - 200 or payload_bytes > message_bytes:
-        raise WireError(f"PARTIAL_DELIVER of {len(message)} bytes: payload {payload_bytes}")
+        raise WireError(
+            f"invalid payload length {payload_bytes} in PARTIAL_DELIVER of {len(message)} bytes"
+        )
     payload = message[200 : 200 + payload_bytes]
     name = decode_name(field)
     return PartialDeliver(name, message_bytes, NodeId(node_id), Pid(pid), fragment, payload)
 
 
 def encode_totem_confchg(ring: RingId, members: Sequence[int]) -> bytes:
-    """TOTEM_CONFCHG; the C struct's tail padding (4 bytes) follows the last member."""
+    """Encode a TOTEM_CONFCHG event, including the C struct's 4 bytes of trailing padding."""
     count = len(members)
     head = _TOTEM_CONFCHG.pack(Response.TOTEM_CONFCHG, 48 + 4 * count, _OK, *ring, count)
     return head + Struct(f"<{count}I4x").pack(*members)
 
 
 def decode_totem_confchg(message: memoryview) -> TotemConfchg:
-    """TOTEM_CONFCHG."""
     qb.check_event(message, Response.TOTEM_CONFCHG, 44)
     _, _, _, rep, seq, count = _TOTEM_CONFCHG.unpack_from(message)
     if count > NODES_MAX or count * 4 > len(message) - 44:
-        raise WireError(f"TOTEM_CONFCHG of {len(message)} bytes claims {count} members")
+        raise WireError(f"invalid member count {count} in TOTEM_CONFCHG of {len(message)} bytes")
     members = [NodeId(node) for node in Struct(f"<{count}I").unpack_from(message, 44)]
     return TotemConfchg(RingId(NodeId(rep), RingSeq(seq)), members)
 
 
-# -- member lists --------------------------------------------------------------------------------
+# -- Member lists ----------------------------------------------------------------------------------
 
 
 def _encode_members(members: Sequence[Member]) -> bytes:
@@ -640,6 +651,6 @@ def _encode_members(members: Sequence[Member]) -> bytes:
 def _decode_members(message: memoryview, offset: int, count: int) -> list[Member]:
     end = offset + count * _MEMBER.size
     if count > NODES_MAX or end > len(message):
-        raise WireError(f"list of {count} members in a message of {len(message)} bytes")
+        raise WireError(f"invalid member count {count} in message of {len(message)} bytes")
     view = message[offset:end]
     return [Member(NodeId(n), Pid(p), r) for n, p, r in _MEMBER.iter_unpack(view)]

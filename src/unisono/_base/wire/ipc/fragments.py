@@ -1,8 +1,8 @@
-"""CPG fragments: what was too long for one message of CPG is whole again.
+"""Reassembly of fragmented CPG messages.
 
-Interface:   `Assembler.add` with each fragment, as it came over the ring or from the daemon.
-Corosync:    corosync lib/cpg.c (cpg_dispatch, assembly_list).
-Invariants:  bounded memory: one message for each sender, no longer than it says.
+Both the daemon and the client library use this. Memory is bounded: each sender has at most one
+incomplete message, which cannot grow beyond its declared size. Corosync reassembles in
+`cpg_dispatch` (lib/cpg.c).
 """
 
 from typing import Final, TypeAlias
@@ -12,13 +12,13 @@ from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc.cpg import Fragment
 
 Sender: TypeAlias = tuple[int, int]
-"""Node id and pid."""
+"""A sender's node ID and process ID."""
 _FIRST: Final = int(Fragment.FIRST)
 _LAST: Final = int(Fragment.LAST)
 
 
 class Assembler:
-    """The unfinished messages of one group, by sender."""
+    """Reassembles the fragmented messages of one group, separately for each sender."""
 
     __slots__ = ("_bytes_max", "_senders_max", "_unfinished")
 
@@ -30,27 +30,34 @@ class Assembler:
     def add(
         self, sender: Sender, fragment: int, message_bytes: int, payload: Buffer
     ) -> bytearray | None:
-        """The whole message, if this was its last fragment.
+        """Add a fragment. Return the complete message after the last fragment, or None before it.
 
-        WireError: the message does not add up, or its beginning was never seen; it is dropped.
+        Raises:
+            WireError: If the first fragment is missing, the sizes are inconsistent or a limit is
+                exceeded. The incomplete message is discarded.
         """
         whole = self._unfinished.pop(sender, None)
         if fragment == _FIRST:
             if len(self._unfinished) >= self._senders_max:
-                raise WireError("too many messages in fragments at once")
+                raise WireError(
+                    f"too many incomplete fragmented messages (maximum {self._senders_max})"
+                )
             whole = bytearray()
         if whole is None:
-            raise WireError("a fragment without a beginning")
+            raise WireError("received a continuation without the first fragment")
         whole += payload
         length, is_last = len(whole), fragment == _LAST
         least = message_bytes if is_last else 0
         if not least <= length <= message_bytes <= self._bytes_max:
-            raise WireError(f"fragments of {length} bytes, message of {message_bytes}")
+            raise WireError(
+                f"fragments total {length} bytes, but the message declares {message_bytes} "
+                f"(maximum {self._bytes_max})"
+            )
         if is_last:
             return whole
         self._unfinished[sender] = whole
         return None
 
     def forget(self, sender: Sender) -> None:
-        """It left; what it began will not end."""
+        """Discard the incomplete message of a sender that has left."""
         self._unfinished.pop(sender, None)

@@ -1,9 +1,7 @@
-"""QUORUM: requests, replies and events of the quorum service, both of its models.
+"""IPC codecs for the quorum service, covering API models 0 and 1.
 
-Interface:   GETQUORATE, TRACKSTART, TRACKSTOP, GETTYPE, MODEL_GETTYPE; event 3 of model 0,
-             events 6 and 7 of model 1.
-Corosync:    corosync include/corosync/ipc_quorum.h, lib/quorum.c, exec/vsf_quorum.c.
-Invariants:  events carry the C structs' tail padding of 4 bytes after their last node id.
+The layouts follow Corosync's include/corosync/ipc_quorum.h, lib/quorum.c and exec/vsf_quorum.c. In
+events, the C struct's 4 bytes of trailing padding follow the last node ID.
 """
 
 from collections.abc import Sequence
@@ -19,7 +17,7 @@ from unisono._base.wire.ipc import qb
 
 
 class Request(IntEnum):
-    """Request ids (enum req_quorum_types)."""
+    """Quorum request IDs (enum req_quorum_types)."""
 
     GETQUORATE = 0
     TRACKSTART = 1
@@ -29,7 +27,7 @@ class Request(IntEnum):
 
 
 class Response(IntEnum):
-    """Reply and event ids (enum res_quorum_types)."""
+    """Quorum reply and event IDs (enum res_quorum_types)."""
 
     GETQUORATE = 0
     TRACKSTART = 1
@@ -58,7 +56,7 @@ assert _V1_NODELIST.size == 60
 
 @event
 class Notification:
-    """Event of model 0."""
+    """The combined quorum and membership event of API model 0."""
 
     quorate: bool
     ring_seq: RingSeq
@@ -67,7 +65,7 @@ class Notification:
 
 @event
 class V1Quorum:
-    """Quorum event of model 1."""
+    """The quorum event of API model 1."""
 
     quorate: bool
     ring: RingId
@@ -76,7 +74,7 @@ class V1Quorum:
 
 @event
 class V1Nodelist:
-    """Membership event of model 1."""
+    """The membership event of API model 1."""
 
     ring: RingId
     members: list[NodeId]
@@ -85,68 +83,61 @@ class V1Nodelist:
 
 
 def encode_getquorate() -> bytes:
-    """GETQUORATE, 16 bytes."""
     return qb.encode_request(Request.GETQUORATE)
 
 
 def encode_getquorate_reply(quorate: bool, error: int = _OK) -> bytes:
-    """Reply to GETQUORATE, 32 bytes."""
     return qb.encode_u32_reply(Response.GETQUORATE, error, int(quorate))
 
 
 def decode_getquorate_reply(message: memoryview) -> tuple[int, bool]:
-    """(cs_error, quorate)."""
+    """Return the error code and quorate flag in a GETQUORATE reply."""
     error, value = qb.decode_u32_reply(message)
     return error, value != 0
 
 
 def encode_trackstart(flags: int) -> bytes:
-    """TRACKSTART, 24 bytes."""
     return qb.encode_u32_request(Request.TRACKSTART, flags)
 
 
 def decode_trackstart(message: memoryview) -> int:
-    """TRACKSTART: its flags."""
+    """Return the flags of a TRACKSTART request."""
     return qb.decode_u32_request(message)
 
 
 def encode_trackstop() -> bytes:
-    """TRACKSTOP, 16 bytes."""
     return qb.encode_request(Request.TRACKSTOP)
 
 
 def encode_gettype() -> bytes:
-    """GETTYPE, 16 bytes."""
     return qb.encode_request(Request.GETTYPE)
 
 
 def encode_gettype_reply(quorum_type: int, error: int = _OK) -> bytes:
-    """Reply to GETTYPE, 32 bytes: TYPE_FREE or TYPE_SET."""
+    """Encode a GETTYPE reply. `quorum_type` is TYPE_FREE or TYPE_SET."""
     return qb.encode_u32_reply(Response.GETTYPE, error, quorum_type)
 
 
 def decode_gettype_reply(message: memoryview) -> tuple[int, int]:
-    """(cs_error, quorum type); also for MODEL_GETTYPE."""
+    """Return the error code and quorum type in a GETTYPE or MODEL_GETTYPE reply."""
     return qb.decode_u32_reply(message)
 
 
 def encode_model_gettype(model: int) -> bytes:
-    """MODEL_GETTYPE, 24 bytes: this connection speaks `model` from now on."""
+    """Encode a MODEL_GETTYPE request, which also selects the connection's API model."""
     return qb.encode_u32_request(Request.MODEL_GETTYPE, model)
 
 
 def decode_model_gettype(message: memoryview) -> int:
-    """MODEL_GETTYPE: the model."""
+    """Return the API model that a MODEL_GETTYPE request selects."""
     return qb.decode_u32_request(message)
 
 
 def encode_model_gettype_reply(quorum_type: int, error: int = _OK) -> bytes:
-    """Reply to MODEL_GETTYPE, 32 bytes."""
     return qb.encode_u32_reply(Response.MODEL_GETTYPE, error, quorum_type)
 
 
 def encode_notification(quorate: bool, ring_seq: int, nodes: Sequence[int]) -> bytes:
-    """The event of model 0."""
     count = len(nodes)
     size = 48 + 4 * count
     head = _NOTIFICATION.pack(Response.NOTIFICATION, size, _OK, quorate, ring_seq, count)
@@ -154,21 +145,18 @@ def encode_notification(quorate: bool, ring_seq: int, nodes: Sequence[int]) -> b
 
 
 def decode_notification(message: memoryview) -> Notification:
-    """The event of model 0."""
     qb.check_event(message, Response.NOTIFICATION, 44)
     _, _, _, quorate, seq, count = _NOTIFICATION.unpack_from(message)
     return Notification(quorate != 0, RingSeq(seq), _decode_nodes(message, 44, count))
 
 
 def encode_v1_quorum(quorate: bool, ring: RingId, nodes: Sequence[int]) -> bytes:
-    """The quorum event of model 1."""
     count = len(nodes)
     head = _V1_QUORUM.pack(Response.V1_QUORUM, 56 + 4 * count, _OK, quorate, *ring, count)
     return head + _encode_nodes(nodes)
 
 
 def decode_v1_quorum(message: memoryview) -> V1Quorum:
-    """The quorum event of model 1."""
     qb.check_event(message, Response.V1_QUORUM, 52)
     _, _, _, quorate, rep, seq, count = _V1_QUORUM.unpack_from(message)
     ring = RingId(NodeId(rep), RingSeq(seq))
@@ -178,7 +166,6 @@ def decode_v1_quorum(message: memoryview) -> V1Quorum:
 def encode_v1_nodelist(
     ring: RingId, members: Sequence[int], joined: Sequence[int], left: Sequence[int]
 ) -> bytes:
-    """The membership event of model 1."""
     nodes = [*members, *joined, *left]
     size = 64 + 4 * len(nodes)
     counts = (len(members), len(joined), len(left))
@@ -187,7 +174,6 @@ def encode_v1_nodelist(
 
 
 def decode_v1_nodelist(message: memoryview) -> V1Nodelist:
-    """The membership event of model 1."""
     qb.check_event(message, Response.V1_NODELIST, 60)
     _, _, _, rep, seq, n_members, n_joined, n_left = _V1_NODELIST.unpack_from(message)
     ring = RingId(NodeId(rep), RingSeq(seq))
@@ -203,5 +189,5 @@ def _encode_nodes(nodes: Sequence[int]) -> bytes:
 
 def _decode_nodes(message: memoryview, offset: int, count: int) -> list[NodeId]:
     if count > NODES_MAX or offset + 4 * count > len(message):
-        raise WireError(f"list of {count} nodes in a message of {len(message)} bytes")
+        raise WireError(f"invalid node count {count} in message of {len(message)} bytes")
     return [NodeId(node) for node in Struct(f"<{count}I").unpack_from(message, offset)]

@@ -1,8 +1,7 @@
-"""libqb's shared files: the ring's header and chunks, and the control file of the socket transport.
+"""Layouts of libqb's shared-memory ring buffers and of its socket transport's control file.
 
-Corosync:    libqb lib/ringbuffer_int.h (struct qb_ringbuffer_shared_s), lib/ipc_socket.c
-             (struct ipc_us_control).
-Invariants:  layouts only; who may read or write which word is ipc's (DESIGN.md there).
+See `qb_ringbuffer_shared_s` in libqb's lib/ringbuffer_int.h and `ipc_us_control` in
+lib/ipc_socket.c. The IPC transports define which side may write each field.
 """
 
 from struct import Struct
@@ -11,38 +10,42 @@ from typing import Final
 from unisono._base.wire.ipc.qb import PATH_BYTES
 
 SEMAPHORE_BYTES: Final = 32
-"""sizeof(sem_t), glibc on 64-bit machines."""
+"""The size of `sem_t` in 64-bit glibc."""
 HEADER: Final = Struct(f"<III{PATH_BYTES}s{PATH_BYTES}si{SEMAPHORE_BYTES}si4x")
-"""write_pt, read_pt, word_size, hdr_path, data_path, ref_count, semaphore, user word."""
+"""The ring buffer header.
+
+Its fields are write_pt, read_pt, word_size, hdr_path, data_path, ref_count, the semaphore and the
+user data word.
+"""
 HEADER_BYTES: Final = HEADER.size + 4
-"""libqb rounds the struct to 8 bytes before it appends 4 bytes of user data."""
+"""Size of the header file. libqb pads the struct to 8 bytes and then adds 4 bytes of user data."""
 assert HEADER_BYTES == 8_252
 WRITE_AT: Final = 0
 READ_AT: Final = 4
 REFERENCE_COUNT_AT: Final = 8_204
 SEMAPHORE_AT: Final = 8_208
 FLOW_AT: Final = 8_240
-"""User word of the request ring: flow control."""
+"""Offset of the user data word, which the request ring uses for flow control."""
 
 CHUNK: Final = Struct("<II")
-"""Payload length in bytes, magic; the payload follows, padded to a whole word."""
+"""The chunk header: payload length and magic number. The payload is padded to a whole word."""
 COMMITTED: Final = 0xA1A1A1A1
 CHUNK_MARGIN_BYTES: Final = 12
 WORD: Final = Struct("<I")
 
 CONTROL: Final = Struct("<6i")
-"""sent and flow control of request, response and event channel."""
+"""The control file: a sent counter and a flow control word for requests, responses and events."""
 assert CONTROL.size == 24
 CONTROL_FLOW_AT: Final = 4
 
 FLOW_OPEN: Final = 0
 FLOW_CLOSED: Final = 1
-"""Nothing may be sent."""
+"""Flow control state in which the client may send nothing."""
 FLOW_CRITICAL: Final = 2
-"""CPG multicasts are refused by the client library, everything else is sent."""
+"""Flow control state in which the client library rejects only CPG multicasts."""
 
 
 def data_bytes(message_bytes_max: int, page_bytes: int) -> int:
-    """Size of the data file for messages up to `message_bytes_max`, by libqb's formula."""
+    """Return the size of a ring buffer's data file, computed as libqb does."""
     wanted = message_bytes_max + CHUNK_MARGIN_BYTES + 1
     return (wanted + page_bytes - 1) // page_bytes * page_bytes

@@ -1,9 +1,7 @@
-"""VOTEQUORUM: requests, replies and events of the votequorum service.
+"""IPC codecs for the votequorum service.
 
-Interface:   GETINFO, SETEXPECTED, SETVOTES, TRACKSTART, TRACKSTOP and the five QDEVICE requests;
-             events QUORUM, EXPECTEDVOTES and NODELIST.
-Corosync:    corosync include/corosync/ipc_votequorum.h, votequorum.h; lib/votequorum.c.
-Invariants:  every reply but that to GETINFO is a bare status; names end at their first NUL.
+The layouts follow Corosync's include/corosync/ipc_votequorum.h, votequorum.h and lib/votequorum.c.
+Only the GETINFO reply has a body. Device names are NUL-terminated.
 """
 
 from collections.abc import Sequence
@@ -18,11 +16,11 @@ from unisono._base.limits import NODES_MAX
 from unisono._base.wire.ipc import qb
 
 NAME_BYTES_MAX: Final = 254
-"""Of a quorum device; its field has one byte more for the final NUL."""
+"""Maximum length of a quorum device name, excluding the terminating NUL."""
 
 
 class Request(IntEnum):
-    """Request ids (enum req_votequorum_types)."""
+    """Votequorum request IDs (enum req_votequorum_types)."""
 
     GETINFO = 0
     SETEXPECTED = 1
@@ -37,7 +35,7 @@ class Request(IntEnum):
 
 
 class Response(IntEnum):
-    """Reply and event ids (enum res_votequorum_types)."""
+    """Votequorum reply and event IDs (enum res_votequorum_types)."""
 
     STATUS = 0
     GETINFO = 1
@@ -47,7 +45,7 @@ class Response(IntEnum):
 
 
 class NodeState(IntEnum):
-    """What a node is (VOTEQUORUM_NODESTATE_*)."""
+    """A node's membership state (VOTEQUORUM_NODESTATE_*)."""
 
     MEMBER = 1
     DEAD = 2
@@ -55,7 +53,7 @@ class NodeState(IntEnum):
 
 
 class InfoFlag(IntFlag):
-    """Flags of GETINFO's reply (VOTEQUORUM_INFO_*)."""
+    """Flags in a GETINFO reply (VOTEQUORUM_INFO_*)."""
 
     TWO_NODE = 1
     QUORATE = 2
@@ -93,7 +91,7 @@ assert _NODELIST.size == 56
 
 @event
 class Info:
-    """What GETINFO tells about one node, and about the cluster as the asked node sees it."""
+    """A GETINFO reply: one node's votes, and the cluster's totals as seen by the queried daemon."""
 
     node_id: NodeId
     state: int
@@ -109,7 +107,7 @@ class Info:
 
 @event
 class Poll:
-    """A quorum device is alive, and votes or does not, on the ring that it knows."""
+    """A quorum device's heartbeat, with its vote and the ring to which the vote applies."""
 
     name: bytes
     casts_vote: bool
@@ -118,7 +116,7 @@ class Poll:
 
 @event
 class QuorumEvent:
-    """The verdict, and the state of every known node; node 0 is the quorum device."""
+    """The quorum status and the state of each known node. Node 0 is the quorum device."""
 
     context: int
     quorate: bool
@@ -127,107 +125,102 @@ class QuorumEvent:
 
 @event
 class NodelistEvent:
-    """The members of a new ring, before the verdict."""
+    """The membership of a new ring, sent before the corresponding `QuorumEvent`."""
 
     context: int
     ring: RingId
     nodes: list[NodeId]
 
 
-# -- requests --------------------------------------------------------------------------------------
+# -- Requests --------------------------------------------------------------------------------------
 
 
 def encode_getinfo(node_id: int) -> bytes:
-    """GETINFO, 24 bytes; node 0 is the asked node."""
+    """Encode a GETINFO request. Node ID 0 means the local node."""
     return qb.encode_u32_request(Request.GETINFO, node_id)
 
 
 def decode_getinfo(message: memoryview) -> NodeId:
-    """GETINFO: about whom."""
+    """Return the node ID in a GETINFO request."""
     return NodeId(qb.decode_u32_request(message))
 
 
 def encode_setexpected(votes: int) -> bytes:
-    """SETEXPECTED, 24 bytes."""
     return qb.encode_u32_request(Request.SETEXPECTED, votes)
 
 
 def decode_setexpected(message: memoryview) -> int:
-    """SETEXPECTED: the votes."""
+    """Return the expected votes in a SETEXPECTED request."""
     return qb.decode_u32_request(message)
 
 
 def encode_setvotes(votes: int, node_id: int) -> bytes:
-    """SETVOTES, 24 bytes; node 0 is the quorum device."""
+    """Encode a SETVOTES request. Node ID 0 means the quorum device."""
     return _SETVOTES.pack(Request.SETVOTES, 24, votes, node_id)
 
 
 def decode_setvotes(message: memoryview) -> tuple[int, NodeId]:
-    """SETVOTES: (votes, node)."""
+    """Return the votes and node ID in a SETVOTES request."""
     qb.check_request(message, 24)
     _, _, votes, node_id = _SETVOTES.unpack_from(message)
     return votes, NodeId(node_id)
 
 
 def encode_trackstart(context: int, flags: int) -> bytes:
-    """TRACKSTART, 32 bytes; `context` comes back with each event."""
+    """Encode a TRACKSTART request. Each event echoes `context`."""
     return _TRACKSTART.pack(Request.TRACKSTART, 32, context, flags)
 
 
 def decode_trackstart(message: memoryview) -> tuple[int, int]:
-    """TRACKSTART: (context, flags)."""
+    """Return the context and flags of a TRACKSTART request."""
     qb.check_request(message, 32)
     _, _, context, flags = _TRACKSTART.unpack_from(message)
     return context, flags
 
 
 def encode_trackstop() -> bytes:
-    """TRACKSTOP, 16 bytes."""
     return qb.encode_request(Request.TRACKSTOP)
 
 
 def encode_device_name(request: Request, name: bytes) -> bytes:
-    """QDEVICE_REGISTER or QDEVICE_UNREGISTER, 272 bytes."""
+    """Encode a QDEVICE_REGISTER or QDEVICE_UNREGISTER request."""
     return _NAME.pack(request, 272, name)
 
 
 def decode_device_name(message: memoryview) -> bytes:
-    """The name in QDEVICE_REGISTER and QDEVICE_UNREGISTER."""
+    """Return the device name in a QDEVICE_REGISTER or QDEVICE_UNREGISTER request."""
     qb.check_request(message, 272)
     return _name(_NAME.unpack_from(message)[2])
 
 
 def encode_update(old_name: bytes, new_name: bytes) -> bytes:
-    """QDEVICE_UPDATE, 528 bytes."""
+    """Encode a QDEVICE_UPDATE request, which renames the quorum device."""
     return _UPDATE.pack(Request.QDEVICE_UPDATE, 528, old_name, new_name)
 
 
 def decode_update(message: memoryview) -> tuple[bytes, bytes]:
-    """QDEVICE_UPDATE: (old name, new name)."""
+    """Return the old and new device names in a QDEVICE_UPDATE request."""
     qb.check_request(message, 528)
     _, _, old, new = _UPDATE.unpack_from(message)
     return _name(old), _name(new)
 
 
 def encode_poll(poll: Poll) -> bytes:
-    """QDEVICE_POLL, 296 bytes."""
     return _POLL.pack(Request.QDEVICE_POLL, 296, poll.name, int(poll.casts_vote), *poll.ring)
 
 
 def decode_poll(message: memoryview) -> Poll:
-    """QDEVICE_POLL."""
     qb.check_request(message, 296)
     _, _, name, casts, rep, seq = _POLL.unpack_from(message)
     return Poll(_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
 
 
 def encode_master_wins(name: bytes, *, allow: bool) -> bytes:
-    """QDEVICE_MASTER_WINS, 280 bytes."""
     return _MASTER_WINS.pack(Request.QDEVICE_MASTER_WINS, 280, name, int(allow))
 
 
 def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
-    """QDEVICE_MASTER_WINS: (name, whether it is so from now on)."""
+    """Return the device name and the allow flag in a QDEVICE_MASTER_WINS request."""
     qb.check_request(message, 280)
     _, _, name, allow = _MASTER_WINS.unpack_from(message)
     return _name(name), allow != 0
@@ -236,15 +229,14 @@ def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
 def _name(field: bytes) -> bytes:
     name, end, _ = field.partition(b"\0")
     if not end:
-        raise WireError("the name of a quorum device has no end")
+        raise WireError("quorum device name is not NUL-terminated")
     return name
 
 
-# -- replies and events ----------------------------------------------------------------------------
+# -- Replies and events ----------------------------------------------------------------------------
 
 
 def encode_getinfo_reply(info: Info) -> bytes:
-    """Reply to GETINFO, 320 bytes."""
     return _GETINFO_REPLY.pack(
         Response.GETINFO,
         320,
@@ -263,28 +255,26 @@ def encode_getinfo_reply(info: Info) -> bytes:
 
 
 def encode_getinfo_failure(error: int) -> bytes:
-    """Reply to GETINFO that failed: as long as the other one, without content."""
+    """Encode a GETINFO error reply, which has the full size and a zeroed body."""
     return _GETINFO_REPLY.pack(Response.GETINFO, 320, error, *[0] * 9, b"")
 
 
 def decode_getinfo_reply(message: memoryview) -> tuple[int, Info | None]:
-    """(cs_error, what was told)."""
+    """Return the error code and contents of a GETINFO reply. The contents are None on error."""
     error = qb.check_reply(message, 320)
     if error != CsError.OK:
         return error, None
     _, _, _, *facts, name = _GETINFO_REPLY.unpack_from(message)
-    return error, Info(*facts, _name(name))  # type: ignore[call-arg]  # the layout has nine
+    return error, Info(*facts, _name(name))  # type: ignore[call-arg]  # nine fields
 
 
 def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]]) -> bytes:
-    """The event QUORUM."""
     count = len(nodes)
     head = _QUORUM.pack(Response.QUORUM, 48 + 8 * count, CsError.OK, int(quorate), context, count)
     return head + Struct(f"<{2 * count}I").pack(*(word for node in nodes for word in node))
 
 
 def decode_quorum(message: memoryview) -> QuorumEvent:
-    """The event QUORUM."""
     qb.check_event(message, Response.QUORUM, 48)
     _, _, _, quorate, context, count = _QUORUM.unpack_from(message)
     words = _words(message, 48, 2 * count)
@@ -293,26 +283,23 @@ def decode_quorum(message: memoryview) -> QuorumEvent:
 
 
 def encode_expectedvotes(context: int, votes: int) -> bytes:
-    """The event EXPECTEDVOTES, 40 bytes."""
     return _EXPECTEDVOTES.pack(Response.EXPECTEDVOTES, 40, CsError.OK, context, votes)
 
 
 def decode_expectedvotes(message: memoryview) -> tuple[int, int]:
-    """The event EXPECTEDVOTES: (context, votes)."""
+    """Return the context and the expected votes in an EXPECTEDVOTES event."""
     qb.check_event(message, Response.EXPECTEDVOTES, 40)
     _, _, _, context, votes = _EXPECTEDVOTES.unpack_from(message)
     return context, votes
 
 
 def encode_nodelist(context: int, ring: RingId, nodes: Sequence[int]) -> bytes:
-    """The event NODELIST."""
     count = len(nodes)
     head = _NODELIST.pack(Response.NODELIST, 56 + 4 * count, CsError.OK, context, *ring, count)
     return head + Struct(f"<{count}I").pack(*nodes)
 
 
 def decode_nodelist(message: memoryview) -> NodelistEvent:
-    """The event NODELIST."""
     qb.check_event(message, Response.NODELIST, 56)
     _, _, _, context, rep, seq, count = _NODELIST.unpack_from(message)
     nodes = [NodeId(node) for node in _words(message, 56, count)]
@@ -321,5 +308,5 @@ def decode_nodelist(message: memoryview) -> NodelistEvent:
 
 def _words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
     if count > 2 * (NODES_MAX + 1) or offset + 4 * count > len(message):
-        raise WireError(f"list of {count} words in a message of {len(message)} bytes")
+        raise WireError(f"invalid list length {count} in votequorum event of {len(message)} bytes")
     return Struct(f"<{count}I").unpack_from(message, offset)

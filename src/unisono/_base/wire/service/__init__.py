@@ -1,7 +1,8 @@
-"""Service messages: what the daemons of a ring say to each other inside totem's groups.
+"""Codecs for the service messages that daemons multicast on the ring.
 
-Interface:   the groups "a" (CMAP, CFG, CPG, VOTEQUORUM), "sync", and our private "unisono".
-Corosync:    corosync exec/{sync,cpg,votequorum,cmap,cfg}.c, structs req_exec_*; extension is ours.
-Invariants:  `decode_x` raises WireError and nothing else; `encode_x` zero-fills every padding.
-Must not:    what a message means (services).
+CMAP, CFG, CPG and votequorum use the Totem group "a", and synchronisation uses "sync". Their
+layouts follow the `req_exec_*` structs in Corosync's exec directory. Unisono's extensions use the
+group "unisono".
+
+Decoders raise only WireError, and encoders fill all padding with zeros.
 """

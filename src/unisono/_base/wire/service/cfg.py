@@ -1,7 +1,6 @@
-"""CFG on the ring: orders of an administrator to one node or to all.
+"""Ring messages of the CFG service: administrative commands for one node or for all.
 
-Interface:   ringreenable, killnode, shutdown, reload_config, crypto_reconfig (service 1).
-Corosync:    corosync exec/cfg.c, structs req_exec_cfg_*.
+The layouts follow the `req_exec_cfg_*` structs in Corosync's exec/cfg.c.
 """
 
 from struct import Struct
@@ -31,59 +30,58 @@ assert _CRYPTO.size == 24
 
 @event
 class KillNode:
-    """The node must end at once; `reason` without its NUL."""
+    """A command for a node to exit immediately. `reason` excludes the terminating NUL."""
 
     node_id: NodeId
     reason: bytes
 
 
 def encode_killnode(order: KillNode) -> bytes:
-    """killnode, 288 bytes; the reason is cut at 255 bytes, its length counts the NUL."""
+    """Encode a killnode message, truncating the reason to 255 bytes."""
     reason = order.reason[:REASON_BYTES_MAX]
     return _KILLNODE.pack(KILLNODE, 288, order.node_id, len(reason) + 1, reason)
 
 
 def decode_killnode(message: memoryview) -> KillNode:
-    """killnode."""
     header.check(message, _KILLNODE.size)
     _, _, node_id, length, reason = _KILLNODE.unpack_from(message)
     if length > REASON_BYTES_MAX + 1:
-        raise WireError(f"killnode: reason of {length} bytes")
+        raise WireError(
+            f"killnode reason too long: {length} bytes (maximum {REASON_BYTES_MAX + 1})"
+        )
     return KillNode(NodeId(node_id), reason[:length].partition(b"\0")[0])
 
 
 def encode_shutdown() -> bytes:
-    """Shutdown, 16 bytes: the sender leaves."""
+    """Encode the message with which a node announces its own shutdown."""
     return header.HEADER.pack(SHUTDOWN, 16)
 
 
 def decode_shutdown(message: memoryview) -> None:
-    """Shutdown: it says nothing but that it is one."""
+    """Validate a shutdown message, which has no body."""
     header.check(message, header.HEADER_BYTES)
 
 
 def encode_reload_config(source: int) -> bytes:
-    """reload_config, 32 bytes."""
     return _SOURCED.pack(RELOAD_CONFIG, 32, source)
 
 
 def encode_ringreenable(source: int) -> bytes:
-    """Ringreenable, 32 bytes."""
     return _SOURCED.pack(RINGREENABLE, 32, source)
 
 
 def decode_sourced(message: memoryview) -> NodeId:
-    """reload_config and ringreenable alike: the node whose client asked."""
+    """Return the node whose client requested a reload_config or ringreenable."""
     header.check(message, _SOURCED.size)
     return NodeId(_SOURCED.unpack_from(message)[2])
 
 
 def encode_crypto_reconfig(phase: int) -> bytes:
-    """crypto_reconfig, 24 bytes: 1 activate, 2 clean up."""
+    """Encode a crypto_reconfig message. Phase 1 activates the new settings; phase 2 cleans up."""
     return _CRYPTO.pack(CRYPTO_RECONFIG, 24, phase)
 
 
 def decode_crypto_reconfig(message: memoryview) -> int:
-    """crypto_reconfig: its phase."""
+    """Return the phase of a crypto_reconfig message."""
     header.check(message, _CRYPTO.size)
     return int(_CRYPTO.unpack_from(message)[2])

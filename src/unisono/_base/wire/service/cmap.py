@@ -1,7 +1,6 @@
-"""CMAP on the ring: a node tells its configuration version.
+"""The CMAP ring message, with which a node announces its configuration version.
 
-Interface:   mcast with items key, type, value (service 0, handler 0).
-Corosync:    corosync exec/cmap.c, structs req_exec_cmap_mcast and req_exec_cmap_mcast_item.
+The layout follows `req_exec_cmap_mcast` and `req_exec_cmap_mcast_item` in Corosync's exec/cmap.c.
 """
 
 from collections.abc import Sequence
@@ -32,7 +31,7 @@ assert _ITEM.size == 280
 
 @event
 class Item:
-    """One key; `kind` 0 and no value when the sender does not have it."""
+    """A key and its value. If the key is not set, `kind` is 0 and `value` is empty."""
 
     key: bytes
     kind: int
@@ -41,47 +40,50 @@ class Item:
 
 @event
 class Mcast:
-    """What one node tells of its map, and why."""
+    """The keys that a node announces, and the reason for the announcement."""
 
     reason: int
     items: list[Item]
 
 
 def encode_mcast(message: Mcast) -> bytes:
-    """The message; each item starts at a multiple of 8."""
+    """Encode a CMAP announcement, aligning each item to 8 bytes."""
     items = b"".join([_encode_item(item) for item in message.items])
     size = _MCAST.size + len(items)
     return _MCAST.pack(MCAST, size, message.reason, len(message.items)) + items
 
 
 def decode_mcast(message: memoryview) -> Mcast:
-    """The message; unknown keys are kept."""
+    """Decode a CMAP announcement, including any unknown keys."""
     header.check(message, _MCAST.size)
     _, _, reason, count = _MCAST.unpack_from(message)
     items: list[Item] = []
     at = _MCAST.size
     for _ in range(count):
         if at + _ITEM.size > len(message):
-            raise WireError(f"cmap item {len(items)} of {count} is cut")
+            raise WireError(f"truncated CMAP message: expected {count} items, got {len(items)}")
         key_bytes, key, kind, value_bytes = _ITEM.unpack_from(message, at)
         at += _ITEM.size
         end = at + value_bytes
         if key_bytes > _KEY_BYTES or value_bytes > CMAP_VALUE_BYTES_MAX or end > len(message):
-            raise WireError(f"cmap item: key of {key_bytes}, value of {value_bytes} bytes")
+            raise WireError(
+                f"CMAP item is truncated or too large: key of {key_bytes} bytes, value of "
+                f"{value_bytes} bytes"
+            )
         items.append(Item(key[:key_bytes], kind, bytes(message[at:end])))
         at = end + -end % 8
     return Mcast(reason, items)
 
 
 def encode_config_version(version: int, reason: int) -> bytes:
-    """The one message that is used: `version` 0 means that the key is not set."""
+    """Encode an announcement of `totem.config_version`. Version 0 means that it is not set."""
     value = _U64.pack(version) if version else b""
     kind = TYPE_UINT64 if version else TYPE_ABSENT
     return encode_mcast(Mcast(reason, [Item(CONFIG_VERSION_KEY, kind, value)]))
 
 
 def config_version(items: Sequence[Item]) -> int | None:
-    """The configuration version among `items`, 0 when absent there, None when not told."""
+    """Return the announced configuration version: 0 if unset, or None if `items` omits the key."""
     for item in items:
         if item.key == CONFIG_VERSION_KEY:
             if item.kind == TYPE_UINT64 and len(item.value) == _U64.size:

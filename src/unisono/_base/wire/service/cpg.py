@@ -1,9 +1,8 @@
-"""CPG on the ring: joins, leaves, messages, and what nodes tell each other after a change.
+"""Ring messages of the CPG service: joins, leaves, multicasts and synchronisation.
 
-Interface:   procjoin, procleave, joinlist, mcast, downlist, partial_mcast (service 2).
-Corosync:    corosync exec/cpg.c, structs req_exec_cpg_*.
-Invariants:  a length inside a message is never larger than the message.
-Must not:    the sender's node id inside a message: the ring knows who sent it.
+The layouts follow the `req_exec_cpg_*` structs in Corosync's exec/cpg.c. Decoders check every
+length field against the message size. They ignore the source node ID in a message, because the ring
+reports the real sender.
 """
 
 from collections.abc import Sequence
@@ -22,7 +21,7 @@ from unisono._base.wire.service.header import make_id
 
 
 class Handler(IntEnum):
-    """Handlers of the service on the ring (enum cpg_message_req_types)."""
+    """The types of CPG ring messages (enum cpg_message_req_types)."""
 
     PROCJOIN = 0
     PROCLEAVE = 1
@@ -48,7 +47,10 @@ _JOINLIST: Final = Struct("<i4xi4xi4x")
 _JOINLIST_ENTRY: Final = Struct("<I4x136s")
 MCAST_BYTES: Final = 184
 PARTIAL_BYTES: Final = 200
-"""As long as the headers with which libcpg's clients get them: what fits them fits here."""
+"""Size of a partial_mcast header.
+
+Both multicast headers are as long as their IPC delivery headers, so the same payloads fit.
+"""
 assert _PROCESS.size == 168
 assert _MCAST.size == MCAST_BYTES
 assert _PARTIAL.size == PARTIAL_BYTES
@@ -59,7 +61,7 @@ _OK: Final = 1
 
 
 class Process(NamedTuple):
-    """One entry of a joinlist: a process of the sender's node and its group."""
+    """A joinlist entry: a group name and a member process on the sending node."""
 
     name: bytes
     pid: Pid
@@ -67,7 +69,7 @@ class Process(NamedTuple):
 
 @event
 class ProcessChange:
-    """A procjoin or a procleave; `reason` is a cpg_reason_t."""
+    """A procjoin or procleave message. `reason` is a cpg_reason_t."""
 
     name: bytes
     pid: Pid
@@ -76,7 +78,7 @@ class ProcessChange:
 
 @event
 class PartialMcast:
-    """A fragment of a message of `message_bytes` bytes; `fragment` is 1 first, 2 next, 3 last."""
+    """A fragment of a `message_bytes` long message. `fragment` is an `ipc.cpg.Fragment` value."""
 
     name_field: bytes
     message_bytes: int
@@ -87,81 +89,77 @@ class PartialMcast:
 
 @event
 class Downlist:
-    """What the sender believes left; informative only."""
+    """The nodes that the sender saw leave. The list is only informational."""
 
     old_members: int
     left: list[NodeId]
 
 
-# -- processes -------------------------------------------------------------------------------------
+# -- Group membership ------------------------------------------------------------------------------
 
 
 def encode_procjoin(name: bytes, pid: int, reason: int) -> bytes:
-    """procjoin, 168 bytes."""
     return _PROCESS.pack(PROCJOIN, 168, encode_name(name), pid, reason)
 
 
 def encode_procleave(name: bytes, pid: int, reason: int) -> bytes:
-    """procleave, 168 bytes."""
     return _PROCESS.pack(PROCLEAVE, 168, encode_name(name), pid, reason)
 
 
 def decode_process(message: memoryview) -> ProcessChange:
-    """procjoin and procleave alike."""
+    """Decode a procjoin or procleave message."""
     header.check(message, _PROCESS.size)
     _, _, field, pid, reason = _PROCESS.unpack_from(message)
     return ProcessChange(decode_name(field), Pid(pid), reason)
 
 
 def encode_joinlist(processes: Sequence[Process]) -> bytes:
-    """joinlist: every local process that is in a group."""
+    """Encode the list of all local processes that belong to a group."""
     size = _JOINLIST.size + _JOINLIST_ENTRY.size * len(processes)
     entries = [_JOINLIST_ENTRY.pack(pid, encode_name(name)) for name, pid in processes]
     return b"".join([_JOINLIST.pack(JOINLIST, size, 0), *entries])
 
 
 def decode_joinlist(message: memoryview) -> list[Process]:
-    """The sender's processes."""
     header.check(message, _JOINLIST.size)
     entries = message[_JOINLIST.size :]
     if len(entries) % _JOINLIST_ENTRY.size:
-        raise WireError(f"joinlist of {len(message)} bytes")
+        raise WireError(f"joinlist of {len(message)} bytes ends with a partial entry")
     return [
         Process(decode_name(field), Pid(pid)) for pid, field in _JOINLIST_ENTRY.iter_unpack(entries)
     ]
 
 
 def encode_downlist(old_members: int, left: Sequence[int]) -> bytes:
-    """downlist, always 1568 bytes; UsageError above 384 nodes."""
+    """Encode a fixed-size downlist. Raise UsageError if it has more than `NODES_MAX` nodes."""
     count = len(left)
     if count > NODES_MAX:
-        raise UsageError(f"{count} nodes; at most {NODES_MAX} fit")
+        raise UsageError(f"too many nodes in downlist: {count} (maximum {NODES_MAX})")
     padding = [0] * (NODES_MAX - count)
     return _DOWNLIST.pack(DOWNLIST, 1568, old_members, count, *left, *padding)
 
 
 def decode_downlist(message: memoryview) -> Downlist:
-    """What the sender believes left."""
     header.check(message, _DOWNLIST.size)
     _, _, old_members, count, *left = _DOWNLIST.unpack_from(message)
     if count > NODES_MAX:
-        raise WireError(f"downlist of {count} nodes")
+        raise WireError(f"too many nodes in downlist: {count} (maximum {NODES_MAX})")
     return Downlist(old_members, left[:count])
 
 
-# -- messages --------------------------------------------------------------------------------------
+# -- Multicasts ------------------------------------------------------------------------------------
 
 
 def mcast_header(name_field: bytes, pid: int, node_id: int, payload_bytes: int) -> bytes:
-    """The 184 bytes before the payload of a mcast; `name_field` comes from `encode_name`."""
+    """Return the 184-byte header of an mcast message. `name_field` comes from `encode_name`."""
     size = MCAST_BYTES + payload_bytes
     return _MCAST.pack(MCAST, size, name_field, payload_bytes, pid, node_id, 0)
 
 
 class McastHeaders:
-    """mcast headers of one member of one group, remembered: equal size, equal bytes.
+    """A cache of one group member's mcast headers, keyed by payload size.
 
-    Bounded, so that a flood of odd sizes costs time and never memory.
+    The cache is cleared when it is full, so varying sizes cannot exhaust memory.
     """
 
     __slots__ = ("_known", "_name_field", "_node_id", "_pid")
@@ -174,7 +172,7 @@ class McastHeaders:
         self._known: dict[int, bytes] = {}
 
     def header(self, payload_bytes: int) -> bytes:
-        """The header of a mcast with a payload of this size."""
+        """Return the mcast header for the given payload size."""
         found = self._known.get(payload_bytes)
         if found is None:
             if len(self._known) >= self.KNOWN_MAX:
@@ -184,7 +182,7 @@ class McastHeaders:
         return found
 
     def partial_header(self, message_bytes: int, payload_bytes: int, fragment: int) -> bytes:
-        """The 200 bytes before the payload of one fragment."""
+        """Return the 200-byte header of a partial_mcast message."""
         return _PARTIAL.pack(
             PARTIAL_MCAST,
             PARTIAL_BYTES + payload_bytes,
@@ -199,24 +197,34 @@ class McastHeaders:
 
 
 def decode_mcast(message: memoryview) -> tuple[bytes, Pid, memoryview]:
-    """(raw name field, pid, payload) of a mcast; a tuple because every message passes here."""
+    """Return the raw name field, process ID and payload of an mcast message.
+
+    The result is a plain tuple because this is on the hot path.
+    """
     length = len(message)
     if not MCAST_BYTES <= length <= IPC_MESSAGE_BYTES_MAX:
-        raise WireError(f"mcast of {length} bytes")
+        raise WireError(
+            f"invalid mcast size {length}: expected {MCAST_BYTES} to {IPC_MESSAGE_BYTES_MAX} bytes"
+        )
     _, size, field, payload_bytes, pid, _, _ = _MCAST.unpack_from(message)
     if size != length or payload_bytes != length - MCAST_BYTES:
-        raise WireError(f"mcast of {length} bytes claims {size}, payload {payload_bytes}")
+        raise WireError(
+            f"mcast length mismatch: got {length} bytes, header declares {size} with a "
+            f"payload of {payload_bytes}"
+        )
     return field, pid, message[MCAST_BYTES:]
 
 
 def decode_partial_mcast(message: memoryview) -> PartialMcast:
-    """One fragment; the payload is a view into `message`."""
+    """Decode a partial_mcast message. The payload is a view of `message`."""
     header.check(message, PARTIAL_BYTES)
     fields = _PARTIAL.unpack_from(message)
     _, _, field, message_bytes, payload_bytes, pid, fragment, _, _ = fields
     is_whole = payload_bytes == len(message) - PARTIAL_BYTES <= message_bytes
     if not is_whole or len(message) > IPC_MESSAGE_BYTES_MAX:
-        raise WireError(f"fragment of {len(message)} bytes claims a payload of {payload_bytes}")
+        raise WireError(
+            f"invalid payload length {payload_bytes} in fragment of {len(message)} bytes"
+        )
     if not 1 <= fragment <= 3:
-        raise WireError(f"fragment of type {fragment}")
+        raise WireError(f"invalid fragment type {fragment}: expected 1 to 3")
     return PartialMcast(field, message_bytes, Pid(pid), fragment, message[PARTIAL_BYTES:])

@@ -1,9 +1,7 @@
-"""Our private ring messages: that a node is one of ours, batches of clients, authkeys, reloads.
+"""Unisono's own ring messages: hello, batches, held groups, key rotation and reload.
 
-Interface:   group "unisono", version 1: hello (32 bytes), batch, held groups, keyring and reload
-             (see keyring.py and reload.py).
-Corosync:    none, this format is ours; Corosync drops the group silently (nobody joined it).
-Invariants:  the sender's node id is never inside: the ring knows who sent a message.
+They are sent to the Totem group "unisono", which Corosync never joins and therefore ignores. They
+do not contain the sender's node ID, because the ring reports it.
 """
 
 from collections.abc import Collection
@@ -19,7 +17,7 @@ from unisono._base.ring_interface import Buffer
 from unisono._base.wire.service.header import make_id
 
 FIRST_ID: Final = make_id(Service.STREAM, 0)
-"""The first byte of a message counts from here: no id is that of a service message."""
+"""Offset added to a message's kind to give an ID that cannot clash with a service message's."""
 KIND_HELLO: Final = 1
 KIND_BATCH: Final = 2
 KIND_KEYRING: Final = 3
@@ -40,7 +38,7 @@ assert _HELLO.size == 32
 
 @event
 class SettingsHeld:
-    """Fingerprints of settings: those that hold, those that may follow, and those of before."""
+    """Fingerprints of a node's active, pending and previous cluster-wide settings."""
 
     active: int
     next: int = 0
@@ -49,7 +47,7 @@ class SettingsHeld:
 
 @event
 class Hello:
-    """The sender of this synchronisation is a Unisono daemon; `features` is for later versions."""
+    """A Unisono daemon's announcement during synchronisation. `features` is reserved."""
 
     ring: RingId
     settings: SettingsHeld
@@ -58,7 +56,7 @@ class Hello:
 
 @event
 class Batch:
-    """A batch of the process `pid` for the group `name`; `batch` is a view, not looked into."""
+    """A batch that process `pid` sent to the group `name`. `batch` is an unvalidated view."""
 
     name: bytes
     pid: Pid
@@ -66,7 +64,6 @@ class Batch:
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Hello, 32 bytes."""
     rep, seq = hello.ring
     held = hello.settings
     return _HELLO.pack(
@@ -75,71 +72,83 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def batch_prefix(name: bytes, pid: int) -> bytes:
-    """All that stands before the batch; UsageError for a name above 128 bytes."""
+    """Return the header and group name that precede a batch.
+
+    Raises:
+        UsageError: If the name exceeds 128 bytes.
+    """
     if len(name) > GROUP_NAME_BYTES_MAX:
-        raise UsageError(f"group name of {len(name)} bytes; use at most {GROUP_NAME_BYTES_MAX}")
+        raise UsageError(f"group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})")
     return _HEADER.pack(KIND_BATCH, VERSION, len(name), pid) + name
 
 
 def encode_batch(name: bytes, pid: int, batch: Buffer) -> bytes:
-    """A batch of the process `pid` for the group `name`."""
     return batch_prefix(name, pid) + batch
 
 
 def encode_keyring(body: Buffer) -> bytes:
-    """A message about authkeys."""
+    """Wrap a key rotation message in an extension header."""
     return _HEADER.pack(KIND_KEYRING, VERSION, 0, 0) + body
 
 
 def encode_reload(body: Buffer) -> bytes:
-    """A message about a reload of the configuration."""
+    """Wrap a configuration reload message in an extension header."""
     return _HEADER.pack(KIND_RELOAD, VERSION, 0, 0) + body
 
 
 def encode_held(names: Collection[bytes]) -> bytes:
-    """The groups to which nobody should send at present, since members are behind."""
+    """Encode the names of the groups whose senders should wait for lagging members."""
     parts = [part for name in names for part in (bytes((len(name),)), name)]
     return _HEADER.pack(KIND_HELD, VERSION, len(names), 0) + b"".join(parts)
 
 
 def decode_held(message: memoryview) -> frozenset[bytes]:
-    """Those groups. WireError."""
+    """Return the group names in a message built by `encode_held`."""
     names, at = set(), HEADER_BYTES
     count = _HEADER.unpack_from(message)[2] if len(message) >= HEADER_BYTES else HELD_GROUPS_MAX + 1
     if count > HELD_GROUPS_MAX or message[1] != VERSION:
-        raise WireError(f"held groups in {len(message)} bytes")
+        raise WireError(f"held-groups message of {len(message)} bytes has an invalid header")
     for _ in range(count):
         end = at + 1 + (message[at] if at < len(message) else 0)
         names.add(bytes(message[at + 1 : end]))
         at = end
     if at != len(message):
-        raise WireError(f"{count} held groups in {len(message)} bytes")
+        raise WireError(
+            f"held-groups message of {len(message)} bytes does not match its count of {count}"
+        )
     return frozenset(names)
 
 
 def decode_hello(message: memoryview) -> Hello:
-    """Hello. WireError."""
     if len(message) != _HELLO.size or message[1] != VERSION:
-        raise WireError(f"hello of {len(message)} bytes")
+        raise WireError(
+            f"invalid hello of {len(message)} bytes: expected {_HELLO.size} bytes and version "
+            f"{VERSION}"
+        )
     _, _, _, following, rep, previous, seq, features, active = _HELLO.unpack(message)
     held = SettingsHeld(active, following, previous)
     return Hello(RingId(NodeId(rep), RingSeq(seq)), held, features)
 
 
 def decode_batch(message: memoryview) -> Batch:
-    """A batch. WireError."""
     length = len(message)
     if length < HEADER_BYTES:
-        raise WireError(f"batch of {length} bytes")
+        raise WireError(f"batch message too short: {length} bytes (minimum {HEADER_BYTES})")
     _, version, name_bytes, pid = _HEADER.unpack_from(message)
     start = HEADER_BYTES + name_bytes
     if version != VERSION or name_bytes > GROUP_NAME_BYTES_MAX or start > length:
-        raise WireError(f"batch of {length} bytes, version {version}, name of {name_bytes}")
+        raise WireError(
+            f"invalid header in batch message of {length} bytes: version {version}, name "
+            f"length {name_bytes}"
+        )
     return Batch(bytes(message[HEADER_BYTES:start]), Pid(pid), message[start:])
 
 
 def decode_body(message: memoryview) -> memoryview:
-    """What wire.service.keyring or .reload reads; a view, not looked into. WireError."""
+    """Check the extension header of a keyring or reload message and return a view of its body."""
     if len(message) < HEADER_BYTES or message[1] != VERSION:
-        raise WireError(f"extension message of {len(message)} bytes")
+        raise WireError(
+            f"invalid extension message of {len(message)} bytes: expected a version {VERSION} "
+            "header"
+        )
     return message[HEADER_BYTES:]

@@ -1,7 +1,7 @@
-"""The header of every service message, and ids made of the numbers of service and handler.
+"""The header that all service messages share (struct qb_ipc_request_header).
 
-Interface:   struct qb_ipc_request_header: id (service << 16 | handler), size of the whole message.
-Corosync:    corosync include/corosync/coroapi.h (SERVICE_ID_MAKE), exec/main.c (deliver_fn).
+It holds the message ID and the total size. See SERVICE_ID_MAKE in Corosync's
+include/corosync/coroapi.h and `deliver_fn` in exec/main.c.
 """
 
 from struct import Struct
@@ -16,23 +16,26 @@ HEADER: Final = Struct("<i4xi4x")
 HEADER_BYTES: Final = 16
 assert HEADER.size == HEADER_BYTES
 ID: Final = Struct("<i")
-"""The id alone: what a dispatcher reads of every message."""
+"""The ID field alone, for dispatching without unpacking the whole header."""
 
 
 def message_id(message: memoryview) -> int:
-    """The id of a service message; WireError when it has no header."""
+    """Return a service message's ID. Raise WireError if the header is truncated."""
     if len(message) < HEADER_BYTES:
-        raise WireError(f"service message of {len(message)} bytes has no header")
+        raise WireError(f"service message too short: {len(message)} bytes (minimum {HEADER_BYTES})")
     return int(ID.unpack_from(message)[0])
 
 
 def make_id(service: int, handler: int) -> int:
-    """The id of the message that `handler` of `service` receives."""
+    """Combine a service number and a handler number into a message ID."""
     return service << 16 | handler
 
 
 def check(message: memoryview, bytes_min: int) -> None:
-    """WireError unless the header's size is the message's, and at least `bytes_min`."""
+    """Raise WireError if a message is too short or differs from its declared size."""
     length = len(message)
     if length < bytes_min or HEADER.unpack_from(message)[1] != length:
-        raise WireError(f"service message of {length} bytes, need {bytes_min} and an equal header")
+        raise WireError(
+            f"invalid service message size {length}: it must match the header and be at least "
+            f"{bytes_min} bytes"
+        )

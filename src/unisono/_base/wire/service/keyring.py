@@ -1,9 +1,7 @@
-"""What members tell each other about authkeys, in the order of the ring: fingerprints, never keys.
+"""Ring messages for authkey rotation: operator commands and each node's key state.
 
-Interface:   the body of a extension message of kind keyring: an order (8 bytes), or what a node
-             holds (20 bytes, and 4 for each retired key).
-Corosync:    none, this format is ours; Serf's key ring for the meaning (install, use, remove).
-Invariants:  no byte of a key is ever in here.
+These are the bodies of Unisono's keyring extension messages. They contain only fingerprints, never
+key material. The install, use and remove steps are modelled on Serf's keyring.
 """
 
 from enum import IntEnum
@@ -27,19 +25,19 @@ _NO_KID: Final = bytes(KID_BYTES)
 
 
 class Order(IntEnum):
-    """What an operator wants of all nodes."""
+    """A step of a key rotation, applied on all nodes."""
 
     INSTALL = 1
-    """Hold this key as the next one: accept it."""
+    """Store the key as the next key and start accepting it."""
     USE = 2
-    """Begin with the next key from here on, and accept the former one."""
+    """Make the next key active, while still accepting the previous one."""
     REMOVE = 3
-    """Accept this key no more, ever."""
+    """Stop accepting the key permanently."""
 
 
 @event
 class Ordered:
-    """An order about the key of fingerprint `kid`."""
+    """A command to apply an action to the key with fingerprint `kid`."""
 
     order: Order
     kid: bytes
@@ -47,10 +45,10 @@ class Ordered:
 
 @event
 class Held:
-    """What the sender has on its disk, as fingerprints."""
+    """The fingerprints of the keys that the sender has stored on disk."""
 
     serial: int
-    """Grows with each that a daemon sends: an older one that comes later counts no more."""
+    """A counter that increases with each report from a daemon, so that stale ones are ignored."""
     active: bytes
     next: bytes | None
     previous: bytes | None
@@ -58,17 +56,15 @@ class Held:
 
     @property
     def accepted(self) -> tuple[bytes, ...]:
-        """The keys with which the node opens handshakes."""
+        """The fingerprints of the keys that the node accepts in handshakes."""
         return tuple(kid for kid in (self.active, self.next, self.previous) if kid is not None)
 
 
 def encode_ordered(message: Ordered) -> bytes:
-    """The body of an order."""
     return _ORDER.pack(message.order, message.kid)
 
 
 def encode_held(held: Held) -> bytes:
-    """The body that tells what a node holds."""
     flags = _HAS_NEXT * (held.next is not None) | _HAS_PREVIOUS * (held.previous is not None)
     kids = held.active, held.next or _NO_KID, held.previous or _NO_KID
     head = _HELD.pack(_KIND_HELD, flags, len(held.retired), held.serial, *kids)
@@ -76,18 +72,22 @@ def encode_held(held: Held) -> bytes:
 
 
 def decode_keyring(body: Buffer) -> Ordered | Held:
-    """Either of them; WireError."""
+    """Decode the body of a keyring message, or raise WireError."""
     if len(body) == _ORDER.size:
         number, kid = _ORDER.unpack(body)
         if number not in Order.__members__.values():
-            raise WireError(f"order {number} about a key")
+            raise WireError(f"unknown key action {number}: expected 1 to 3")
         return Ordered(Order(number), kid)
     if len(body) < _HELD.size or body[0] != _KIND_HELD:
-        raise WireError(f"keyring message of {len(body)} bytes")
+        raise WireError(
+            f"keyring message of {len(body)} bytes is neither a command nor a key state"
+        )
     _, flags, count, serial, active, next_kid, previous = _HELD.unpack_from(body)
     rest = bytes(body[_HELD.size :])
     if count > KEYS_RETIRED_MAX or len(rest) != count * KID_BYTES:
-        raise WireError(f"keyring message of {len(body)} bytes with {count} retired keys")
+        raise WireError(
+            f"invalid count of retired keys ({count}) in keyring message of {len(body)} bytes"
+        )
     return Held(
         serial,
         active,

@@ -1,9 +1,10 @@
-"""What members say to each other when the configuration is to be read again.
+"""Ring messages for a coordinated configuration reload: a proposal and each node's report.
 
-Interface:   the body of a extension message of kind reload: a proposal (8 bytes), or a report on
-             what a node has read (12 bytes and JSON).
-Corosync:    corosync exec/cfg.c has one message, reload_config, and each node for itself.
-Invariants:  a report is bounded; what it contains was checked for its form, and is only shown.
+These are the bodies of Unisono's reload extension messages. Corosync (exec/cfg.c) has only a
+reload_config message, on which each node acts independently.
+
+A report is JSON of bounded size. The decoder validates its structure but not its text, which is
+only displayed.
 """
 
 import json
@@ -27,31 +28,33 @@ _LISTS: Final = ("applied", "refused", "problems")
 
 @event
 class Proposal:
-    """All shall read their own files and report, for the sender's reload of this number."""
+    """A request for all nodes to read their configuration and report on reload `number`."""
 
     number: int
 
 
 @event
 class Report:
-    """What one node's file is, for the reload `number` of node `leader`."""
+    """The result of reading one node's configuration for reload `number` of node `leader`."""
 
     leader: NodeId
     number: int
     is_good: bool
     body: dict[str, Any]
-    """`applied`, `refused`: lists of [directive, before, after]; `problems`: list of text;
-    `settings`: fingerprint of those that hold then, 0 if not told; `crypto`: one of the ciphers and
-    the key that packets of knet have then, empty without them or if not told."""
+    """The details of the report.
+
+    `applied` and `refused` are lists of [directive, old value, new value], and `problems` is a list
+    of error messages. `settings` is the fingerprint of the resulting settings, or 0 if absent.
+    `crypto` is the fingerprint of the resulting knet ciphers and key, or empty if absent.
+    """
 
 
 def encode_proposal(number: int) -> bytes:
-    """A proposal, 8 bytes."""
     return _PROPOSAL.pack(_KIND_PROPOSAL, number)
 
 
 def encode_report(report: Report) -> bytes:
-    """A report; lists that are too long for it are cut, and say so."""
+    """Encode a report. If it is too large, truncate its lists and set `is_cut`."""
     head = _REPORT.pack(_KIND_REPORT, report.is_good, report.number, report.leader)
     body = dict(report.body)
     data = json.dumps(body).encode()
@@ -64,17 +67,19 @@ def encode_report(report: Report) -> bytes:
 
 
 def decode_reload(message: Buffer) -> Proposal | Report:
-    """Either of them. WireError."""
+    """Decode the body of a reload message, or raise WireError."""
     if len(message) == _PROPOSAL.size:
         kind, number = _PROPOSAL.unpack(message)
         if kind != _KIND_PROPOSAL:
-            raise WireError(f"reload message of kind {kind}")
+            raise WireError(f"invalid reload proposal kind {kind}: expected {_KIND_PROPOSAL}")
         return Proposal(number)
     if not _REPORT.size < len(message) <= _REPORT.size + RELOAD_REPORT_BYTES_MAX:
-        raise WireError(f"reload message of {len(message)} bytes")
+        raise WireError(
+            f"reload message of {len(message)} bytes is neither a proposal nor a report"
+        )
     kind, is_good, number, leader = _REPORT.unpack_from(message)
     if kind != _KIND_REPORT:
-        raise WireError(f"reload message of kind {kind}")
+        raise WireError(f"invalid reload report kind {kind}: expected {_KIND_REPORT}")
     body = _decode_body(bytes(message[_REPORT.size :]))
     return Report(NodeId(leader), number, bool(is_good), body)
 
@@ -83,15 +88,15 @@ def _decode_body(data: bytes) -> dict[str, Any]:
     try:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
-        raise WireError(f"report on a configuration: {error}") from error
+        raise WireError(f"reload report is not valid JSON: {error}") from error
     if not isinstance(body, dict):
-        raise WireError("report on a configuration: no object")
+        raise WireError(f"reload report must be a JSON object, got {type(body).__name__}")
     found: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
     for name in _LISTS:
         entries = body.get(name, [])
         is_entry = _is_text if name == "problems" else _is_change
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
-            raise WireError(f"report on a configuration: {name}")
+            raise WireError(f"reload report has a malformed {name!r} list")
         found[name] = entries
     settings = body.get("settings")
     found["settings"] = settings if isinstance(settings, int) else 0

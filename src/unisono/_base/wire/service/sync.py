@@ -1,7 +1,7 @@
-"""Synchronisation messages: which services a node has, and that it is through with a phase.
+"""Ring messages for service synchronisation: barriers and service lists.
 
-Interface:   group "sync": barrier (32 bytes), service_build (552 bytes).
-Corosync:    corosync exec/sync.c, structs req_exec_barrier_message, req_exec_service_build_message.
+The layouts follow `req_exec_barrier_message` and `req_exec_service_build_message` in Corosync's
+exec/sync.c.
 """
 
 from collections.abc import Sequence
@@ -24,35 +24,34 @@ assert _SERVICE_BUILD.size == 552
 
 @event
 class Barrier:
-    """The sender has said everything that belongs to the current phase."""
+    """A marker that the sender has sent all its messages for the current phase."""
 
     ring: RingId
 
 
 @event
 class ServiceBuild:
-    """The sender's services that take part, ascending."""
+    """The sender's services that take part in synchronisation, in ascending order."""
 
     ring: RingId
     services: list[int]
 
 
 def encode_barrier(ring: RingId) -> bytes:
-    """Barrier, 32 bytes."""
     return _BARRIER.pack(BARRIER, 32, *ring)
 
 
 def encode_service_build(ring: RingId, services: Sequence[int]) -> bytes:
-    """Service list, 552 bytes; UsageError above 128 services."""
+    """Encode a fixed-size service list. Raise UsageError if it has more than 128 entries."""
     count = len(services)
     if count > SYNC_SERVICE_LIST_MAX:
-        raise UsageError(f"{count} services; at most {SYNC_SERVICE_LIST_MAX} fit")
+        raise UsageError(f"too many services: {count} (maximum {SYNC_SERVICE_LIST_MAX})")
     padding = [0] * (SYNC_SERVICE_LIST_MAX - count)
     return _SERVICE_BUILD.pack(SERVICE_BUILD, 552, *ring, count, *services, *padding)
 
 
 def decode_sync(message: memoryview) -> Barrier | ServiceBuild:
-    """Either message of the group "sync"."""
+    """Decode a message sent to the Totem group "sync"."""
     ident = header.message_id(message)
     if ident == BARRIER:
         header.check(message, _BARRIER.size)
@@ -62,6 +61,6 @@ def decode_sync(message: memoryview) -> Barrier | ServiceBuild:
         header.check(message, _SERVICE_BUILD.size)
         _, _, rep, seq, count, *services = _SERVICE_BUILD.unpack_from(message)
         if not 0 <= count <= SYNC_SERVICE_LIST_MAX:
-            raise WireError(f"service list of {count} entries")
+            raise WireError(f"invalid service count {count}: expected 0 to {SYNC_SERVICE_LIST_MAX}")
         return ServiceBuild(RingId(NodeId(rep), RingSeq(seq)), services[:count])
-    raise WireError(f"synchronisation message {ident} is unknown")
+    raise WireError(f"unknown synchronisation message ID {ident}")

@@ -1,7 +1,6 @@
-"""VOTEQUORUM on the ring: votes, expected votes and flags of each node, and their changes.
+"""Ring messages of the votequorum service: each node's votes and flags, and changes to them.
 
-Interface:   nodeinfo, reconfigure, qdevice_reg, qdevice_reconfigure (service 5).
-Corosync:    corosync exec/votequorum.c, structs req_exec_quorum_*.
+The layouts follow the `req_exec_quorum_*` structs in Corosync's exec/votequorum.c.
 """
 
 from enum import IntEnum, IntFlag
@@ -22,7 +21,7 @@ QDEVICE_RECONFIGURE: Final = make_id(Service.VOTEQUORUM, 3)
 
 
 class NodeFlag(IntFlag):
-    """Flags of a nodeinfo (NODE_FLAGS_*)."""
+    """Flags in a nodeinfo message (NODE_FLAGS_*)."""
 
     QUORATE = 1
     LEAVING = 2
@@ -35,7 +34,7 @@ class NodeFlag(IntFlag):
 
 
 class Parameter(IntEnum):
-    """What a reconfigure changes (RECONFIG_PARAM_*)."""
+    """The parameter that a reconfigure message changes (RECONFIG_PARAM_*)."""
 
     EXPECTED_VOTES = 1
     NODE_VOTES = 2
@@ -43,7 +42,7 @@ class Parameter(IntEnum):
 
 
 QDEVICE_NODE: Final = NodeId(0)
-"""Node id of the pseudo node that stands for the quorum device."""
+"""The ID of the pseudo-node that represents the quorum device."""
 _NODEINFO: Final = Struct("<i4xi4xIIII")
 _RECONFIGURE: Final = Struct("<i4xi4xIIB3x4x")
 _QDEVICE_REG: Final = Struct("<i4xi4xI255s5x")
@@ -56,7 +55,7 @@ assert _QDEVICE_RECONFIGURE.size == 528
 
 @event
 class NodeInfo:
-    """Votes of the sender, or (node id 0) of its quorum device."""
+    """The votes and flags of the sender or, if `node_id` is 0, of its quorum device."""
 
     node_id: NodeId
     votes: int
@@ -66,7 +65,7 @@ class NodeInfo:
 
 @event
 class Reconfigure:
-    """An administrator changed `parameter` (a Parameter) to `value`."""
+    """An administrator's change of a `Parameter` to `value`."""
 
     node_id: NodeId
     value: int
@@ -75,7 +74,7 @@ class Reconfigure:
 
 @event
 class QdeviceReg:
-    """The sender's quorum device was registered (1) or unregistered (0)."""
+    """The registration (`operation` 1) or removal (0) of the sender's quorum device."""
 
     operation: int
     name: bytes
@@ -83,57 +82,56 @@ class QdeviceReg:
 
 @event
 class QdeviceReconfigure:
-    """The quorum device changed its name."""
+    """A change of the quorum device's name."""
 
     old_name: bytes
     new_name: bytes
 
 
 def encode_nodeinfo(info: NodeInfo) -> bytes:
-    """nodeinfo, 32 bytes. Send one's own before any with node id 0, or every peer stops."""
+    """Encode a nodeinfo message.
+
+    A node must send its own nodeinfo before one for its quorum device (node ID 0). Otherwise every
+    peer stops.
+    """
     return _NODEINFO.pack(NODEINFO, 32, info.node_id, info.votes, info.expected_votes, info.flags)
 
 
 def decode_nodeinfo(message: memoryview) -> NodeInfo:
-    """nodeinfo; unknown flags are kept."""
+    """Decode a nodeinfo message, preserving unknown flags."""
     header.check(message, _NODEINFO.size)
     _, _, node_id, votes, expected_votes, flags = _NODEINFO.unpack_from(message)
     return NodeInfo(NodeId(node_id), votes, expected_votes, flags)
 
 
 def encode_reconfigure(change: Reconfigure) -> bytes:
-    """Reconfigure, 32 bytes."""
     return _RECONFIGURE.pack(RECONFIGURE, 32, change.node_id, change.value, change.parameter)
 
 
 def decode_reconfigure(message: memoryview) -> Reconfigure:
-    """Reconfigure; the parameter may be unknown."""
+    """Decode a reconfigure message without validating its parameter."""
     header.check(message, _RECONFIGURE.size)
     _, _, node_id, value, parameter = _RECONFIGURE.unpack_from(message)
     return Reconfigure(NodeId(node_id), value, parameter)
 
 
 def encode_qdevice_reg(change: QdeviceReg) -> bytes:
-    """qdevice_reg, 280 bytes."""
     return _QDEVICE_REG.pack(QDEVICE_REG, 280, change.operation, change.name)
 
 
 def decode_qdevice_reg(message: memoryview) -> QdeviceReg:
-    """qdevice_reg; the name ends at its first NUL."""
     header.check(message, _QDEVICE_REG.size)
     _, _, operation, name = _QDEVICE_REG.unpack_from(message)
     if operation > 1:
-        raise WireError(f"qdevice_reg of operation {operation}")
+        raise WireError(f"invalid qdevice_reg operation {operation}: expected 0 or 1")
     return QdeviceReg(operation, name.partition(b"\0")[0])
 
 
 def encode_qdevice_reconfigure(change: QdeviceReconfigure) -> bytes:
-    """qdevice_reconfigure, 528 bytes."""
     return _QDEVICE_RECONFIGURE.pack(QDEVICE_RECONFIGURE, 528, change.old_name, change.new_name)
 
 
 def decode_qdevice_reconfigure(message: memoryview) -> QdeviceReconfigure:
-    """qdevice_reconfigure; names end at their first NUL."""
     header.check(message, _QDEVICE_RECONFIGURE.size)
     _, _, old_name, new_name = _QDEVICE_RECONFIGURE.unpack_from(message)
     return QdeviceReconfigure(old_name.partition(b"\0")[0], new_name.partition(b"\0")[0])

@@ -1,4 +1,4 @@
-"""The block format: what goes in comes out, and nothing but WireError escapes the decoder."""
+"""Tests for the batch format."""
 
 from struct import pack
 
@@ -20,7 +20,7 @@ PAYLOADS = st.lists(st.binary(max_size=40), max_size=20)
 
 
 @given(PAYLOADS)
-def test_batch_when_decoded_then_equals_what_was_encoded(payloads: list[bytes]) -> None:
+def test_batch_round_trips(payloads: list[bytes]) -> None:
     batch = encode_batch(payloads)
     assert decode_batch(batch) == payloads
     assert [bytes(view) for view in decode_batch(memoryview(batch))] == payloads
@@ -28,29 +28,29 @@ def test_batch_when_decoded_then_equals_what_was_encoded(payloads: list[bytes]) 
     assert batch_bytes(len(payloads), sum(map(len, payloads))) == len(batch)
 
 
-def test_batch_when_encoded_then_has_the_documented_layout() -> None:
+def test_batch_has_documented_layout() -> None:
     assert encode_batch([b"ab", b"", b"c"]) == pack("<IIII", 3, 2, 2, 3) + b"abc"
     assert encode_batch([]) == pack("<I", 0)
 
 
-def test_batch_when_given_any_buffer_then_encodes_it() -> None:
+def test_batch_accepts_any_buffer_type() -> None:
     batch = encode_batch([bytearray(b"one"), memoryview(b"two"), b"three"])
     assert decode_batch(batch) == [b"one", b"two", b"three"]
 
 
-def test_batch_when_a_view_is_decoded_then_payloads_are_views_and_bytes_give_bytes() -> None:
+def test_payload_type_matches_input_type() -> None:
     batch = encode_batch([b"one"])
     assert isinstance(decode_batch(memoryview(batch))[0], memoryview)
     assert isinstance(decode_batch(batch)[0], bytes)
 
 
-def test_batch_when_it_starts_at_an_odd_address_then_decodes() -> None:
+def test_unaligned_batch_is_decoded() -> None:
     batch = b"x" + encode_batch([b"one", b"two"])
     assert decode_batch(memoryview(batch)[1:]) == [b"one", b"two"]
 
 
 @given(PAYLOADS)
-def test_batch_when_cut_or_extended_at_any_byte_then_wire_error(payloads: list[bytes]) -> None:
+def test_truncated_or_padded_batch_is_rejected(payloads: list[bytes]) -> None:
     batch = encode_batch(payloads)
     for cut in range(len(batch)):
         with pytest.raises(WireError):
@@ -68,15 +68,15 @@ def test_batch_when_cut_or_extended_at_any_byte_then_wire_error(payloads: list[b
         pack("<III", 2, 0xFFFF_FFFF, 2) + b"ab",
         pack("<II", 1, 1) + b"ab",
     ],
-    ids=["no-ends", "huge-count", "ends-fall", "end-outside", "bytes-left-over"],
+    ids=["no-offsets", "huge-count", "decreasing", "out-of-range", "trailing-bytes"],
 )
-def test_batch_when_its_ends_are_wrong_then_wire_error(batch: bytes) -> None:
+def test_batch_with_invalid_offsets_is_rejected(batch: bytes) -> None:
     with pytest.raises(WireError):
         decode_batch(batch)
 
 
 @given(st.binary(max_size=200))
-def test_batch_when_bytes_are_random_then_wire_error_or_round_trip(junk: bytes) -> None:
+def test_random_bytes_round_trip_or_raise_wire_error(junk: bytes) -> None:
     try:
         payloads = decode_batch(junk)
     except WireError:
@@ -85,7 +85,7 @@ def test_batch_when_bytes_are_random_then_wire_error_or_round_trip(junk: bytes) 
 
 
 @given(PAYLOADS)
-def test_sole_payload_when_there_is_one_then_it_and_else_none(payloads: list[bytes]) -> None:
+def test_single_payload_matches_only_single_message_batches(payloads: list[bytes]) -> None:
     batch = memoryview(encode_batch(payloads))
     assert sole_payload(batch) == (payloads[0] if len(payloads) == 1 else None)
     if len(payloads) == 1:
