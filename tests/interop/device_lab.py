@@ -132,15 +132,15 @@ class DeviceLab(Lab):
             host.path("/run/ca.crt").write_bytes(authority)
             run(host.command(net, "-i", "-c", "/run/ca.crt"))
         first, *others = hosts
-        folder = "/etc/corosync/qdevice/net/nssdb"
+        nssdb = "/etc/corosync/qdevice/net/nssdb"
         run(first.command(net, "-r", "-n", name))
-        request = first.path(f"{folder}/qdevice-net-node.crq").read_bytes()
+        request = first.path(f"{nssdb}/qdevice-net-node.crq").read_bytes()
         arbiter.path("/run/node.crq").write_bytes(request)
         run(arbiter.command("corosync-qnetd-certutil", "-s", "-c", "/run/node.crq", "-n", name))
         signed = arbiter.path(f"/etc/corosync/qnetd/nssdb/cluster-{name}.crt").read_bytes()
         first.path("/run/cluster.crt").write_bytes(signed)
         run(first.command(net, "-M", "-c", "/run/cluster.crt"))
-        pair = first.path(f"{folder}/qdevice-net-node.p12").read_bytes()
+        pair = first.path(f"{nssdb}/qdevice-net-node.p12").read_bytes()
         for host in others:
             host.path("/run/node.p12").write_bytes(pair)
             run(host.command(net, "-m", "-c", "/run/node.p12"))

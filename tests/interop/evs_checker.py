@@ -175,7 +175,7 @@ class EvsChecker:
                     if not intact:
                         self.violations["integrity"].append(f"{session}: {event}")
                     if key in positions:
-                        self.violations["once"].append(f"{session}: {key} again at {timestamp}")
+                        self.violations["once"].append(f"{session}: duplicate {key} at {timestamp}")
                     positions[key] = len(positions)
                     before = last.get(sender, key[1] - 1)
                     if before != key[1] - 1:

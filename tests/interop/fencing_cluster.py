@@ -114,7 +114,7 @@ class FencingCluster:
         """Wait until the host daemon's log matches `line`."""
         end = time.monotonic() + SECONDS_MAX
         while not re.search(line, text := self.log(n).read_text()):
-            assert time.monotonic() < end, f"host {n} does not say {line!r}:\n{text}"
+            assert time.monotonic() < end, f"host {n} has not logged {line!r}:\n{text}"
             assert self.daemons[n].poll() is None, text
             time.sleep(0.05)
 

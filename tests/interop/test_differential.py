@@ -94,21 +94,21 @@ def test_random_script_results_match_across_implementations(
     compare(make_lab, generate_script(seed), RANDOM_SCRIPT_DIFFERENCES)
 
 
-def _lose_one(observation: Observation) -> None:
+def _drop_message(observation: Observation) -> None:
     _messages(observation, "bob").pop(2)
 
 
-def _repeat_one(observation: Observation) -> None:
+def _duplicate_message(observation: Observation) -> None:
     events = _messages(observation, "bob")
     events.append(events[0])
 
 
-def _swap_two(observation: Observation) -> None:
+def _reorder_messages(observation: Observation) -> None:
     events = _messages(observation, "bob")
     events[0], events[-1] = events[-1], events[0]
 
 
-def _corrupt_one(observation: Observation) -> None:
+def _corrupt_payload(observation: Observation) -> None:
     events = _messages(observation, "bob")
     events[0] = events[0]._replace(intact=False)
 
@@ -117,7 +117,7 @@ def _cross_partition(observation: Observation) -> None:
     _messages(observation, "ann").append(Message("cat", 1, 200, True))
 
 
-def _miss_a_view(observation: Observation) -> None:
+def _drop_view(observation: Observation) -> None:
     observation.phases[3].events["bob"].pop(0)
 
 
@@ -127,12 +127,12 @@ def _messages(observation: Observation, name: str) -> list[Any]:
 
 
 CORRUPTIONS: Final = (
-    _lose_one,
-    _repeat_one,
-    _swap_two,
-    _corrupt_one,
+    _drop_message,
+    _duplicate_message,
+    _reorder_messages,
+    _corrupt_payload,
     _cross_partition,
-    _miss_a_view,
+    _drop_view,
 )
 
 

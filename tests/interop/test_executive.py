@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.interop.cpg_client import build
-from tests.interop.follower import monitoring, read_until
 from tests.interop.lab import Lab
+from tests.interop.monitors import monitoring, read_until
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 PROBE = Path(__file__).parents[1] / "engine" / "ipc" / "cpg_probe.c"

@@ -12,7 +12,7 @@ PACKETS = 100
 PACKET_BYTES = 20_000
 
 
-def rewrite(lab: Lab, change: Callable[[str], str]) -> None:
+def edit_configurations(lab: Lab, change: Callable[[str], str]) -> None:
     """Apply an edit to corosync.conf on every host."""
     for n in lab.nodes:
         path = lab.network.host(n).path(CONF_PATH)
@@ -57,7 +57,7 @@ def test_ring_forms_on_link_local_addresses_without_zone(
         lines = (line for line in text.splitlines() if "crypto" not in line)
         return "\n".join(lines).replace("transport: udpu", f"transport: {transport}") + "\n"
 
-    rewrite(lab, change)
+    edit_configurations(lab, change)
     for n in lab.nodes:
         key = lab.network.host(n).path("/etc/corosync/authkey")
         key.write_bytes(bytes(range(200)))
@@ -83,7 +83,7 @@ def test_reload_refuses_to_renumber_running_nodes(make_lab: Callable[..., Lab], 
     lab = make_lab(kinds)
     lab.form()
     before = [client.ring for client in lab.clients.values()]
-    rewrite(lab, lambda text: text.replace("nodeid: ", "nodeid: 7"))
+    edit_configurations(lab, lambda text: text.replace("nodeid: ", "nodeid: 7"))
     lab.run(1, CFGTOOL, "-R")
     lab.wait("the reload is rejected", has_logged(lab, 1, "is running and would become node 72"))
     for label in ("first", "second"):
@@ -96,7 +96,7 @@ def test_two_node_option_is_ignored_with_three_nodes(
 ) -> None:
     lab = make_lab("uuu")
     provider = "provider: corosync_votequorum\n"
-    rewrite(lab, lambda text: text.replace(provider, f"{provider}  two_node: 1\n"))
+    edit_configurations(lab, lambda text: text.replace(provider, f"{provider}  two_node: 1\n"))
     lab.form()
     lab.network.partition(2)
     lab.network.host(3).ip("link set eth0 down\n")

@@ -119,10 +119,10 @@ class Cluster:
         nodes = "".join(NODE.format(n, self._network.addresses(n)[0]) for n in NODES)
         key = os.urandom(256)
         for n in NODES:
-            directory_path = self._network.host(n).path("/etc/corosync")
-            (directory_path / "corosync.conf").write_text(RING.format(nodes))
-            (directory_path / "authkey").write_bytes(key)
-            (directory_path / "authkey").chmod(0o400)
+            conf_dir = self._network.host(n).path("/etc/corosync")
+            (conf_dir / "corosync.conf").write_text(RING.format(nodes))
+            (conf_dir / "authkey").write_bytes(key)
+            (conf_dir / "authkey").chmod(0o400)
 
     def close(self) -> None:
         for host in self._hosts.values():

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.follower import monitoring, read_until
 from tests.interop.lab import Lab
+from tests.interop.monitors import monitoring, read_until
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 UNISONO = str(Path(sys.executable).with_name("unisono"))

@@ -160,7 +160,7 @@ def heuristics_fail(lab: DeviceLab) -> Steps:
     yield "the partition heals and the heuristics pass"
 
 
-def others_fail(lab: DeviceLab) -> Steps:
+def peer_heuristics_fail(lab: DeviceLab) -> Steps:
     for n in lab.nodes[1:]:
         lab.set_healthy(n, False)
     lab.split([1], lab.nodes[1:])
@@ -179,7 +179,7 @@ def last_man_standing(lab: DeviceLab) -> Steps:
     yield "corosync-qnetd dies"
 
 
-def halves(lab: DeviceLab) -> Steps:
+def even_split(lab: DeviceLab) -> Steps:
     lab.split([1, 4], [2, 3])
     yield "the cluster splits into equal halves"
     lab.kill(4)
@@ -190,7 +190,7 @@ SCENARIOS: Final = {
     "nodes-die": Scenario(nodes_die),
     "split": Scenario(split),
     "split-tls": Scenario(split, tls=True),
-    "split-of-four": Scenario(halves, nodes=4),
+    "split-of-four": Scenario(even_split, nodes=4),
     "arbiter-dies": Scenario(arbiter_dies),
     "arbiter-unreachable": Scenario(arbiter_unreachable),
     "device-stalls": Scenario(device_stalls),
@@ -202,7 +202,7 @@ SCENARIOS: Final = {
     "daemon-dies": Scenario(daemon_dies),
     "heuristics": Scenario(heuristics_fail, heuristics=True),
     "lms": Scenario(last_man_standing, nodes=3, algorithm="lms"),
-    "lms-heuristics": Scenario(others_fail, nodes=3, algorithm="lms", heuristics=True),
+    "lms-heuristics": Scenario(peer_heuristics_fail, nodes=3, algorithm="lms", heuristics=True),
 }
 
 

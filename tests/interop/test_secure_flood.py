@@ -89,7 +89,7 @@ def flooder(
         process.stdout.close()
 
 
-def begin(attacker: "subprocess.Popen[str]") -> None:
+def start_flood(attacker: "subprocess.Popen[str]") -> None:
     """Signal the flooder to start sending."""
     assert attacker.stdin is not None
     attacker.stdin.write("go\n")
@@ -103,7 +103,7 @@ def result(attacker: "subprocess.Popen[str]") -> tuple[float, float]:
     return float(sent), float(elapsed)
 
 
-def to_victim(lab: Lab, recorder: Recorder) -> list[bytes]:
+def packets_to_victim(lab: Lab, recorder: Recorder) -> list[bytes]:
     """Return the recorded packets that were addressed to the victim."""
     victim = lab.network.addresses(VICTIM)[0]
     return [datagram.data for datagram in recorder.take() if datagram.target[0] == victim]
@@ -127,7 +127,7 @@ def test_flood_preserves_view_and_half_of_throughput(
         assert_load_ordered(lab, messages=100)
         lab.send(3, 60_000)
         lab.finish()
-        genuine = to_victim(lab, recorder)
+        genuine = packets_to_victim(lab, recorder)
         with flooder(lab, genuine, RATE, seconds) as attacker, streams(lab) as files:
             lab.wait(
                 "the stream flows",
@@ -138,7 +138,7 @@ def test_flood_preserves_view_and_half_of_throughput(
             before, lines = drop_counts(lab, VICTIM), {n: len(log_lines(lab, n)) for n in lab.nodes}
             rings = ring_counts(lab)
             flood_start = time.monotonic_ns()
-            begin(attacker)
+            start_flood(attacker)
             read_events_for(lab, seconds)
             flood_end = time.monotonic_ns()
             sent, elapsed = result(attacker)
@@ -178,12 +178,12 @@ def test_node_joins_during_flood_of_replayed_hellos(
         Recorder(lab.network) as recorder,
     ):
         lab.form()
-        genuine = to_victim(lab, recorder)
+        genuine = packets_to_victim(lab, recorder)
         lab.stop(3)
         lab.wait_views([1, 2])
         rings = len(lab.clients[VICTIM].all("ring"))
         with flooder(lab, genuine, HELLO_RATE, JOIN_SECONDS, "hellos") as attacker:
-            begin(attacker)
+            start_flood(attacker)
             read_events_for(lab, 1)
             assert len(lab.clients[VICTIM].all("ring")) == rings
             lab.start(3)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.follower import monitoring, read_until
 from tests.interop.lab import Lab
+from tests.interop.monitors import monitoring, read_until
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 LINE = re.compile(r"(stats\.\S+) \((\w+)\) = (.*)")

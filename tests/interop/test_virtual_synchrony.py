@@ -24,7 +24,10 @@ def wait_for_full_group(lab: Lab, directory: Path, since: float) -> None:
     def is_complete() -> bool:
         with contextlib.suppress(FileNotFoundError):
             states = [(directory / f"state.{n}").read_text().split() for n in lab.nodes]
-            return all(float(at) > since and int(size) == len(lab.nodes) for at, size in states)
+            return all(
+                float(timestamp) > since and int(size) == len(lab.nodes)
+                for timestamp, size in states
+            )
         return False
 
     lab.wait("a view of all clients", is_complete)

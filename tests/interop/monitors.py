@@ -33,4 +33,4 @@ def read_until(process: "subprocess.Popen[str]", *patterns: str) -> list[str]:
         missing -= {pattern for pattern in missing if re.search(pattern, line)}
         if not missing:
             return found
-    pytest.fail(f"ended without {missing}: {found}")
+    pytest.fail(f"program exited without printing {missing}: {found}")
