@@ -10,13 +10,13 @@ from unisono._base.errors import UsageError
 
 @given(st.binary(min_size=1, max_size=300), st.integers(1, 400))
 def test_batch_behaves_as_sequence_of_datagrams(data: bytes, step: int) -> None:
-    datagrams = [data[at : at + step] for at in range(0, len(data), step)]
-    run = DatagramBatch(data, step)
-    assert list(run) == run.cut() == datagrams
-    assert len(run) == len(datagrams)
-    assert [run[at] for at in range(len(run))] == datagrams
-    assert run[-1] == datagrams[-1]
-    assert run[1:] == datagrams[1:]
+    datagrams = [data[offset : offset + step] for offset in range(0, len(data), step)]
+    batch = DatagramBatch(data, step)
+    assert list(batch) == batch.cut() == datagrams
+    assert len(batch) == len(datagrams)
+    assert [batch[offset] for offset in range(len(batch))] == datagrams
+    assert batch[-1] == datagrams[-1]
+    assert batch[1:] == datagrams[1:]
 
 
 def test_index_out_of_range_raises_index_error() -> None:

@@ -20,7 +20,7 @@ from tests.engine.ipc.local_cpg import LocalCpg, make_servers
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import (
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -75,12 +75,12 @@ class DroppingCpg(LocalCpg):
     def admit(self, service: Service, credentials: Credentials) -> int:
         return 0
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone) -> None:
+    def submit(self, request: ClientConnected | ClientRequest | ClientDisconnected) -> None:
         super().submit(request)
         client = request.client
         if isinstance(request, ClientConnected):
             self.pids[client] = Pid(next(self.numbers))
-        elif isinstance(request, ClientGone):
+        elif isinstance(request, ClientDisconnected):
             self.remaining.pop(client, None)
         elif self.is_dropping:
             remaining = self.remaining.get(client) or self.rng.randint(1, FRAMES_MAX)

@@ -167,10 +167,10 @@ class FakeDaemon:
                 client.send(stream_protocol.encode_reply(stream_protocol.Kind.LEAVE, answer))
                 if answer == CsError.OK:
                     self._remove_member(client, Reason.LEAVE, to=[client])
-            case stream_protocol.Query(request, stream_protocol.What.STATUS, _):
+            case stream_protocol.Query(request, stream_protocol.QueryType.STATUS, _):
                 status = json.dumps({"node_id": self.node_id, "clients": len(self.clients)})
                 client.send(stream_protocol.encode_answer(request, status.encode()))
-            case stream_protocol.Query(request, stream_protocol.What.MEMBERS, name):
+            case stream_protocol.Query(request, stream_protocol.QueryType.MEMBERS, name):
                 client.send(
                     stream_protocol.encode_answer(
                         request, stream_protocol.view_body(self.members(name))

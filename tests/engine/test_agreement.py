@@ -6,12 +6,12 @@ from typing import NamedTuple
 import pytest
 
 from unisono._base.ids import NodeId
-from unisono._engine.agreement import Agreement, prevailing
+from unisono._engine.agreement import Agreement, select_version
 
 ONE, TWO, THREE = (NodeId(number) for number in (1, 2, 3))
 
 
-class Held(NamedTuple):
+class Versioned(NamedTuple):
     active: str
     previous: str | None = None
 
@@ -46,17 +46,22 @@ def test_agreement_without_members_is_incomplete() -> None:
 
 
 @pytest.mark.parametrize(
-    ("held", "expected"),
+    ("states", "expected"),
     [
-        ([Held("a"), Held("a"), Held("b", "a")], "b"),  # two members missed a change
-        ([Held("b"), Held("a"), Held("a")], "a"),  # unrelated histories
-        ([Held("a"), Held("b")], "b"),
-        ([Held("a", "b"), Held("b", "a"), Held("a", "b")], "a"),  # a reverted change: majority wins
+        ([Versioned("a"), Versioned("a"), Versioned("b", "a")], "b"),  # two members missed a change
+        ([Versioned("b"), Versioned("a"), Versioned("a")], "a"),  # unrelated histories
+        ([Versioned("a"), Versioned("b")], "b"),
+        (
+            [Versioned("a", "b"), Versioned("b", "a"), Versioned("a", "b")],
+            "a",
+        ),  # a reverted change: majority wins
     ],
 )
-def test_selected_version_is_independent_of_member_order(held: list[Held], expected: str) -> None:
-    assert {prevailing(order) for order in permutations(held)} == {expected}
+def test_selected_version_is_independent_of_member_order(
+    states: list[Versioned], expected: str
+) -> None:
+    assert {select_version(order) for order in permutations(states)} == {expected}
 
 
 def test_outdated_version_loses_despite_majority() -> None:
-    assert prevailing([Held("b"), Held("b"), Held("a")], outdated=["b"]) == "a"
+    assert select_version([Versioned("b"), Versioned("b"), Versioned("a")], outdated=["b"]) == "a"

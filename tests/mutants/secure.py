@@ -4,7 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._base.crypto.noise import Handshake
-from unisono._base.crypto.replay import Window
+from unisono._base.crypto.replay import ReplayWindow
 from unisono._engine.net.links.links import Links
 from unisono._engine.net.ust.frames import FrameSealer
 from unisono._engine.net.ust.handshakes import Handshakes
@@ -90,7 +90,7 @@ SECURE: Final = (
     Mutant(
         "window-remembers-the-highest",
         "The replay window remembers only the newest frame.",
-        Window,
+        ReplayWindow,
         "accept",
         "if self._bits & bit:",
         "if bit == 1:",

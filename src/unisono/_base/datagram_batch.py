@@ -34,15 +34,15 @@ class DatagramBatch(Sequence[bytes]):
         return iter(self.cut())
 
     @overload
-    def __getitem__(self, place: int) -> bytes: ...
+    def __getitem__(self, index: int) -> bytes: ...
 
     @overload
-    def __getitem__(self, place: slice) -> list[bytes]: ...
+    def __getitem__(self, index: slice) -> list[bytes]: ...
 
-    def __getitem__(self, place: int | slice) -> bytes | list[bytes]:
-        if isinstance(place, slice):
-            return self.cut()[place]
-        start = range(0, len(self.data), self.step)[place]
+    def __getitem__(self, index: int | slice) -> bytes | list[bytes]:
+        if isinstance(index, slice):
+            return self.cut()[index]
+        start = range(0, len(self.data), self.step)[index]
         return self.data[start : start + self.step]
 
     def cut(self) -> list[bytes]:

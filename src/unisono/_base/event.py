@@ -17,11 +17,11 @@ def event(cls: type[_T]) -> type[_T]:
     All such classes share one `__repr__` and one `__eq__`. Letting `dataclass` generate them for
     each class would account for a tenth of the daemon's import time.
     """
-    made: Any = dataclass(slots=True, repr=False, eq=False)(cls)
-    made.__eq__, made.__hash__ = _eq, None
+    record_class: Any = dataclass(slots=True, repr=False, eq=False)(cls)
+    record_class.__eq__, record_class.__hash__ = _eq, None
     if "__repr__" not in vars(cls):  # a custom repr may hide secrets
-        made.__repr__ = _repr
-    return made  # type: ignore[no-any-return]  # a slotted copy of `cls`
+        record_class.__repr__ = _repr
+    return record_class  # type: ignore[no-any-return]  # a slotted copy of `cls`
 
 
 def _repr(self: Any) -> str:

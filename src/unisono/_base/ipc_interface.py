@@ -25,7 +25,7 @@ class Service(IntEnum):
     STREAM = 100
 
 
-ANSWERING: Final = frozenset((Service.CMAP, Service.CFG, Service.QUORUM, Service.VOTEQUORUM))
+CONTROL_SERVICES: Final = frozenset((Service.CMAP, Service.CFG, Service.QUORUM, Service.VOTEQUORUM))
 """Services that stay available during a membership change.
 
 A change can take a long time if a quorum device is unresponsive.
@@ -79,7 +79,7 @@ class KeysChanged:
 
 
 @event
-class ClientGone:
+class ClientDisconnected:
     """Notification that a client's connection has been closed, by either side."""
 
     client: ClientId
@@ -135,7 +135,7 @@ class PauseClients:
 
 
 @event
-class AnswerClients:
+class ResumeControlClients:
     """A request to resume reading from clients of `CONTROL_SERVICES` only."""
 
 
@@ -159,7 +159,7 @@ class ReleaseClient:
 
 
 @event
-class DumpAsked:
+class DumpRequested:
     """An authorised client's request to dump the blackbox, to be answered with `DumpReport`."""
 
     client: ClientId

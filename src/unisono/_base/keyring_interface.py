@@ -23,7 +23,7 @@ class KeyringDelivered:
 
 
 @event
-class KeyringAsked:
+class KeyringRequested:
     """An authorised local client's request to list or change the authkeys.
 
     The fields mirror the stream protocol's KEYRING frame. The repr omits `argument`, which may be a

@@ -32,7 +32,7 @@ class ConfigurationKind(Enum):
     REGULAR = "regular"
 
 
-class Submitted(Enum):
+class SubmitResult(Enum):
     """The outcome of submitting a request: accepted, or rejected because the queue is full."""
 
     ACCEPTED = "accepted"
@@ -69,7 +69,7 @@ class Leave:
 
 
 @event
-class FormAnew:
+class ReformRing:
     """An administrator's request to form a new ring from all reachable nodes."""
 
 

@@ -100,7 +100,7 @@ def request_dump(instance: Path | None) -> Path:
     Raises:
         UnisonoError: If the daemon is unreachable or rejects the request.
     """
-    request_frame = stream_protocol.encode_query(REQUEST_ID, stream_protocol.What.DUMP)
+    request_frame = stream_protocol.encode_query(REQUEST_ID, stream_protocol.QueryType.DUMP)
     for message in call(instance, request_frame, seconds=REQUEST_SECONDS_MAX):
         if isinstance(message, stream_protocol.Answer):
             body = bytes(message.body)

@@ -60,7 +60,7 @@ def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
         ConnectionLost: If the daemon is unreachable or disconnects.
         ClusterError: With code ACCESS or TIMEOUT.
     """
-    query = stream_protocol.encode_query(REQUEST_ID, stream_protocol.What.RELOAD)
+    query = stream_protocol.encode_query(REQUEST_ID, stream_protocol.QueryType.RELOAD)
     for message in call(directory, query, seconds=TIMEOUT_SECONDS, on_wait=_log_waiting):
         if isinstance(message, stream_protocol.Answer):
             error = cs_error(message.error)

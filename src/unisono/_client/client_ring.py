@@ -9,7 +9,7 @@ from collections import deque
 from typing import Final
 
 from unisono._base.ring_interface import Buffer
-from unisono._base.wire.ipc.shm import READ_AT, SEMAPHORE_AT
+from unisono._base.wire.ipc.shm import READ_OFFSET, SEMAPHORE_OFFSET
 from unisono._linux.futex import ADD_MAX
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken
 
@@ -49,7 +49,7 @@ class RequestRing(Producer):
 
     def __init__(self, ring: Ring) -> None:
         super().__init__(ring)
-        self._semaphore = SharedCount(ring, SEMAPHORE_AT)
+        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
         self.committed = 0
         """The total number of requests written."""
 
@@ -75,8 +75,8 @@ class EventRing(Consumer):
 
     def __init__(self, ring: Ring) -> None:
         super().__init__(ring)
-        self._semaphore = SharedCount(ring, SEMAPHORE_AT)
-        self._index = SharedCount(ring, READ_AT)
+        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
+        self._index = SharedCount(ring, READ_OFFSET)
         self._has_wrapped = False
         self.announced = 0
         """The number of events that the daemon has announced and the client has not fetched."""
@@ -103,7 +103,7 @@ class EventRing(Consumer):
     def _publish_position(self) -> None:
         """Publish the read position. The daemon's copy may lag behind, but is never ahead."""
         if self._has_wrapped:
-            if not self._ring.words.clear(READ_AT):
+            if not self._ring.words.clear(READ_OFFSET):
                 raise RingBroken(_TRUNCATED)
             self._has_wrapped = False
         self._index.publish()

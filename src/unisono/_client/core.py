@@ -34,7 +34,7 @@ from unisono._base.ids import NodeId, Pid
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
-from unisono._base.wire.batch import count_batch, decode_batch, sole_payload
+from unisono._base.wire.batch import count_batch, decode_batch, single_payload
 from unisono._client.commits import Commit, CommitTracker
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
@@ -418,7 +418,7 @@ class Core(ABC):
         if self.state is not State.JOINED:
             return
         # Copy the payload now, because the next read overwrites the buffer.
-        sender, payload = self._intern_member(node_id, pid), sole_payload(batch)
+        sender, payload = self._intern_member(node_id, pid), single_payload(batch)
         own = 0
         if pid == self.me.pid and node_id == self.me.node_id:
             own = self._on_self_delivery(

@@ -274,7 +274,7 @@ class CpgCore(Core):
                 parts = [_entries(p) for p in (change.members, change.joined, change.left)]
                 self._on_view(*parts)
                 for departed in change.left:
-                    self._assembler.forget((departed.node_id, departed.pid))
+                    self._assembler.discard((departed.node_id, departed.pid))
             case cpg.Response.TOTEM_CONFCHG:
                 ring = cpg.decode_totem_confchg(message)
                 self._on_ring(Ring(ring.ring, tuple(ring.members)))

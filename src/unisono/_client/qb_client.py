@@ -33,7 +33,13 @@ from unisono._base.ipc_interface import Credentials
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import qb
-from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_AT, FLOW_AT, FLOW_CLOSED, SEMAPHORE_AT
+from unisono._base.wire.ipc.shm import (
+    CONTROL,
+    CONTROL_FLOW_OFFSET,
+    FLOW_CLOSED,
+    FLOW_OFFSET,
+    SEMAPHORE_OFFSET,
+)
 from unisono._client.client_ring import EventRing, RequestRing
 from unisono._linux.credentials import (
     pass_credentials,
@@ -354,7 +360,7 @@ class ShmClient(QbClient):
         request, response, event = self._rings
         self._requests = RequestRing(request)
         self._replies = Consumer(response)
-        self._semaphore = Semaphore(response.words.address + SEMAPHORE_AT)
+        self._semaphore = Semaphore(response.words.address + SEMAPHORE_OFFSET)
         self._ring = EventRing(event)
         self._wakeups: list[bytes] = []
         self._announced = 0
@@ -374,7 +380,7 @@ class ShmClient(QbClient):
         """The flow control state, read from the header of the request ring."""
         self._check_open()
         try:
-            return self._rings[0].load(FLOW_AT)
+            return self._rings[0].load(FLOW_OFFSET)
         except RingBroken as reason:
             raise self._disconnect(str(reason)) from reason
 
@@ -519,7 +525,7 @@ class SocketClient(QbClient):
         raw = os.pread(self._control_fd, CONTROL.size, 0)
         if len(raw) < CONTROL.size:
             raise self._disconnect("the libqb control file is truncated")
-        return int.from_bytes(raw[CONTROL_FLOW_AT : CONTROL_FLOW_AT + 4], "little")
+        return int.from_bytes(raw[CONTROL_FLOW_OFFSET : CONTROL_FLOW_OFFSET + 4], "little")
 
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
         """Send one request, or return False if the socket is full."""

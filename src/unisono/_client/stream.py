@@ -20,7 +20,7 @@ from unisono._base.wire.batch import (
     WORD_BYTES,
     count_batch,
     encode_batch,
-    encode_sole,
+    single_payload_header,
 )
 from unisono._client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
 from unisono._client.receive_buffer import ReceiveBuffer
@@ -203,7 +203,7 @@ class StreamCore(Core):
         if not pending:
             return
         if len(pending) == 1:
-            start, payloads = encode_sole(len(pending[0])), pending[0]
+            start, payloads = single_payload_header(len(pending[0])), pending[0]
         else:
             start, payloads = b"", encode_batch(pending)
         head = stream_protocol.send_header(len(start) + len(payloads), safe=self._safe) + start
@@ -240,14 +240,16 @@ class StreamCore(Core):
     def request_status(self) -> int:
         """Queue a status query, whose response is JSON, and return its request ID."""
         request_id = self._new_request_id()
-        self._queue_frame(stream_protocol.encode_query(request_id, stream_protocol.What.STATUS))
+        self._queue_frame(
+            stream_protocol.encode_query(request_id, stream_protocol.QueryType.STATUS)
+        )
         return request_id
 
     def request_members(self, name: bytes) -> int:
         """Queue a query for a group's members and return its request ID."""
         request_id = self._new_request_id()
         self._queue_frame(
-            stream_protocol.encode_query(request_id, stream_protocol.What.MEMBERS, name)
+            stream_protocol.encode_query(request_id, stream_protocol.QueryType.MEMBERS, name)
         )
         return request_id
 

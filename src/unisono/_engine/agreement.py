@@ -44,7 +44,7 @@ class Agreement(Generic[Report]):
         return True
 
 
-class Held(Protocol):
+class Versioned(Protocol):
     """A member's current and previous version of a shared value."""
 
     @property
@@ -56,15 +56,15 @@ class Held(Protocol):
         """The version that `active` replaced, or None."""
 
 
-def prevailing(held: Iterable[Held], outdated: Collection[Any] = ()) -> Any:
+def select_version(states: Iterable[Versioned], outdated: Collection[Any] = ()) -> Any:
     """Choose the version that all members should adopt after rings have merged.
 
     Versions that are in `outdated` or that some member has already replaced are considered only if
     there is no other. Among the candidates, the one with the most members wins, and ties go to the
     greater value. `states` must not be empty.
     """
-    held = list(held)
-    count = Counter(each.active for each in held)
-    older = {each.previous for each in held}.union(outdated)
-    candidates = [version for version in count if version not in older] or list(count)
-    return max(candidates, key=lambda version: (count[version], version))
+    states = list(states)
+    counts = Counter(state.active for state in states)
+    superseded = {state.previous for state in states}.union(outdated)
+    candidates = [version for version in counts if version not in superseded] or list(counts)
+    return max(candidates, key=lambda version: (counts[version], version))

@@ -41,7 +41,7 @@ GSO_SEGMENTS_MAX: Final = 64
 """Maximum number of segments in a GSO send (UDP_MAX_SEGMENTS before Linux 6.9)."""
 GSO_BYTES_MAX: Final = 65_000
 """Maximum size of a GSO send, just below the IPv4 UDP payload limit of 65,507 bytes."""
-TURN_ROUNDS_MAX: Final = 64
+ROUNDS_PER_ITERATION_MAX: Final = 64
 """Maximum number of exchanges between the ring and the services per event-loop iteration."""
 REFUSED_MULTICASTS_MAX: Final = 1 << 21
 """Maximum number of service messages buffered while the ring's send queue is full.
@@ -49,9 +49,9 @@ REFUSED_MULTICASTS_MAX: Final = 1 << 21
 Clients are paused long before this is reached. However, when a Corosync node joins, queued batches
 are resent as individual messages, and a full queue can hold up to a million of them.
 """
-RELOADS_WAITING_MAX: Final = 256
+PENDING_RELOADS_MAX: Final = 256
 """Maximum number of reload requests waiting for the configuration to be read."""
-RELOAD_TRIES_MAX: Final = 5
+RELOAD_ATTEMPTS_MAX: Final = 5
 """Maximum number of times that a reload restarts because the membership changed."""
 LEAVE_SECONDS_MAX: Final = 1
 """Maximum time to wait for a graceful leave."""
@@ -80,9 +80,9 @@ CMAP_LISTED_KEYS_PER_USER_MAX: Final = 1 << 20
 """Maximum number of keys pending in one user's open CMAP iterations (about 70 MB)."""
 
 # -- Local IPC -------------------------------------------------------------------------------------
-GREETINGS_PER_UID_MAX: Final = 256
+HANDSHAKES_PER_UID_MAX: Final = 256
 """Maximum number of pending handshakes per user. A further connection closes the oldest."""
-GREETINGS_REFUSED_MAX: Final = 8
+UNAUTHORIZED_HANDSHAKES_MAX: Final = 8
 """Maximum number of pending handshakes from all unauthorised users together.
 
 They are kept only so that a prompt client receives the reason for its rejection.
@@ -92,7 +92,7 @@ CLIENT_OUTPUT_BYTES_SLOW: Final = 4 * MIB
 
 A client of a service without groups is disconnected instead, since there is no sender to hold.
 """
-CLIENT_OUTPUT_BYTES_FAR: Final = 16 * MIB
+CLIENT_OUTPUT_BYTES_THROTTLE: Final = 16 * MIB
 """Client backlog above which the ring is throttled, increasingly as the backlog grows.
 
 This catches senders that cannot be held, such as the clients of a Corosync daemon.
@@ -101,13 +101,13 @@ CLIENT_OUTPUT_BYTES_MAX: Final = 64 * MIB
 """Client backlog above which the client is disconnected."""
 CLIENTS_OUTPUT_BYTES_MAX: Final = 256 * MIB
 """Total backlog of all clients above which stalled clients are disconnected."""
-CLIENT_ASLEEP_SECONDS: Final = 30
+CLIENT_STALL_SECONDS: Final = 30
 """Time without reading after which a lagging client no longer holds up senders.
 
 This is generous because the client library buffers up to 1 MiB, and an application that is working
 through that buffer does not read from the daemon.
 """
-CLIENT_AWAKE_BYTES: Final = 64 * KIB
+CLIENT_PROGRESS_BYTES_MIN: Final = 64 * KIB
 """Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
 PACE_LEVELS: Final = 16
 """Number of levels by which the ring can be throttled."""
@@ -119,30 +119,30 @@ IN_PROCESS_BYTES_MAX: Final = 256 * KIB
 # -- Secure transport ------------------------------------------------------------------------------
 SECURE_PAYLOAD_BYTES_MIN: Final = 1_200
 """UDP payload size assumed to work on any path, based on IPv6's minimum MTU of 1280."""
-SECURE_PAYLOAD_BYTES_LEAST: Final = 512
+SECURE_PAYLOAD_BYTES_FLOOR: Final = 512
 """Lower bound on the payload size, whatever the interface reports. Handshakes need this much."""
 PINGS_OUTSTANDING_MAX: Final = 64
 """Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
-PROBES_WAITING_MAX: Final = 128
+QUEUED_PROBES_MAX: Final = 128
 """Maximum number of pings queued for sending: enough to probe a suspect on all eight links."""
 LINK_CHANGES_MAX: Final = 64
 """Maximum number of link state changes waiting to be reported."""
 PONGS_NEEDED_MAX: Final = 64
 """Maximum number of consecutive pongs that a flapping link needs to be used again."""
-COMPLAINTS_MAX: Final = 256
+BAD_PACKET_SOURCES_MAX: Final = 256
 """Maximum number of (source, reason) pairs for which bad packets are counted separately."""
-COMPLAINT_LINES_MAX: Final = 32
+BAD_PACKET_LOG_LINES_MAX: Final = 32
 """Maximum number of log lines about bad packets per 30 s.
 
 The limit covers all sources together, because source addresses can be spoofed.
 """
-SOURCES_REMEMBERED_MAX: Final = 1_024
+SOURCE_CACHE_ENTRIES_MAX: Final = 1_024
 """Capacity of a link's source address cache, which is cleared when it is full."""
-CONNECTIONS_PER_LOOK_MAX: Final = 256
+ACCEPTS_PER_INTERVAL_MAX: Final = 256
 """Maximum number of TCP connections accepted per link in 10 s. Others stay in the backlog."""
-ROUTES_REMEMBERED_MAX: Final = 256
+ROUTE_CACHE_ENTRIES_MAX: Final = 256
 """Capacity of the cache of destination addresses, which is cleared when it is full."""
-LOOK_UPS_MAX: Final = 4
+CONCURRENT_LOOKUPS_MAX: Final = 4
 """Maximum number of concurrent host name lookups."""
 
 # -- knet ------------------------------------------------------------------------------------------
@@ -157,16 +157,16 @@ KEYRING_COMMANDS_MAX: Final = 8
 """Maximum number of concurrent keyring commands per daemon."""
 KEY_TRANSFERS_MAX: Final = 150
 """Maximum number of attempts to send a key to a ring member (30 s). A new ring resets it."""
-KEY_TRANSFERS_OUTSIDE_MAX: Final = 5
+NON_MEMBER_KEY_TRANSFERS_MAX: Final = 5
 """Maximum number of attempts to send the active key to a non-member that uses the previous key."""
 CLIQUE_STEPS_MAX: Final = 1_000
 """Step limit of the search for the largest set of mutually reachable nodes.
 
 The search returns its best result so far at this point, after some tens of milliseconds.
 """
-UNHEARD_NODES_MAX: Final = 256
+UNREACHABLE_NODES_MAX: Final = 256
 """Maximum number of peers that a node reports as unreachable, so that the list fits a datagram."""
-HEARING_BYTES_MAX: Final = 1_000
+REACHABILITY_BYTES_MAX: Final = 1_000
 """Maximum size of the reachability reports in one heartbeat. The rest go in the next one."""
 SECURE_PARTIAL_FRAMES_MAX: Final = 64
 """Maximum number of partially reassembled frames per peer. The oldest is evicted."""

@@ -13,7 +13,7 @@ from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Disconnect,
@@ -73,7 +73,7 @@ class Connection:
             self.group = content.name
         elif (
             isinstance(content, stream_protocol.Query)
-            and content.what == stream_protocol.What.MEMBERS
+            and content.what == stream_protocol.QueryType.MEMBERS
         ):
             self._member_queries.add(content.request)
 
@@ -100,7 +100,7 @@ class Connection:
         """Handle the client closing its socket. The daemon reads any earlier frames first."""
         if self._server.is_open(self):
             self.has_hung_up = True
-            gone = ClientGone(self.number)
+            gone = ClientDisconnected(self.number)
             self._server.node.offer(PendingRequest(gone, lambda: self._server.remove(self)))
 
     # -- from the daemon ---------------------------------------------------------------------------
@@ -269,7 +269,7 @@ class SimulatedIpcServer:
     def _disconnect(self, connection: Connection) -> None:
         self.remove(connection)
         connection.stream.end()
-        self.node.post_notification(ClientGone(connection.number))
+        self.node.post_notification(ClientDisconnected(connection.number))
 
     def on_daemon_exit(self) -> None:
         """Close all connections because the daemon has exited."""

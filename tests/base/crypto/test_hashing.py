@@ -5,7 +5,7 @@ import hmac
 
 import pytest
 
-from unisono._base.crypto.hashing import HASH_BYTES, hmac_sha256, is_equal, sha256
+from unisono._base.crypto.hashing import HASH_BYTES, constant_time_equal, hmac_sha256, sha256
 
 KEY = bytes(range(32))
 
@@ -20,6 +20,6 @@ def test_digests_match_standard_library(
 
 
 def test_constant_time_equal_detects_differences() -> None:
-    assert is_equal(KEY, b"0123456789abcdef", b"0123456789abcdef")
-    assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcdeg")
-    assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcde")
+    assert constant_time_equal(KEY, b"0123456789abcdef", b"0123456789abcdef")
+    assert not constant_time_equal(KEY, b"0123456789abcdef", b"0123456789abcdeg")
+    assert not constant_time_equal(KEY, b"0123456789abcdef", b"0123456789abcde")

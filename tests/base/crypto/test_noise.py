@@ -85,25 +85,25 @@ def test_wrong_psk_or_prologue_fails_authentication(
         responder.read(initiator.write(FIRST, b"hello"))
 
 
-@given(at=st.integers(0, len(M1) * 8 - 1))
-def test_bit_flip_in_first_message_is_detected(at: int) -> None:
-    spoiled = bytearray(M1)
-    spoiled[at // 8] ^= 1 << at % 8
+@given(offset=st.integers(0, len(M1) * 8 - 1))
+def test_bit_flip_in_first_message_is_detected(offset: int) -> None:
+    corrupted = bytearray(M1)
+    corrupted[offset // 8] ^= 1 << offset % 8
     _, responder = pair()
-    if at == 255:  # X25519 ignores a key's top bit, but the transcript hash covers it
-        assert spoiled != M1
+    if offset == 255:  # X25519 ignores a key's top bit, but the transcript hash covers it
+        assert corrupted != M1
     with pytest.raises(WireError):
-        responder.read(bytes(spoiled))
+        responder.read(bytes(corrupted))
 
 
-@given(at=st.integers(0, len(M2) * 8 - 1))
-def test_bit_flip_in_second_message_is_detected(at: int) -> None:
-    spoiled = bytearray(M2)
-    spoiled[at // 8] ^= 1 << at % 8
+@given(offset=st.integers(0, len(M2) * 8 - 1))
+def test_bit_flip_in_second_message_is_detected(offset: int) -> None:
+    corrupted = bytearray(M2)
+    corrupted[offset // 8] ^= 1 << offset % 8
     initiator, _ = pair()
     initiator.write(FIRST, b"hello-1")
     with pytest.raises(WireError):
-        initiator.read(bytes(spoiled))
+        initiator.read(bytes(corrupted))
 
 
 @in_one_test("length", range(len(M1)))

@@ -3,14 +3,14 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono._base.crypto.replay import Window
+from unisono._base.crypto.replay import ReplayWindow
 
 SIZE = 64
 
 
 @given(st.lists(st.one_of(st.integers(0, 300), st.integers(0, 2**64 - 1)), max_size=200))
 def test_window_rejects_duplicate_and_old_counters(counters: list[int]) -> None:
-    window, seen, top = Window(SIZE), set[int](), -1
+    window, seen, top = ReplayWindow(SIZE), set[int](), -1
     for counter in counters:
         expected = counter not in seen and counter > top - SIZE
         assert window.accept(counter) is expected
@@ -19,7 +19,7 @@ def test_window_rejects_duplicate_and_old_counters(counters: list[int]) -> None:
 
 
 def test_oldest_counter_in_window_is_accepted_once() -> None:
-    window = Window(SIZE)
+    window = ReplayWindow(SIZE)
     assert window.accept(SIZE - 1)
     assert window.accept(0)
     assert not window.accept(0)
@@ -28,7 +28,7 @@ def test_oldest_counter_in_window_is_accepted_once() -> None:
 
 
 def test_window_handles_huge_counter_jump() -> None:
-    window = Window(SIZE)
+    window = ReplayWindow(SIZE)
     assert window.accept(2**64 - 1)
     assert window.accept(2**64 - SIZE)
     assert not window.accept(5)
@@ -36,7 +36,7 @@ def test_window_handles_huge_counter_jump() -> None:
 
 @given(start=st.integers(1, 1000), back=st.integers(1, 200))
 def test_counters_below_start_are_rejected(start: int, back: int) -> None:
-    window = Window(SIZE, start)
+    window = ReplayWindow(SIZE, start)
     assert not window.accept(max(0, start - back))
     assert window.accept(start)
     assert not window.accept(start)
@@ -48,23 +48,23 @@ def test_counters_below_start_are_rejected(start: int, back: int) -> None:
     st.one_of(st.integers(0, 400), st.just(2**64 - 1)),
 )
 def test_has_seen_predicts_accept_without_side_effects(
-    start: int, counters: list[int], asked: int
+    start: int, counters: list[int], candidate: int
 ) -> None:
-    window = Window(SIZE, start)
+    window = ReplayWindow(SIZE, start)
     for counter in counters:
         window.accept(counter)
-    seen = window.has_seen(asked)
-    assert window.has_seen(asked) is seen
-    assert window.accept(asked) is not seen
+    seen = window.has_seen(candidate)
+    assert window.has_seen(candidate) is seen
+    assert window.accept(candidate) is not seen
 
 
 @given(st.lists(st.tuples(st.integers(0, 200), st.booleans()), max_size=100))
 def test_advance_slides_window_without_marking_counters(
     steps: list[tuple[int, bool]],
 ) -> None:
-    window, seen, top = Window(SIZE), set[int](), -1
-    for counter, comes in steps:
-        if not comes:
+    window, seen, top = ReplayWindow(SIZE), set[int](), -1
+    for counter, arrives in steps:
+        if not arrives:
             window.advance(counter)
         else:
             assert window.has_seen(counter) is (counter in seen or counter <= top - SIZE)

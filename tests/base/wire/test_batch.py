@@ -12,8 +12,8 @@ from unisono._base.wire.batch import (
     count_batch,
     decode_batch,
     encode_batch,
-    encode_sole,
-    sole_payload,
+    single_payload,
+    single_payload_header,
 )
 
 PAYLOADS = st.lists(st.binary(max_size=40), max_size=20)
@@ -87,8 +87,8 @@ def test_random_bytes_round_trip_or_raise_wire_error(junk: bytes) -> None:
 @given(PAYLOADS)
 def test_single_payload_matches_only_single_message_batches(payloads: list[bytes]) -> None:
     batch = memoryview(encode_batch(payloads))
-    assert sole_payload(batch) == (payloads[0] if len(payloads) == 1 else None)
+    assert single_payload(batch) == (payloads[0] if len(payloads) == 1 else None)
     if len(payloads) == 1:
-        assert encode_sole(len(payloads[0])) + payloads[0] == batch
+        assert single_payload_header(len(payloads[0])) + payloads[0] == batch
         for cut in range(len(batch)):
-            assert sole_payload(batch[:cut]) is None
+            assert single_payload(batch[:cut]) is None

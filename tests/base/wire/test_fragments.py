@@ -15,7 +15,7 @@ def test_interleaved_senders_are_reassembled_separately() -> None:
         assert assembler.add(sender, FIRST, 3, b"a") is None
         assert assembler.add(sender, NEXT, 3, b"b") is None
     assert assembler.add((1, 9), LAST, 3, b"c") == b"abc"
-    assembler.forget((2, 9))
+    assembler.discard((2, 9))
     with pytest.raises(WireError, match="first fragment"):
         assembler.add((2, 9), LAST, 3, b"c")
 

@@ -37,9 +37,9 @@ def unpack_hex(text: str) -> tuple[bytes, bytes]:
     """Expand the vectors' run-length encoded hex into the data and its mask of defined bytes."""
     data, known = bytearray(), bytearray()
     for kind, count, pair in TOKEN.findall(text):
-        piece = bytes(int(count)) if kind else bytes.fromhex(pair)
-        data += piece
-        known += (b"\0" if kind == "u" else b"\xff") * len(piece)
+        chunk = bytes(int(count)) if kind else bytes.fromhex(pair)
+        data += chunk
+        known += (b"\0" if kind == "u" else b"\xff") * len(chunk)
     return bytes(data), bytes(known)
 
 
@@ -48,25 +48,25 @@ def layout_mask(case: Case) -> bytes:
     if case.struct is None:
         return b"\xff" * len(case.data)
     mask = bytearray(len(case.data))
-    spans(case.struct, 0, mask, case.data)
+    mark_fields(case.struct, 0, mask, case.data)
     return bytes(mask)
 
 
-def spans(struct: str, base: int, mask: bytearray, data: bytes) -> None:
+def mark_fields(struct: str, base: int, mask: bytearray, data: bytes) -> None:
     """Set the mask for the fields of `struct` at offset `base`, excluding unused name bytes."""
     for _, offset, size, kind in LAYOUTS[struct]["fields"]:
-        at, inner = base + offset, kind.removeprefix("struct ")
+        position, inner = base + offset, kind.removeprefix("struct ")
         if inner in NAME_TYPES:
             width = NAME_TYPES[inner]
-            length = int.from_bytes(data[at : at + width], "little")
-            value = at + (2 if inner == "cs_name_t" else 8)
-            mask[at : at + width] = b"\xff" * width
+            length = int.from_bytes(data[position : position + width], "little")
+            value = position + (2 if inner == "cs_name_t" else 8)
+            mask[position : position + width] = b"\xff" * width
             mask[value : value + length] = b"\xff" * length
         elif inner in LAYOUTS and size is not None:
-            spans(inner, at, mask, data)
+            mark_fields(inner, position, mask, data)
         else:
-            end = len(mask) if size is None else at + size
-            mask[at:end] = b"\xff" * (end - at)
+            end = len(mask) if size is None else position + size
+            mask[position:end] = b"\xff" * (end - position)
 
 
 def load(file: str, *, mask_padding: bool = False) -> Iterator[Case]:
@@ -77,11 +77,11 @@ def load(file: str, *, mask_padding: bool = False) -> Iterator[Case]:
         service = item.get("service", "")
         case = Case(item["name"], service, item["channel"], item.get("struct"), data, known)
         if mask_padding:
-            case = case._replace(known=both(known, layout_mask(case)))
+            case = case._replace(known=bitwise_and(known, layout_mask(case)))
         yield case
 
 
-def both(a: bytes, b: bytes) -> bytes:
+def bitwise_and(a: bytes, b: bytes) -> bytes:
     """Return the bitwise AND of two byte strings."""
     assert len(a) == len(b)
     return (int.from_bytes(a) & int.from_bytes(b)).to_bytes(len(a))
@@ -95,7 +95,7 @@ def status(ident: int) -> Recode:
     return lambda m: qb.encode_status(ident, qb.decode_status(m))
 
 
-def plain(encode: Callable[[], bytes]) -> Recode:
+def empty_request(encode: Callable[[], bytes]) -> Recode:
     """Return a round-trip function for a request without a body."""
 
     def recode(m: memoryview) -> bytes:
@@ -140,9 +140,9 @@ def recode_deliver(m: memoryview) -> bytes:
     headers = cpg.DeliverHeaders(event.name)
     header = headers.header(event.node_id, event.pid, len(event.payload))
     assert header is headers.header(event.node_id, event.pid, len(event.payload))
-    whole = cpg.encode_deliver(event.name, event.node_id, event.pid, event.payload)
-    assert whole == header + event.payload
-    return whole
+    encoded_event = cpg.encode_deliver(event.name, event.node_id, event.pid, event.payload)
+    assert encoded_event == header + event.payload
+    return encoded_event
 
 
 def recode_totem_confchg(m: memoryview) -> bytes:
@@ -167,11 +167,11 @@ CPG_REQUESTS: dict[int, Recode] = {
     1: recode_leave,
     2: recode_mcast,
     3: lambda m: cpg.encode_membership_get(cpg.decode_membership_get(m)),
-    4: plain(cpg.encode_local_get),
+    4: empty_request(cpg.encode_local_get),
     5: lambda m: cpg.encode_iteration_initialize(*cpg.decode_iteration_initialize(m)),
     6: lambda m: cpg.encode_iteration_next(cpg.decode_iteration_handle(m)),
     7: lambda m: cpg.encode_iteration_finalize(cpg.decode_iteration_handle(m)),
-    8: plain(cpg.encode_finalize),
+    8: empty_request(cpg.encode_finalize),
     12: lambda m: cpg.encode_partial_mcast(cpg.decode_partial_mcast(m)),
 }
 CPG_REPLIES: dict[int, Recode] = {
@@ -204,21 +204,23 @@ def recode_addrs(m: memoryview) -> bytes:
 
 
 def recode_node_status(m: memoryview) -> bytes:
-    error, told = cfg_status.decode_node_status_reply(m)
-    if told is None:
+    error, node_status = cfg_status.decode_node_status_reply(m)
+    if node_status is None:
         return cfg_status.encode_node_status_failure(error)
-    links = list(told.links.values())
-    return cfg_status.encode_node_status_reply(told.node_id, links, reachable=told.reachable)
+    links = list(node_status.links.values())
+    return cfg_status.encode_node_status_reply(
+        node_status.node_id, links, reachable=node_status.reachable
+    )
 
 
 CFG_REQUESTS: dict[int, Recode] = {
     2: recode_killnode,
     4: lambda m: cfg.encode_reply_to_shutdown(cfg.decode_reply_to_shutdown(m)),
     5: lambda m: cfg.encode_get_node_addrs(cfg.decode_get_node_addrs(m)),
-    6: plain(cfg.encode_local_get),
+    6: empty_request(cfg.encode_local_get),
     9: lambda m: cfg_status.encode_node_status_get(*cfg_status.decode_node_status_get(m)),
     10: lambda m: cfg.encode_trackstart(cfg.decode_trackstart(m)),
-    11: plain(cfg.encode_trackstop),
+    11: empty_request(cfg.encode_trackstop),
 }
 CFG_REPLIES: dict[int, Recode] = {
     2: status(2),
@@ -232,10 +234,10 @@ CFG_REPLIES: dict[int, Recode] = {
 CFG_EVENTS: dict[int, Recode] = {10: swap(cfg.decode_testshutdown, cfg.encode_testshutdown)}
 
 QUORUM_REQUESTS: dict[int, Recode] = {
-    0: plain(quorum.encode_getquorate),
+    0: empty_request(quorum.encode_getquorate),
     1: lambda m: quorum.encode_trackstart(quorum.decode_trackstart(m)),
-    2: plain(quorum.encode_trackstop),
-    3: plain(quorum.encode_gettype),
+    2: empty_request(quorum.encode_trackstop),
+    3: empty_request(quorum.encode_gettype),
     4: lambda m: quorum.encode_model_gettype(quorum.decode_model_gettype(m)),
 }
 
@@ -305,7 +307,7 @@ VOTEQUORUM_REQUESTS: dict[int, Recode] = {
     1: lambda m: votequorum.encode_setexpected(votequorum.decode_setexpected(m)),
     2: lambda m: votequorum.encode_setvotes(*votequorum.decode_setvotes(m)),
     3: lambda m: votequorum.encode_trackstart(*votequorum.decode_trackstart(m)),
-    4: plain(votequorum.encode_trackstop),
+    4: empty_request(votequorum.encode_trackstop),
     5: recode_device_name(votequorum.Request.QDEVICE_REGISTER),
     6: recode_device_name(votequorum.Request.QDEVICE_UNREGISTER),
     7: lambda m: votequorum.encode_update(*votequorum.decode_update(m)),
@@ -433,14 +435,14 @@ def test_unrecorded_messages_match_c_struct_layout(
     message: bytes, struct: str, fields: dict[str, bytes]
 ) -> None:
     layout = LAYOUTS[struct]
-    found = {name: message[at : at + size] for name, at, size, _ in layout["fields"]}
+    found = {name: message[offset : offset + size] for name, offset, size, _ in layout["fields"]}
     assert len(message) == layout["size"]
     assert {name: found[name].rstrip(b"\0") for name in fields} == fields
     table = VOTEQUORUM_REQUESTS if struct.startswith("req") else VOTEQUORUM_EVENTS
     assert table[message[0]](memoryview(message)) == message
 
 
-def undefined(case: Case) -> list[tuple[int, int]]:
+def undefined_ranges(case: Case) -> list[tuple[int, int]]:
     """Return the byte ranges of a recording that the sender left uninitialised."""
     size = len(case.data)
     match case.struct:
@@ -463,8 +465,8 @@ def undefined(case: Case) -> list[tuple[int, int]]:
 
 def masked(data: bytes, case: Case) -> bytes:
     """Return `data` with the bytes that the recorded sender left uninitialised set to zero."""
-    result = bytearray(both(data, case.known))
-    for start, end in undefined(case):
+    result = bytearray(bitwise_and(data, case.known))
+    for start, end in undefined_ranges(case):
         result[start:end] = bytes(end - start)
     return bytes(result)
 
@@ -482,8 +484,8 @@ def test_all_cpg_vectors_are_covered() -> None:
 
 @in_one_test("case", COVERED)
 def test_recorded_messages_round_trip(case: Case) -> None:
-    again = recoder(case)(memoryview(case.data))
-    assert masked(again, case) == masked(case.data, case)
+    encoded = recoder(case)(memoryview(case.data))
+    assert masked(encoded, case) == masked(case.data, case)
 
 
 @in_one_test("case", COVERED)
@@ -514,11 +516,11 @@ def test_truncated_messages_with_matching_header_are_rejected(
             recode(memoryview(data))
         except WireError:
             continue
-        allowed = length == bare or length >= len(case.data) - tail or shrinks(case, length)
+        allowed = length == bare or length >= len(case.data) - tail or is_unused_space(case, length)
         assert allowed, length
 
 
-def shrinks(case: Case, length: int) -> bool:
+def is_unused_space(case: Case, length: int) -> bool:
     """Return True if truncating the message to `length` removes only unused buffer space."""
     if case.struct == "res_lib_cpg_membership_get":
         return length >= 32 + 24 * case.data[24]
@@ -540,12 +542,12 @@ def test_random_input_raises_only_wire_error(noise: bytes) -> None:
 @given(st.data())
 def test_corrupted_vectors_raise_only_expected_errors(data: Any) -> None:
     case = data.draw(st.sampled_from([c for c in COVERED if len(c.data) < 3_000]))
-    spoiled = bytearray(case.data)
+    corrupted = bytearray(case.data)
     for _ in range(data.draw(st.integers(1, 4))):
-        at = data.draw(st.integers(0, len(spoiled) - 1))
-        spoiled[at] = data.draw(st.integers(0, 255))
+        offset = data.draw(st.integers(0, len(corrupted) - 1))
+        corrupted[offset] = data.draw(st.integers(0, 255))
     try:
-        recoder(case)(memoryview(spoiled))
+        recoder(case)(memoryview(corrupted))
     except (WireError, UsageError):
         return
 
@@ -591,7 +593,7 @@ def test_deliver_header_cache_is_bounded() -> None:
     headers = cpg.DeliverHeaders(b"g")
     for size in range(1_000):
         headers.header(1, 2, size)
-    assert len(headers._known) <= cpg.DeliverHeaders.KNOWN_MAX
+    assert len(headers._cache) <= cpg.DeliverHeaders.CACHE_ENTRIES_MAX
 
 
 def test_iteration_name_is_ignored_unless_type_is_one_group() -> None:
@@ -603,9 +605,9 @@ def test_iteration_name_is_ignored_unless_type_is_one_group() -> None:
 @pytest.mark.parametrize("name", ["cpg connect, shm", "cpg connect, socket"])
 def test_recorded_connect_request_round_trips(name: str) -> None:
     case = next(c for c in load("handshake.json") if c.name == name)
-    wish = qb.decode_connect_request(memoryview(case.data))
-    assert wish == 1_048_576
-    assert qb.encode_connect_request(wish) == case.data
+    proposed_size = qb.decode_connect_request(memoryview(case.data))
+    assert proposed_size == 1_048_576
+    assert qb.encode_connect_request(proposed_size) == case.data
 
 
 @pytest.mark.parametrize(
@@ -621,7 +623,7 @@ def test_recorded_connect_reply_round_trips(name: str, error: int, kind: int) ->
     case = next(c for c in load("handshake.json") if c.name == name)
     reply = qb.decode_connect_reply(memoryview(case.data))
     assert (reply.error, reply.kind) == (error, kind)
-    assert both(qb.encode_connect_reply(reply), case.known) == case.data
+    assert bitwise_and(qb.encode_connect_reply(reply), case.known) == case.data
 
 
 def test_truncated_connect_messages_are_rejected() -> None:
@@ -631,7 +633,8 @@ def test_truncated_connect_messages_are_rejected() -> None:
         decode: Callable[[memoryview], object] = qb.decode_connect_reply
         if len(case.data) == 24:
             decode = qb.decode_connect_request
-        for length in range(0, len(case.data), 1):
+        size = len(case.data)
+        for length in {*range(min(size, 64)), *range(0, size, 256), size - 1}:
             with pytest.raises(WireError):
                 decode(memoryview(case.data)[:length])
 

@@ -9,17 +9,17 @@ from hypothesis import strategies as st
 from unisono._base.errors import WireError
 from unisono._base.wire.service import extension
 from unisono._base.wire.service.keyring import (
-    Held,
-    Order,
-    Ordered,
+    KeyAction,
+    KeyCommand,
+    KeyState,
     decode_keyring,
-    encode_held,
-    encode_ordered,
+    encode_key_command,
+    encode_key_state,
 )
 
 KIDS = st.binary(min_size=4, max_size=4)
-HELD = st.builds(
-    Held,
+KEY_STATES = st.builds(
+    KeyState,
     st.integers(0, (1 << 32) - 1),
     KIDS,
     st.none() | KIDS,
@@ -28,20 +28,20 @@ HELD = st.builds(
 )
 
 
-@given(HELD)
-def test_key_state_round_trips_and_rejects_truncation(held: Held) -> None:
-    body = encode_held(held)
-    assert decode_keyring(body) == held
+@given(KEY_STATES)
+def test_key_state_round_trips_and_rejects_truncation(state: KeyState) -> None:
+    body = encode_key_state(state)
+    assert decode_keyring(body) == state
     for length in range(len(body)):
         with pytest.raises(WireError):
             decode_keyring(body[:length])
 
 
-@given(st.sampled_from(Order), KIDS)
-def test_key_command_contains_only_action_and_fingerprint(order: Order, kid: bytes) -> None:
-    body = encode_ordered(Ordered(order, kid))
-    assert body == bytes([order, 0, 0, 0]) + kid
-    assert decode_keyring(memoryview(body)) == Ordered(order, kid)
+@given(st.sampled_from(KeyAction), KIDS)
+def test_key_command_contains_only_action_and_fingerprint(action: KeyAction, kid: bytes) -> None:
+    body = encode_key_command(KeyCommand(action, kid))
+    assert body == bytes([action, 0, 0, 0]) + kid
+    assert decode_keyring(memoryview(body)) == KeyCommand(action, kid)
 
 
 @pytest.mark.parametrize(

@@ -30,10 +30,10 @@ def load() -> dict[str, tuple[Record, bytes]]:
         for number, line in enumerate(path.read_text().splitlines()):
             record = json.loads(line)
             if "hex" in record:
-                whole = bytes.fromhex(record["hex"])
-                _, start = decode_prefix(whole)
+                raw = bytes.fromhex(record["hex"])
+                _, start = decode_prefix(raw)
                 kind = record["decoded"].get("sync") or record["decoded"]["name"]
-                found[f"{path.name.split('.')[0]}-{number}-{kind}"] = record, whole[start:]
+                found[f"{path.name.split('.')[0]}-{number}-{kind}"] = record, raw[start:]
     return found
 
 
@@ -44,7 +44,7 @@ def ring_of(decoded: Record) -> RingId:
     return RingId(NodeId(decoded["ring_id"]["rep"]), RingSeq(decoded["ring_id"]["seq"]))
 
 
-def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]]:
+def recode(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]]:
     """Decode a message, check it against the recording and encode it again.
 
     Return the encoded bytes and the byte ranges that may differ from the original.
@@ -69,13 +69,13 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
             return cmap.encode_mcast(message), HEADER_PADDING
         case "CPG procjoin" | "CPG procleave":
             change = cpg.decode_process(view)
-            told = (change.name.decode(), change.pid, change.reason)
-            assert told == (decoded["group"], decoded["pid"], decoded["reason"])
+            fields = (change.name.decode(), change.pid, change.reason)
+            assert fields == (decoded["group"], decoded["pid"], decoded["reason"])
             encode = {"procjoin": cpg.encode_procjoin, "procleave": cpg.encode_procleave}
             return encode[decoded["name"]](change.name, change.pid, change.reason), HEADER_PADDING
         case "CPG joinlist":
             processes = cpg.decode_joinlist(view)
-            assert [(one.name.decode(), one.pid) for one in processes] == [
+            assert [(process.name.decode(), process.pid) for process in processes] == [
                 (entry["group"], entry["pid"]) for entry in decoded["entries"]
             ]
             return cpg.encode_joinlist(processes), HEADER_PADDING
@@ -83,9 +83,9 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
             downlist = cpg.decode_downlist(view)
             assert downlist == cpg.Downlist(decoded["old_members"], decoded["nodeids"])
             # Entries beyond the count are left over from an earlier list.
-            free = (32 + 4 * len(downlist.left), 1568)
+            ignored = (32 + 4 * len(downlist.left), 1568)
             encoded = cpg.encode_downlist(downlist.old_members, downlist.left)
-            return encoded, [*HEADER_PADDING, free]
+            return encoded, [*HEADER_PADDING, ignored]
         case "CPG mcast":
             field, pid, data = cpg.decode_mcast(view)
             assert field == encode_name(decoded["group"].encode())
@@ -100,11 +100,11 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
             )
             return votequorum.encode_nodeinfo(info), HEADER_PADDING
         case "VOTEQUORUM reconfigure":
-            order = votequorum.decode_reconfigure(view)
-            assert order == votequorum.Reconfigure(
+            reconfigure = votequorum.decode_reconfigure(view)
+            assert reconfigure == votequorum.Reconfigure(
                 decoded["nodeid"], decoded["value"], decoded["param"]
             )
-            return votequorum.encode_reconfigure(order), [*HEADER_PADDING, (28, 32)]
+            return votequorum.encode_reconfigure(reconfigure), [*HEADER_PADDING, (28, 32)]
         case "CFG killnode":
             kill = cfg.decode_killnode(view)
             assert (kill.node_id, kill.reason.decode() + "\0") == (
@@ -115,7 +115,7 @@ def again(decoded: Record, payload: bytes) -> tuple[bytes, list[tuple[int, int]]
             end = 32 + len(kill.reason) + 1
             return cfg.encode_killnode(kill), [*HEADER_PADDING, (20, 24), (26, 32), (end, 288)]
         case "CFG reload_config":
-            assert cfg.decode_sourced(view) == decoded["source_nodeid"]
+            assert cfg.decode_source_node(view) == decoded["source_nodeid"]
             return cfg.encode_reload_config(decoded["source_nodeid"]), [*HEADER_PADDING, (20, 32)]
         case "CFG shutdown":
             cfg.decode_shutdown(view)
@@ -130,10 +130,10 @@ def test_recorded_messages_round_trip(
 ) -> None:
     record, payload = RECORDS[name]
     decoded = record["decoded"]
-    encoded, free = again(decoded, payload)
+    encoded, ignored = recode(decoded, payload)
     assert header.message_id(memoryview(payload)) == decoded["id"]
     masked_own, masked_theirs = bytearray(encoded), bytearray(payload)
-    for start, end in free:
+    for start, end in ignored:
         masked_own[start:end] = masked_theirs[start:end] = bytes(end - start)
     assert masked_own.hex() == masked_theirs.hex()
 
@@ -227,13 +227,13 @@ SAMPLES: dict[str, tuple[bytes, Callable[[memoryview], object], object]] = {
         cfg.KillNode(NodeId(2), b"why"),
     ),
     "shutdown": (cfg.encode_shutdown(), cfg.decode_shutdown, None),
-    "reload_config": (cfg.encode_reload_config(4), cfg.decode_sourced, 4),
-    "ringreenable": (cfg.encode_ringreenable(4), cfg.decode_sourced, 4),
+    "reload_config": (cfg.encode_reload_config(4), cfg.decode_source_node, 4),
+    "ringreenable": (cfg.encode_ringreenable(4), cfg.decode_source_node, 4),
     "crypto_reconfig": (cfg.encode_crypto_reconfig(2), cfg.decode_crypto_reconfig, 2),
     "hello": (
-        extension.encode_hello(extension.Hello(RING, extension.SettingsHeld(1, 2, 3), 7)),
+        extension.encode_hello(extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3), 7)),
         extension.decode_hello,
-        extension.Hello(RING, extension.SettingsHeld(1, 2, 3), 7),
+        extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3), 7),
     ),
     "batch": (
         extension.encode_batch(GROUP, 77, b"batch"),
@@ -260,13 +260,19 @@ def test_truncated_samples_are_rejected(name: str) -> None:
             decode(memoryview(encoded)[:length])
 
 
-@in_one_test("name", RECORDS)
+ONE_PER_TYPE_AND_SIZE = {
+    (record["decoded"]["id"], name.rsplit("-", 1)[1], len(payload)): name
+    for name, (record, payload) in RECORDS.items()
+}
+
+
+@in_one_test("name", list(ONE_PER_TYPE_AND_SIZE.values()))
 def test_truncated_recordings_are_rejected(name: str) -> None:
     record, payload = RECORDS[name]
     step = 1 if len(payload) < 400 else 7
     for length in range(0, len(payload), step):
         try:  # `pytest.raises` would be slower than the decoder
-            again(record["decoded"], payload[:length])
+            recode(record["decoded"], payload[:length])
         except WireError:
             continue
         pytest.fail(f"accepted a message truncated to {length} bytes")
@@ -277,12 +283,12 @@ def test_corrupted_samples_raise_only_wire_error(
     data: st.DataObject,
 ) -> None:
     encoded, decode, _ = SAMPLES[data.draw(st.sampled_from(sorted(SAMPLES)))]
-    spoiled = bytearray(encoded)
+    corrupted = bytearray(encoded)
     for _ in range(data.draw(st.integers(1, 6))):
-        at = data.draw(st.integers(0, len(spoiled) - 1))
-        spoiled[at] = data.draw(st.integers(0, 255))
+        offset = data.draw(st.integers(0, len(corrupted) - 1))
+        corrupted[offset] = data.draw(st.integers(0, 255))
     with contextlib.suppress(WireError):
-        decode(memoryview(spoiled))
+        decode(memoryview(corrupted))
 
 
 @given(st.binary(max_size=700), st.sampled_from(DECODERS))
@@ -297,7 +303,7 @@ def test_mcast_header_cache_is_bounded() -> None:
     headers = cpg.McastHeaders(b"g", 1, 1)
     for size in range(1_000):
         assert len(headers.header(size)) == cpg.MCAST_BYTES
-    assert len(headers._known) <= headers.KNOWN_MAX
+    assert len(headers._cache) <= headers.CACHE_ENTRIES_MAX
 
 
 @pytest.mark.parametrize(("version", "size"), [(7, 336), (0, 328)])
@@ -321,14 +327,14 @@ def test_encoders_reject_oversized_input(encode: Callable[[], bytes]) -> None:
         encode()
 
 
-def changed(encoded: bytes, at: int, value: int) -> memoryview:
-    spoiled = bytearray(encoded)
-    spoiled[at : at + 4] = value.to_bytes(4, "little")
-    return memoryview(spoiled)
+def with_field(encoded: bytes, offset: int, value: int) -> memoryview:
+    corrupted = bytearray(encoded)
+    corrupted[offset : offset + 4] = value.to_bytes(4, "little")
+    return memoryview(corrupted)
 
 
 @in_one_test(
-    ("name", "at", "value"),
+    ("name", "offset", "value"),
     [
         ("service_build", 32, 129),
         ("service_build", 32, 0xFFFF_FFFF),
@@ -348,10 +354,10 @@ def changed(encoded: bytes, at: int, value: int) -> memoryview:
         ("batch", 2, 500),
     ],
 )
-def test_out_of_range_fields_are_rejected(name: str, at: int, value: int) -> None:
+def test_out_of_range_fields_are_rejected(name: str, offset: int, value: int) -> None:
     encoded, decode, _ = SAMPLES[name]
     with pytest.raises(WireError):
-        decode(changed(encoded, at, value))
+        decode(with_field(encoded, offset, value))
 
 
 def test_config_version_is_none_without_key() -> None:

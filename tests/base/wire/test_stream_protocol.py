@@ -91,13 +91,13 @@ def test_daemon_frames_round_trip(frame: stream_protocol.ToClient) -> None:
 def test_truncated_or_padded_frame_is_rejected(
     frame: stream_protocol.ToDaemon | stream_protocol.ToClient,
 ) -> None:
-    whole = encode(frame)
+    encoded = encode(frame)
     decode = (
         stream_protocol.decode_to_daemon
-        if whole[4] < Kind.WELCOME
+        if encoded[4] < Kind.WELCOME
         else stream_protocol.decode_to_client
     )
-    for cut in [*(whole[:length] for length in range(len(whole))), whole + b"\0"]:
+    for cut in [*(encoded[:length] for length in range(len(encoded))), encoded + b"\0"]:
         with pytest.raises(WireError):
             decode(memoryview(cut))
 
@@ -106,9 +106,9 @@ def test_truncated_or_padded_frame_is_rejected(
 def test_truncated_body_round_trips_or_raises_wire_error(
     frame: stream_protocol.ToDaemon | stream_protocol.ToClient, cut: int
 ) -> None:
-    whole = encode(frame)
-    body = whole[8:][:cut]
-    damaged = memoryview(stream_protocol.frame_header(whole[4], len(body), whole[5]) + body)
+    encoded = encode(frame)
+    body = encoded[8:][:cut]
+    damaged = memoryview(stream_protocol.frame_header(encoded[4], len(body), encoded[5]) + body)
     for decode in (stream_protocol.decode_to_daemon, stream_protocol.decode_to_client):
         with contextlib.suppress(WireError):
             assert encode(decode(damaged)) == damaged
@@ -131,12 +131,12 @@ def test_random_input_raises_only_wire_error(junk: bytes) -> None:
 def test_split_stream_yields_each_frame_once(
     frames: list[stream_protocol.ToClient], data: st.DataObject
 ) -> None:
-    wholes = [encode(frame) for frame in frames]
-    stream = b"".join(wholes)
+    encoded_frames = [encode(frame) for frame in frames]
+    stream = b"".join(encoded_frames)
     cut = data.draw(st.integers(0, len(stream)))
     first, used = stream_protocol.split_frames(memoryview(stream)[:cut])
     second, rest = stream_protocol.split_frames(memoryview(stream)[used:])
-    assert [bytes(view) for view in first + second] == wholes
+    assert [bytes(view) for view in first + second] == encoded_frames
     assert used + rest == len(stream)
 
 

@@ -4,7 +4,6 @@ from typing import Any, NamedTuple
 
 from unisono._base.ids import MS, ClientId, Nanos, NodeId, RingId, RingSeq, Seq
 from unisono._base.ipc_interface import (
-    AnswerClients,
     ClientBehind,
     ClientConnected,
     Credentials,
@@ -13,6 +12,7 @@ from unisono._base.ipc_interface import (
     Pid,
     ReadersBehind,
     ResumeClients,
+    ResumeControlClients,
     Service,
 )
 from unisono._base.log_events import LogEvent
@@ -22,7 +22,7 @@ from unisono._base.ring_interface import (
     Log,
     Multicast,
     SendAll,
-    Submitted,
+    SubmitResult,
     SyncFinished,
     Throttle,
 )
@@ -58,11 +58,11 @@ class Ring:
 
     def receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
 
-    def submit(self, request: Any, now: Nanos) -> Submitted:
+    def submit(self, request: Any, now: Nanos) -> SubmitResult:
         if isinstance(request, Multicast) and self.is_full:
-            return Submitted.FULL
+            return SubmitResult.FULL
         self.taken.append(request)
-        return Submitted.ACCEPTED
+        return SubmitResult.ACCEPTED
 
     def try_fast_send(self, group: bytes, payload: Any, now: Nanos) -> None: ...
     def try_fast_receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
@@ -142,18 +142,18 @@ def test_queries_are_answered_during_sync() -> None:
     ring, services = Ring(), Services()
     services.accepting = services.agreed = False
     core = NodeCore(ring, services)
-    assert AnswerClients() not in run_once(core), "queries need a first sync"
+    assert ResumeControlClients() not in run_once(core), "queries need a first sync"
     services.accepting = services.agreed = True
     services.effects.append(SyncFinished(all_unisono=True, ring=RING))
     core.receive(b"", None, Nanos(0))
     assert ResumeClients() in run_once(core)
     services.accepting = services.agreed = False
-    assert run_once(core)[-1] == AnswerClients()
+    assert run_once(core)[-1] == ResumeControlClients()
     ring.is_full = True
     submit_request(core, 1)
     assert run_once(core) == [PauseClients()], "a refused message must pause queries too"
     ring.is_full = False
-    assert run_once(core) == [AnswerClients()]
+    assert run_once(core) == [ResumeControlClients()]
     services.accepting = services.agreed = True
     assert ResumeClients() in run_once(core)
 

@@ -14,7 +14,7 @@ from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.driver import peer_resolver
 from unisono._engine.driver.peer_resolver import PeerResolver, look_up
-from unisono._engine.limits import LOOK_UPS_MAX
+from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
 
 SECONDS_MAX = 30
 PERIOD_SECONDS = 0.002
@@ -181,9 +181,9 @@ async def test_concurrent_lookups_are_limited():
     watch = Harness(*nodes, resolve=slow_resolve)
     with contextlib.closing(watch):
         async with asyncio.timeout(SECONDS_MAX):
-            while len(lookups) < LOOK_UPS_MAX:
+            while len(lookups) < CONCURRENT_LOOKUPS_MAX:
                 await asyncio.sleep(PERIOD_SECONDS)
-            assert watch.watch._running == LOOK_UPS_MAX
+            assert watch.watch._running == CONCURRENT_LOOKUPS_MAX
             released.set()
             while len(set(lookups)) < 18:
                 await asyncio.sleep(PERIOD_SECONDS)

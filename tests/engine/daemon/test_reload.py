@@ -23,7 +23,7 @@ from unisono._base.config.settings import AccessSettings, RingSettings, Settings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.driver.config_reloader import ConfigReloader
-from unisono._engine.limits import RELOADS_WAITING_MAX
+from unisono._engine.limits import PENDING_RELOADS_MAX
 
 FASTER = replace(
     SHORT,
@@ -267,13 +267,13 @@ async def test_requests_during_a_reload_share_the_next_one(ring):
 
 async def test_excess_reload_requests_are_rejected_immediately(ring):
     reader = GatedReloader(ring.settings(1), SECONDS_MAX)
-    for ticket in range(RELOADS_WAITING_MAX + 3):
+    for ticket in range(PENDING_RELOADS_MAX + 3):
         reader.reloader.read(ReadConfiguration(ticket))
     assert [outcome.problems for outcome in reader.results] == [
-        (f"too many pending reloads (maximum {RELOADS_WAITING_MAX})",)
+        (f"too many pending reloads (maximum {PENDING_RELOADS_MAX})",)
     ] * 2
     reader.gate.set()
-    await reader.until(RELOADS_WAITING_MAX + 3)
+    await reader.until(PENDING_RELOADS_MAX + 3)
     assert reader.reads == 2
     reader.reloader.close()
 

@@ -20,7 +20,7 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.ipc_interface import (
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -72,14 +72,14 @@ class LocalCpg:
         """Admit root, the current user and the users given on the command line."""
         return 0 if credentials.uid in {0, os.geteuid(), *self.uids} else EACCES
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone) -> None:
+    def submit(self, request: ClientConnected | ClientRequest | ClientDisconnected) -> None:
         match request:
             case ClientConnected(client, service, credentials):
                 self.services[client] = service
                 self.pids[client] = credentials.pid
                 if self.corrupts and client > 1:
                     self.corrupt(client, Random(client))
-            case ClientGone(client):
+            case ClientDisconnected(client):
                 self.leave(client, cpg.Reason.PROCDOWN)
                 del self.services[client]
             case ClientRequest(client, message):

@@ -1,7 +1,7 @@
 """Tests of the descriptor budget and each user's share of it."""
 
 from unisono._engine.ipc.budget import REFUSED, DescriptorBudget
-from unisono._engine.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
+from unisono._engine.limits import HANDSHAKES_PER_UID_MAX, UNAUTHORIZED_HANDSHAKES_MAX
 
 
 class Peer:
@@ -43,10 +43,10 @@ def test_released_descriptors_return_to_the_budget() -> None:
 def test_excess_handshake_aborts_oldest_of_same_user() -> None:
     budget = DescriptorBudget()
     others = add_peers(budget, 1, 1)
-    peers = add_peers(budget, 2, GREETINGS_PER_UID_MAX + 1)
+    peers = add_peers(budget, 2, HANDSHAKES_PER_UID_MAX + 1)
     assert [peer.aborted for peer in peers[:2]] == [True, False]
     assert not others[0].aborted
-    assert budget.limit - budget.free == GREETINGS_PER_UID_MAX + 1
+    assert budget.limit - budget.free == HANDSHAKES_PER_UID_MAX + 1
 
 
 def test_handshakes_yield_descriptors_only_to_same_user() -> None:
@@ -67,5 +67,5 @@ def test_user_at_its_limit_cannot_start_a_handshake() -> None:
 def test_refused_peers_share_a_small_fixed_allowance() -> None:
     budget = DescriptorBudget(20)
     peers = add_peers(budget, REFUSED, 1000)
-    assert sum(not peer.aborted for peer in peers) == GREETINGS_REFUSED_MAX
+    assert sum(not peer.aborted for peer in peers) == UNAUTHORIZED_HANDSHAKES_MAX
     assert budget.free == 20

@@ -10,7 +10,7 @@ from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -35,7 +35,9 @@ class RecordingHandler:
     def admit(self, service: Service, credentials: Credentials) -> int:
         raise AssertionError((service, credentials))
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind) -> None:
+    def submit(
+        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
+    ) -> None:
         if isinstance(request, ClientRequest):
             self.received.append(bytes(request.message))
             self.on_request(request.client)
@@ -139,7 +141,7 @@ async def test_pending_requests_are_served_after_client_closes() -> None:
     assert handler.received == []
     handler.server.resume()
     await run_loop_briefly()
-    assert handler.received == [ClientConnected, FRAME, ClientGone]
+    assert handler.received == [ClientConnected, FRAME, ClientDisconnected]
     assert not handler.clients.connections
     with pytest.raises(BrokenPipeError):
         end.sendmsg([FRAME], (), 0)
@@ -150,5 +152,5 @@ async def test_invalid_frame_closes_the_connection() -> None:
     end = handler.server.connect()
     end.sendmsg([bytes(8)], (), 0)
     await run_loop_briefly()
-    assert handler.received == [ClientConnected, ClientGone]
+    assert handler.received == [ClientConnected, ClientDisconnected]
     assert read(end) == b""

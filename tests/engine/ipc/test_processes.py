@@ -8,7 +8,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from unisono._base.ipc_interface import ClientConnected, ClientGone, ClientRequest, Service
+from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
 from unisono._base.wire.ipc import cpg
 from unisono._client.qb_client import connect
 from unisono._engine.ipc.clients import Clients
@@ -68,11 +68,11 @@ class CountingHandler:
     def admit(self, *_: object) -> int:
         return 0
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone) -> None:
+    def submit(self, request: ClientConnected | ClientRequest | ClientDisconnected) -> None:
         match request:
             case ClientConnected():
                 self.connected += 1
-            case ClientGone():
+            case ClientDisconnected():
                 self.gone += 1
             case ClientRequest():
                 self.requests += 1

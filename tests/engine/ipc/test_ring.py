@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 from tests.support.cases import examples
 from unisono._base.wire.ipc.shm import (
     COMMITTED,
-    FLOW_AT,
+    FLOW_OFFSET,
     HEADER_BYTES,
-    READ_AT,
-    REFERENCE_COUNT_AT,
-    SEMAPHORE_AT,
-    WRITE_AT,
+    READ_OFFSET,
+    REFERENCE_COUNT_OFFSET,
+    SEMAPHORE_OFFSET,
+    WRITE_OFFSET,
     data_bytes,
 )
 from unisono._linux.futex import ADD_MAX
@@ -83,8 +83,8 @@ def test_ring_header_matches_libqb(pair: Pair) -> None:
     assert raw[4_108:].startswith(f"{pair.base}-data\0".encode())
     tail = re.sub(r"\[z:(\d+)\]", lambda m: "00" * int(m[1]), recorded["from_8204"])
     assert (
-        raw[REFERENCE_COUNT_AT:]
-        == b"\1" + bytes.fromhex(tail)[1 : HEADER_BYTES - REFERENCE_COUNT_AT]
+        raw[REFERENCE_COUNT_OFFSET:]
+        == b"\1" + bytes.fromhex(tail)[1 : HEADER_BYTES - REFERENCE_COUNT_OFFSET]
     )
 
 
@@ -96,9 +96,9 @@ def test_chunk_layout_matches_libqb(pair: Pair) -> None:
     pair.put(b"abcde")
     raw = os.pread(pair.ours.data_fd, 16, 0)
     assert raw == struct.pack("<II", 5, COMMITTED) + b"abcde\0\0\0"
-    assert (word(pair.ours, WRITE_AT), word(pair.ours, SEMAPHORE_AT)) == (4, 1)
+    assert (word(pair.ours, WRITE_OFFSET), word(pair.ours, SEMAPHORE_OFFSET)) == (4, 1)
     assert pair.take(1) == [b"abcde"]
-    assert (word(pair.ours, READ_AT), word(pair.ours, SEMAPHORE_AT)) == (4, 0)
+    assert (word(pair.ours, READ_OFFSET), word(pair.ours, SEMAPHORE_OFFSET)) == (4, 0)
 
 
 def test_take_returns_all_messages_in_order(pair: Pair) -> None:
@@ -110,7 +110,7 @@ def test_take_returns_all_messages_in_order(pair: Pair) -> None:
 def test_take_leaves_unrequested_messages_in_the_ring(pair: Pair) -> None:
     pair.put(b"a" * 16, b"b" * 16, b"c" * 16)
     assert pair.take(2) == [b"a" * 16, b"b" * 16]
-    assert word(pair.ours, SEMAPHORE_AT) == 1
+    assert word(pair.ours, SEMAPHORE_OFFSET) == 1
     assert pair.take(1) == [b"c" * 16]
 
 
@@ -129,7 +129,7 @@ def test_read_index_is_fully_published_after_a_large_message(tmp_path: Path) -> 
     for _ in range(5):
         assert pair.put(message) == 1
         assert pair.take(1) == [message]
-        assert word(pair.ours, READ_AT) == word(pair.ours, WRITE_AT)
+        assert word(pair.ours, READ_OFFSET) == word(pair.ours, WRITE_OFFSET)
     pair.close()
 
 
@@ -148,13 +148,13 @@ def test_messages_of_any_size_round_trip(
             assert pair.take(count) == waiting[:count]
             del waiting[:count]
         assert pair.take(len(waiting)) == waiting
-        assert word(pair.ours, SEMAPHORE_AT) == 0
+        assert word(pair.ours, SEMAPHORE_OFFSET) == 0
     finally:
         pair.close()
 
 
 def test_semaphore_interoperates_with_glibc(pair: Pair) -> None:
-    theirs = Semaphore(pair.theirs.words.address + SEMAPHORE_AT)
+    theirs = Semaphore(pair.theirs.words.address + SEMAPHORE_OFFSET)
     pair.put(b"1" * 16, b"2" * 16)
     assert theirs.value == 2
     assert theirs.try_wait()
@@ -162,7 +162,7 @@ def test_semaphore_interoperates_with_glibc(pair: Pair) -> None:
     pair.take(1)
     assert not theirs.try_wait()
     theirs.post()
-    assert word(pair.ours, SEMAPHORE_AT) == 1
+    assert word(pair.ours, SEMAPHORE_OFFSET) == 1
 
 
 def test_flow_control_and_reference_count_use_libqb_offsets(
@@ -170,7 +170,7 @@ def test_flow_control_and_reference_count_use_libqb_offsets(
 ) -> None:
     pair.ours.set_flow_control(2)
     pair.ours.set_reference_count(0)
-    assert (word(pair.theirs, FLOW_AT), word(pair.theirs, REFERENCE_COUNT_AT)) == (2, 0)
+    assert (word(pair.theirs, FLOW_OFFSET), word(pair.theirs, REFERENCE_COUNT_OFFSET)) == (2, 0)
 
 
 # -- corruption ------------------------------------------------------------------------------------
@@ -196,14 +196,14 @@ def test_take_from_an_empty_ring_raises_ring_broken(pair: Pair) -> None:
 def test_take_ignores_a_corrupt_write_index(pair: Pair, bad_index: int) -> None:
     messages = [b"m" * 3_000, b"n" * 3_000]
     pair.put(*messages)
-    write_word(pair.theirs, WRITE_AT, bad_index)
+    write_word(pair.theirs, WRITE_OFFSET, bad_index)
     assert pair.take(2) == messages
 
 
 def test_take_ignores_an_overwritten_read_index(pair: Pair) -> None:
     pair.put(b"a" * 16, b"b" * 16)
     pair.take(1)
-    write_word(pair.theirs, READ_AT, 0)
+    write_word(pair.theirs, READ_OFFSET, 0)
     assert pair.take(1) == [b"b" * 16]
 
 
@@ -212,7 +212,7 @@ def test_put_rejects_an_invalid_read_index(pair: Pair, bad_index: int) -> None:
     """Index 4000 is in unwritten space: the read index may only advance to the write index."""
     message = b"x" * 5_000
     pair.put(*[message] * 3)
-    write_word(pair.ours, READ_AT, bad_index)
+    write_word(pair.ours, READ_OFFSET, bad_index)
     with pytest.raises(RingBroken):
         pair.put(message)
 
@@ -227,7 +227,7 @@ def test_truncated_header_raises_no_signal(pair: Pair, size: int) -> None:
     producer = Producer(pair.ours)
     if size == 0:
         with pytest.raises(RingBroken):
-            pair.ours.load(READ_AT)
+            pair.ours.load(READ_OFFSET)
     try:
         while producer.put([(5_000, (b"x" * 5_000,))]):
             continue
@@ -256,12 +256,12 @@ def test_put_extends_a_truncated_data_file(
 def test_futex_operations_fail_on_a_truncated_mapping(pair: Pair) -> None:
     words = pair.ours.words
     os.ftruncate(pair.theirs.header_fd, 0)
-    assert not words.add(SEMAPHORE_AT, 1, 1)
-    assert not words.clear(READ_AT)
-    assert not words.equals(READ_AT, 0)
+    assert not words.add(SEMAPHORE_OFFSET, 1, 1)
+    assert not words.clear(READ_OFFSET)
+    assert not words.equals(READ_OFFSET, 0)
     os.ftruncate(pair.theirs.header_fd, HEADER_BYTES)
-    assert words.add(SEMAPHORE_AT, ADD_MAX)
-    assert words.equals(SEMAPHORE_AT, ADD_MAX)
+    assert words.add(SEMAPHORE_OFFSET, ADD_MAX)
+    assert words.equals(SEMAPHORE_OFFSET, ADD_MAX)
 
 
 def test_open_ring_rejects_a_wrong_word_size(pair: Pair) -> None:

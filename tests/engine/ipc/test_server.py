@@ -25,7 +25,7 @@ from unisono._base.ipc_interface import Credentials
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.qb_client import QbClient, ShmClient, connect
 from unisono._engine.ipc.directory import ConnectionDirectory, sweep
-from unisono._engine.limits import GREETINGS_REFUSED_MAX
+from unisono._engine.limits import UNAUTHORIZED_HANDSHAKES_MAX
 from unisono._linux.qb.endpoint import (
     Endpoint,
     abstract_address,
@@ -583,7 +583,7 @@ def test_refused_users_hold_few_descriptors(tmp_path: Path, kind: str) -> None:
             assert silent.stdout is not None
             assert silent.stdout.readline() == b"connected\n"
             assert serves_clients(server_process)
-            server_process.await_descriptors(before + GREETINGS_REFUSED_MAX)
+            server_process.await_descriptors(before + UNAUTHORIZED_HANDSHAKES_MAX)
             silent.communicate()
     assert server_process.report["log_events"]["CLIENT_REFUSED"] == 200
 

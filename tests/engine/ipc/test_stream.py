@@ -16,7 +16,7 @@ from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -42,7 +42,7 @@ class Echo:
 
     def __init__(self) -> None:
         self.server: StreamServer
-        self.notifications: list[ClientConnected | ClientGone] = []
+        self.notifications: list[ClientConnected | ClientDisconnected] = []
         self.frames: list[bytes] = []
         self.log_events: list[LogEvent] = []
         self.refusal = 0
@@ -65,7 +65,9 @@ class Echo:
         self.server.clients.notify(client, pieces)
         self.server.clients.flush()
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind) -> None:
+    def submit(
+        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
+    ) -> None:
         if isinstance(request, ClientBehind):
             return
         if not isinstance(request, ClientRequest):
@@ -124,7 +126,7 @@ async def test_frames_are_echoed_whole_and_in_order(echo: Echo) -> None:
     await until(lambda: len(echo.notifications) == 2)
     assert echo.frames == frames
     assert isinstance(echo.notifications[0], ClientConnected)
-    assert echo.notifications[1] == ClientGone(echo.notifications[0].client)
+    assert echo.notifications[1] == ClientDisconnected(echo.notifications[0].client)
 
 
 async def test_frames_sent_byte_by_byte_are_reassembled(echo: Echo) -> None:
@@ -246,7 +248,7 @@ async def test_disconnect_flushes_pending_output_first(echo: Echo) -> None:
         assert await read_exactly(stream, 7) == b"goodbye"
         with pytest.raises(anyio.EndOfStream):
             await read_exactly(stream, 1)
-    assert echo.notifications[1] == ClientGone(client)
+    assert echo.notifications[1] == ClientDisconnected(client)
 
 
 async def test_event_with_many_small_pieces_is_sent_in_full(echo: Echo) -> None:

@@ -17,7 +17,7 @@ from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
 from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
 
 UID = os.geteuid()
-SIZE = 100 + cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
+SIZE = 100 + cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES
 
 
 @pytest.fixture
@@ -46,14 +46,14 @@ def test_allocated_buffer_is_unlinked_and_reread_for_each_send(file: Path) -> No
     with file.open("r+b") as client:
         assert allocate(buffers, file) == CsError.OK
         assert not file.exists()
-        client.seek(cpg.ZC_TOKEN_AT)
+        client.seek(cpg.ZC_TOKEN_OFFSET)
         token = int.from_bytes(client.read(8), "little")
         for text in (b"first", b"and the second"):
-            client.seek(cpg.ZC_MESSAGE_AT)
+            client.seek(cpg.ZC_MESSAGE_OFFSET)
             client.write(cpg.encode_mcast(text))
             client.flush()
             assert execute(buffers, token) == text
-        client.truncate(cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES + 3)
+        client.truncate(cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES + 3)
         with pytest.raises(WireError, match="got 3 bytes, expected 14"):
             execute(buffers, token)
     request = memoryview(cpg.encode_zc_free(token))

@@ -26,7 +26,7 @@ from unisono._base.config.settings import (
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.ipc_interface import (
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Disconnect,
@@ -43,13 +43,13 @@ from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
-    FormAnew,
     Guarantee,
     Leave,
     Log,
     Multicast,
+    ReformRing,
     RingLost,
-    Submitted,
+    SubmitResult,
     SyncFinished,
 )
 from unisono._base.wire import stream_protocol as stream
@@ -217,19 +217,19 @@ class Node:
 
     # -- ring interface used by the node core ------------------------------------------------------
 
-    def submit(self, request: Any, now: Nanos) -> Submitted:
+    def submit(self, request: Any, now: Nanos) -> SubmitResult:
         if isinstance(request, SyncFinished):
             assert request.ring == self.ring
             self.is_syncing = False
             self.finished.append(request)
         elif isinstance(request, Leave):
             self.has_left = True
-        elif isinstance(request, FormAnew):
+        elif isinstance(request, ReformRing):
             self.is_forced_to_gather = True
         elif not (self.is_corosync and request.group == GROUP_EXTENSION):
             kept = Multicast(request.group, bytes(request.payload), request.guarantee)
             (self.urgent if self.is_syncing else self.queue).append(kept)
-        return Submitted.ACCEPTED
+        return SubmitResult.ACCEPTED
 
     def drain(self, now: Nanos | None = None) -> list[Any]:
         events, self._events = self._events, []
@@ -428,7 +428,7 @@ class Client:
         return self.replies[-1] if len(self.replies) > known else None
 
     def die(self) -> None:
-        self.node.tell(ClientGone(self.id))
+        self.node.tell(ClientDisconnected(self.id))
 
     def on_reply(self, message: bytes) -> None:
         self.replies.append(message)

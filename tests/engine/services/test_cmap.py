@@ -15,7 +15,7 @@ from unisono._base.config.reload_interface import ConfigurationRead, ReloadReque
 from unisono._base.config.settings import ConfigTexts
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ipc_interface import Credentials, DumpAsked, DumpReport, KeysChanged, Service
+from unisono._base.ipc_interface import Credentials, DumpReport, DumpRequested, KeysChanged, Service
 from unisono._base.wire.ipc import cmap
 from unisono._base.wire.ipc.cmap import Change, Track, ValueType
 from unisono._base.wire.ipc.qb import decode_status
@@ -348,7 +348,7 @@ def test_dump_is_answered_after_it_is_written() -> None:
     node, root = bus.nodes[NodeId(1)], MapClient(bus)
     order = cmap.encode_set(b"runtime.blackbox.dump_flight_data", ValueType.STRING, b"1")
     assert root.ask(order) is None
-    (asked,) = [item for item in node.effects if isinstance(item, DumpAsked)]
+    (asked,) = [item for item in node.effects if isinstance(item, DumpRequested)]
     node.tell(DumpReport(asked.client, asked.request, CsError.OK, b"/state/fdata"))
     assert decode_status(memoryview(root.replies[-1])) == CsError.OK
     assert value(root, b"runtime.blackbox.dump_flight_data") == (11, "no")

@@ -9,7 +9,7 @@ from tests.engine.services.bus import Bus, Node, StreamClient, cluster, settings
 from unisono._base.config.settings import UST, SecureSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, RingId, RingSeq, Seq
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.service.extension import encode_keyring
@@ -28,7 +28,7 @@ def secure_node() -> Node:
 
 
 def keyring_effects(node: Node) -> list[object]:
-    kinds = KeyringAsked | KeyringDelivered | KeyringView
+    kinds = KeyringRequested | KeyringDelivered | KeyringView
     return [effect for effect in node.effects if isinstance(effect, kinds)]
 
 
@@ -66,7 +66,7 @@ def test_request_is_forwarded_and_repr_hides_key() -> None:
     assert client.ask(REQUEST) is None
     (asked,) = keyring_effects(node)
     verb = stream.Verb.INSTALL
-    assert asked == KeyringAsked(client.id, 7, verb, True, 9, b"k" * 200)
+    assert asked == KeyringRequested(client.id, 7, verb, True, 9, b"k" * 200)
     assert "kkkk" not in repr(asked)
 
 

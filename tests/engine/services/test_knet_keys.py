@@ -65,7 +65,7 @@ def test_new_key_is_switched_to_on_every_node() -> None:
 def test_key_mismatch_aborts_reload_and_names_node() -> None:
     bus = knet_cluster(3)
     client = bus.stream_client(1)
-    client.ask(stream.encode_query(5, stream.What.RELOAD))
+    client.ask(stream.encode_query(5, stream.QueryType.RELOAD))
     bus.settle()
     for node, secret in zip(bus.nodes.values(), (b"next", b"former", b"next"), strict=True):
         read(node, over_knet(node.engine.settings, secret))

@@ -55,7 +55,7 @@ def messages(bus: Bus) -> dict[str, tuple[bytes, bytes]]:
     found["service_build"] = GROUP_SYNC, sync.encode_service_build(ring, [0, 2])
     found["hello"] = (
         GROUP_EXTENSION,
-        extension.encode_hello(extension.Hello(ring, extension.SettingsHeld(1))),
+        extension.encode_hello(extension.Hello(ring, extension.SettingsFingerprints(1))),
     )
     found["batch"] = GROUP_EXTENSION, extension.encode_batch(b"g", 77, b"\x01\0\0\0\x01\0\0\0x")
     return found

@@ -30,10 +30,10 @@ from unisono._base.wire.service.reload import (
     encode_proposal,
     encode_report,
 )
-from unisono._engine.limits import RELOAD_TRIES_MAX
+from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
 from unisono._engine.services.votequorum import Votequorum
 
-REQUEST = stream.encode_query(5, stream.What.RELOAD)
+REQUEST = stream.encode_query(5, stream.QueryType.RELOAD)
 
 
 def node_of(bus: Bus, number: int) -> Node:
@@ -212,7 +212,7 @@ def test_reload_gives_up_after_repeated_membership_changes() -> None:
     bus = cluster(2)
     client = bus.stream_client(1)
     client.ask(REQUEST)
-    for _ in range(RELOAD_TRIES_MAX):
+    for _ in range(RELOAD_ATTEMPTS_MAX):
         bus.settle()
         bus.form((1, 2))
     bus.settle()
@@ -441,7 +441,7 @@ def test_report_round_trips_and_rejects_truncation() -> None:
     data = encode_report(report)
     read = decode_reload(data)
     assert isinstance(read, Report)
-    assert (read.leader, read.number, read.is_good) == (7, 9, True)
+    assert (read.leader, read.number, read.is_valid) == (7, 9, True)
     assert read.body == {**BODY, "is_cut": False, "settings": 0, "crypto": ""}
     for length in range(len(data)):
         with pytest.raises(WireError):

@@ -325,7 +325,7 @@ def test_batch_is_delivered_in_transitional_configuration() -> None:
 def test_status_query_returns_json() -> None:
     bus = cluster(2)
     ours, _, _ = pair(bus)
-    answer = ours.answer(stream.encode_query(7, stream.What.STATUS))
+    answer = ours.answer(stream.encode_query(7, stream.QueryType.STATUS))
     assert isinstance(answer, stream.Answer)
     assert (answer.request, answer.error) == (7, CsError.OK)
     status = json.loads(bytes(answer.body))
@@ -339,7 +339,7 @@ def test_status_omits_groups_that_do_not_fit() -> None:
     groups = ours.node.engine._context.find(Cpg).groups
     for number in range(2_000):
         groups.add(b"\xff" * 124 + b"%4d" % number, NodeId(2), Pid(1))
-    answer = ours.answer(stream.encode_query(7, stream.What.STATUS))
+    answer = ours.answer(stream.encode_query(7, stream.QueryType.STATUS))
     assert isinstance(answer, stream.Answer)
     status = json.loads(bytes(answer.body))
     assert len(status["groups"]) + status["groups_left_out"] == 2_001
@@ -349,7 +349,7 @@ def test_status_omits_groups_that_do_not_fit() -> None:
 def test_members_query_returns_view_without_changes() -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
-    answer = ours.answer(stream.encode_query(8, stream.What.MEMBERS, b"g"))
+    answer = ours.answer(stream.encode_query(8, stream.QueryType.MEMBERS, b"g"))
     assert isinstance(answer, stream.Answer)
     view = stream.decode_view_body(answer.body)
     assert [(one.node_id, one.pid) for one in view.members] == [

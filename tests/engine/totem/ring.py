@@ -19,7 +19,7 @@ from unisono._base.ring_interface import (
     SendAll,
     SendTo,
     StoreRingSeq,
-    Submitted,
+    SubmitResult,
     SyncFinished,
 )
 from unisono._engine.totem import Start, Totem
@@ -63,7 +63,7 @@ class Ring(Harness[Totem]):
             records[number] = []
         self.machines[number].submit(Start(), self.now)
 
-    def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
+    def send(self, number: int, text: bytes, *, safe: bool = False) -> SubmitResult:
         """Multicast `text` from node `number`."""
         guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
         answer = self.machines[number].submit(Multicast(b"g", text, guarantee), self.now)

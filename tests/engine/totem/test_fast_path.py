@@ -15,7 +15,7 @@ from unisono._base.ring_interface import (
     Guarantee,
     Multicast,
     SendAll,
-    Submitted,
+    SubmitResult,
     Throttle,
 )
 from unisono._engine.totem import Totem
@@ -36,7 +36,7 @@ class ComparingRing(Ring):
         self.taken = {"sent": 0, "received": 0}
         super().__init__(count, all_unisono=True)
 
-    def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
+    def send(self, number: int, text: bytes, *, safe: bool = False) -> SubmitResult:
         machine = self.machines[number]
         if not safe:
             compare_sending(machine, Multicast(GROUP, text), self.now)
@@ -47,7 +47,7 @@ class ComparingRing(Ring):
                     for effect in effects:
                         self.apply(number, effect)
                     self.run_effects(number)
-                    return Submitted.ACCEPTED
+                    return SubmitResult.ACCEPTED
         return super().send(number, text, safe=safe)
 
     def inject(self, number: int, datagram: bytes) -> None:

@@ -17,17 +17,17 @@ from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
-    FormAnew,
     Leave,
     Left,
     Log,
     Multicast,
     NodeDown,
+    ReformRing,
     RingLost,
     SendAll,
     SendTo,
     StoreRingSeq,
-    Submitted,
+    SubmitResult,
     SyncFinished,
     Throttle,
 )
@@ -191,7 +191,7 @@ def test_requested_gather_reforms_ring_with_same_members() -> None:
     ring = Ring(3)
     ring.form()
     before = ring.machines[2].ring
-    ring.submit(2, FormAnew())
+    ring.submit(2, ReformRing())
     assert ring.machines[2].state is State.GATHER
     ring.run_until(lambda: ring.views[2][-1].ring != before and ring.is_formed())
     assert not ring.logged(2, LogEvent.TOKEN_LOST)
@@ -1044,13 +1044,13 @@ def test_full_queue_refuses_messages_and_delivers_accepted_ones() -> None:
     ring.form()
     machine = ring.machines[1]
     accepted = 0
-    while machine.submit(Multicast(b"g", bytes(200_000)), ring.now) is Submitted.ACCEPTED:
+    while machine.submit(Multicast(b"g", bytes(200_000)), ring.now) is SubmitResult.ACCEPTED:
         accepted += 1
     assert machine.queue_level > 0.9
     assert not machine.has_room(200_000)
     ring.run_until(ring.all_have(accepted))
     too_long = Multicast(b"g", bytes(MULTICAST_BYTES_MAX + 1))
-    assert machine.submit(too_long, ring.now) is Submitted.FULL
+    assert machine.submit(too_long, ring.now) is SubmitResult.FULL
 
 
 def test_application_messages_wait_for_sync() -> None:
@@ -1214,9 +1214,9 @@ def test_leave_during_sync_completes_sync_first() -> None:
     ring.machines[1]._ordering.queue.push(b"g", b"accepted before the change", safe=False)
     ring.submit(1, Leave())
     assert ring.machines[1].deadline() > ring.now
-    assert ring.send(1, b"part of the synchronisation") is Submitted.ACCEPTED
+    assert ring.send(1, b"part of the synchronisation") is SubmitResult.ACCEPTED
     ring.submit(1, SyncFinished(True, ring.machines[1].ring))
-    assert ring.send(1, b"too late") is Submitted.FULL
+    assert ring.send(1, b"too late") is SubmitResult.FULL
     ring.run_until(lambda: any(isinstance(e, Left) for e in ring.events[1]), limit_ms=400)
     texts = [text for _origin, text in ring.deliveries[1]]
     assert texts == [b"part of the synchronisation", b"accepted before the change"]

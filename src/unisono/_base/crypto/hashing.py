@@ -17,9 +17,9 @@ _ALGORITHM: Final = SHA256()
 
 def sha256(data: Buffer) -> bytes:
     """Return the 32-byte SHA-256 digest of `data`."""
-    whole = Hash(_ALGORITHM)
-    whole.update(data)
-    return whole.finalize()
+    digest = Hash(_ALGORITHM)
+    digest.update(data)
+    return digest.finalize()
 
 
 def hmac_sha256(key: bytes, data: Buffer) -> bytes:
@@ -29,10 +29,10 @@ def hmac_sha256(key: bytes, data: Buffer) -> bytes:
     return mac.finalize()
 
 
-def is_equal(key: bytes, one: bytes, other: bytes) -> bool:
+def constant_time_equal(key: bytes, left: bytes, right: bytes) -> bool:
     """Compare two values without leaking their contents through timing.
 
     This compares their MACs. An attacker who does not know `key` cannot control how long a prefix
     the MACs share.
     """
-    return hmac_sha256(key, one) == hmac_sha256(key, other)
+    return hmac_sha256(key, left) == hmac_sha256(key, right)

@@ -72,8 +72,8 @@ class Handshake:
     `split`.
     """
 
-    __slots__ = ("_ck", "_done", "_ephemeral", "_h", "_initiator", "_key", "_nonce", "_pattern",
-                 "_peer_ephemeral", "_psk", "_static")  # fmt: skip
+    __slots__ = ("_ck", "_ephemeral", "_h", "_initiator", "_key", "_message_count", "_nonce",
+                 "_pattern", "_peer_ephemeral", "_psk", "_static")  # fmt: skip
 
     def __init__(
         self, *, initiator: bool, psk: bytes, prologue: bytes, static_keys: StaticKeys | None = None
@@ -87,26 +87,26 @@ class Handshake:
         self._h = self._ck = self._pattern.label
         self._key: AESGCM | None = None
         self._nonce = 0
-        self._done = 0
+        self._message_count = 0
         self._ephemeral: X25519PrivateKey | None = None
         self._peer_ephemeral: X25519PublicKey | None = None
         self._static: tuple[X25519PrivateKey, X25519PublicKey] | None = None
         self._mix_hash(prologue)
         if static_keys is not None:
-            self._know(static_keys)
+            self._mix_static_keys(static_keys)
 
     def copy(self) -> "Handshake":
         """Return a copy, so that a forged message cannot corrupt this state."""
-        twin = Handshake.__new__(Handshake)
+        clone = Handshake.__new__(Handshake)
         for name in self.__slots__:
-            setattr(twin, name, getattr(self, name))
-        return twin
+            setattr(clone, name, getattr(self, name))
+        return clone
 
     # -- Messages ----------------------------------------------------------------------------------
 
     def write(self, ephemeral: bytes, payload: bytes) -> bytes:
         """Return the next handshake message. `ephemeral` must be 32 fresh random bytes."""
-        tokens = self._next(writing=True)
+        tokens = self._next_tokens(writing=True)
         self._ephemeral = X25519PrivateKey.from_private_bytes(ephemeral)
         public = self._ephemeral.public_key().public_bytes_raw()
         for token in tokens:
@@ -114,11 +114,11 @@ class Handshake:
                 self._mix_ephemeral(public)
             else:
                 self._mix_token(token)
-        return public + self._seal(payload)
+        return public + self._encrypt_and_hash(payload)
 
     def read(self, message: bytes) -> bytes:
         """Authenticate the peer's message and return its payload, or raise WireError."""
-        tokens = self._next(writing=False)
+        tokens = self._next_tokens(writing=False)
         if len(message) < KEY_BYTES + TAG_BYTES:
             raise WireError(
                 f"handshake message too short: {len(message)} bytes (minimum "
@@ -131,11 +131,11 @@ class Handshake:
                 self._mix_ephemeral(public)
             else:
                 self._mix_token(token)
-        return self._open(message[KEY_BYTES:])
+        return self._decrypt_and_hash(message[KEY_BYTES:])
 
     def split(self) -> Secrets:
         """Return the session keys. Raise UsageError if the handshake is incomplete."""
-        if self._done != len(self._pattern.messages):
+        if self._message_count != len(self._pattern.messages):
             raise UsageError("cannot derive session keys: the handshake is incomplete")
         first, second = _expand(self._ck, b"", 2)
         to_responder, to_initiator = first, second
@@ -143,27 +143,27 @@ class Handshake:
             return Secrets(send=to_responder, receive=to_initiator, hash=self._h)
         return Secrets(send=to_initiator, receive=to_responder, hash=self._h)
 
-    def _next(self, *, writing: bool) -> tuple[str, ...]:
+    def _next_tokens(self, *, writing: bool) -> tuple[str, ...]:
         """Advance to the next message and return its tokens. A failed message cannot be retried."""
-        if self._done >= len(self._pattern.messages):
+        if self._message_count >= len(self._pattern.messages):
             raise UsageError("cannot process another message: the handshake is already complete")
-        if writing is not (self._initiator is (self._done == 0)):
+        if writing is not (self._initiator is (self._message_count == 0)):
             raise UsageError(
                 "cannot write a handshake message: expected read()"
                 if writing
                 else "cannot read a handshake message: expected write()"
             )
-        tokens = self._pattern.messages[self._done]
-        self._done += 1
+        tokens = self._pattern.messages[self._message_count]
+        self._message_count += 1
         return tokens
 
     # -- Tokens ------------------------------------------------------------------------------------
 
-    def _know(self, static_keys: StaticKeys) -> None:
+    def _mix_static_keys(self, static_keys: StaticKeys) -> None:
         """Process the KK pre-messages by hashing both static public keys, the initiator's first."""
         own = X25519PrivateKey.from_private_bytes(static_keys.own)
-        publics = [own.public_key().public_bytes_raw(), static_keys.peer_public]
-        for public in publics if self._initiator else reversed(publics):
+        public_keys = [own.public_key().public_bytes_raw(), static_keys.peer_public]
+        for public in public_keys if self._initiator else reversed(public_keys):
             self._mix_hash(public)
         self._static = own, X25519PublicKey.from_public_bytes(static_keys.peer_public)
 
@@ -177,18 +177,22 @@ class Handshake:
             self._mix_hash(mixed)
             self._set_key(key)
             return
-        initiators, responders = token[0], token[1]
-        mine, theirs = (initiators, responders) if self._initiator else (responders, initiators)
-        own = self._ephemeral if mine == "e" else self._static and self._static[0]
-        peer = self._peer_ephemeral if theirs == "e" else self._static and self._static[1]
+        initiator_kind, responder_kind = token[0], token[1]
+        own_kind, peer_kind = (
+            (initiator_kind, responder_kind)
+            if self._initiator
+            else (responder_kind, initiator_kind)
+        )
+        own = self._ephemeral if own_kind == "e" else self._static and self._static[0]
+        peer = self._peer_ephemeral if peer_kind == "e" else self._static and self._static[1]
         assert own is not None, "the pattern uses a local key that is not set yet"
         assert peer is not None, "the pattern uses a peer key that is not set yet"
         try:
             self._mix_key(own.exchange(peer))
-        except ValueError as reason:  # a low-order point, which no honest peer sends
+        except ValueError as error:  # a low-order point, which no honest peer sends
             raise WireError(
                 "handshake message contains a degenerate (low-order) public key"
-            ) from reason
+            ) from error
 
     # -- Symmetric state ---------------------------------------------------------------------------
 
@@ -203,19 +207,19 @@ class Handshake:
         self._key = AESGCM(key)
         self._nonce = 0
 
-    def _seal(self, payload: bytes) -> bytes:
+    def _encrypt_and_hash(self, payload: bytes) -> bytes:
         assert self._key is not None, "the cipher key must be set before the payload is encrypted"
-        sealed = self._key.encrypt(self._next_nonce(), payload, self._h)
-        self._mix_hash(sealed)
-        return sealed
+        ciphertext = self._key.encrypt(self._next_nonce(), payload, self._h)
+        self._mix_hash(ciphertext)
+        return ciphertext
 
-    def _open(self, sealed: bytes) -> bytes:
+    def _decrypt_and_hash(self, ciphertext: bytes) -> bytes:
         assert self._key is not None, "the cipher key must be set before the payload is decrypted"
         try:
-            payload = self._key.decrypt(self._next_nonce(), sealed, self._h)
+            payload = self._key.decrypt(self._next_nonce(), ciphertext, self._h)
         except InvalidTag:
             raise WireError("handshake message failed authentication") from None
-        self._mix_hash(sealed)
+        self._mix_hash(ciphertext)
         return payload
 
     def _next_nonce(self) -> bytes:
@@ -226,10 +230,10 @@ class Handshake:
 
 def _expand(chaining_key: bytes, material: bytes, count: int) -> tuple[bytes, ...]:
     """Derive `count` 32-byte keys with HKDF, as in section 4.3 of the Noise specification."""
-    temporary = hmac_sha256(chaining_key, material)
+    temp_key = hmac_sha256(chaining_key, material)
     outputs: list[bytes] = []
     previous = b""
     for number in range(1, count + 1):
-        previous = hmac_sha256(temporary, previous + bytes((number,)))
+        previous = hmac_sha256(temp_key, previous + bytes((number,)))
         outputs.append(previous)
     return tuple(outputs)

@@ -5,7 +5,7 @@ a packet before passing its counter to `accept`, or a forged packet could move t
 """
 
 
-class Window:
+class ReplayWindow:
     """A record of which of a sender's `size` most recent counters have been seen."""
 
     __slots__ = ("_bits", "_mask", "_size", "_top")

@@ -17,7 +17,7 @@ from unisono._base.ring_interface import Buffer
 
 _Bytes = TypeVar("_Bytes", bytes, memoryview)
 _WORD: Final = Struct("<I")
-_SOLE: Final = Struct("<II")
+_SINGLE_HEADER: Final = Struct("<II")
 """Header of a batch with a single payload: the count and one end offset."""
 WORD_BYTES: Final = 4
 """Size of the count and of each end offset."""
@@ -32,15 +32,18 @@ def encode_batch(payloads: Sequence[Buffer]) -> bytes:
     return b"".join([words, *payloads])
 
 
-def encode_sole(payload_bytes: int) -> bytes:
+def single_payload_header(payload_bytes: int) -> bytes:
     """Return the header of a single-payload batch, for vectored writes."""
-    return _SOLE.pack(1, payload_bytes)
+    return _SINGLE_HEADER.pack(1, payload_bytes)
 
 
-def sole_payload(batch: memoryview) -> memoryview | None:
+def single_payload(batch: memoryview) -> memoryview | None:
     """Return a view of the payload of a well-formed single-payload batch, or None otherwise."""
-    if len(batch) >= _SOLE.size and _SOLE.unpack_from(batch) == (1, len(batch) - _SOLE.size):
-        return batch[_SOLE.size :]
+    if len(batch) >= _SINGLE_HEADER.size and _SINGLE_HEADER.unpack_from(batch) == (
+        1,
+        len(batch) - _SINGLE_HEADER.size,
+    ):
+        return batch[_SINGLE_HEADER.size :]
     return None
 
 

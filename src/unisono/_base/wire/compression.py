@@ -30,7 +30,7 @@ class _Model(NamedTuple):
     """The valid compression levels."""
 
 
-def _read(stream: Any, data: Buffer) -> bytes:
+def _decompress_stream(stream: Any, data: Buffer) -> bytes:
     """Decompress a complete stream, stopping one byte past the maximum message size."""
     message: bytes = stream.decompress(data, KNET_MESSAGE_BYTES_MAX + 1)
     if not stream.eof and len(message) <= KNET_MESSAGE_BYTES_MAX:
@@ -38,26 +38,26 @@ def _read(stream: Any, data: Buffer) -> bytes:
     return message
 
 
-def _from_lz4(lz4: Any, data: Buffer) -> bytes:
+def _decompress_lz4(lz4: Any, data: Buffer) -> bytes:
     message: bytes = lz4.decompress(data, KNET_MESSAGE_BYTES_MAX + 1)
     return message
 
 
-def _to_lz4(lz4: Any, message: bytes, level: int) -> bytes:
-    shorter: bytes = lz4.compress(
+def _compress_lz4(lz4: Any, message: bytes, level: int) -> bytes:
+    compressed: bytes = lz4.compress(
         message, mode="fast", acceleration=max(level, 1), store_size=False
     )
-    return shorter
+    return compressed
 
 
-def _to_lz4hc(lz4: Any, message: bytes, level: int) -> bytes:
-    shorter: bytes = lz4.compress(
+def _compress_lz4hc(lz4: Any, message: bytes, level: int) -> bytes:
+    compressed: bytes = lz4.compress(
         message, mode="high_compression", compression=level, store_size=False
     )
-    return shorter
+    return compressed
 
 
-def _from_zstd(zstandard: Any, data: Buffer) -> bytes:
+def _decompress_zstd(zstandard: Any, data: Buffer) -> bytes:
     size = zstandard.get_frame_parameters(data).content_size
     if not 0 < size <= KNET_MESSAGE_BYTES_MAX:  # the library allocates this size up front
         raise ValueError(
@@ -72,30 +72,32 @@ _MODELS: Final = {
         1,
         "zlib",
         lambda zlib, message, level: zlib.compress(message, level or -1),
-        lambda zlib, data: _read(zlib.decompressobj(), data),
+        lambda zlib, data: _decompress_stream(zlib.decompressobj(), data),
         range(-1, 10),
     ),
-    "lz4": _Model(2, "lz4.block", _to_lz4, _from_lz4),
-    "lz4hc": _Model(3, "lz4.block", _to_lz4hc, _from_lz4, range(17)),
+    "lz4": _Model(2, "lz4.block", _compress_lz4, _decompress_lz4),
+    "lz4hc": _Model(3, "lz4.block", _compress_lz4hc, _decompress_lz4, range(17)),
     "lzma": _Model(
         5,
         "lzma",
         lambda lzma, message, level: lzma.compress(
             message, check=lzma.CHECK_NONE, preset=level or None
         ),
-        lambda lzma, data: _read(lzma.LZMADecompressor(lzma.FORMAT_XZ, KNET_LZMA_BYTES_MAX), data),
+        lambda lzma, data: _decompress_stream(
+            lzma.LZMADecompressor(lzma.FORMAT_XZ, KNET_LZMA_BYTES_MAX), data
+        ),
     ),
     "bzip2": _Model(
         6,
         "bz2",
         lambda bz2, message, level: bz2.compress(message, level or 9),
-        lambda bz2, data: _read(bz2.BZ2Decompressor(), data),
+        lambda bz2, data: _decompress_stream(bz2.BZ2Decompressor(), data),
     ),
     "zstd": _Model(
         7,
         "zstandard",
         lambda zstandard, message, level: zstandard.ZstdCompressor(level or 3).compress(message),
-        _from_zstd,
+        _decompress_zstd,
         range(-7, 23),
     ),
 }
@@ -125,17 +127,17 @@ def compress(model: str, level: int, message: bytes) -> tuple[int, bytes]:
     Raises:
         UsageError: If the model is unknown or its package is not installed.
     """
-    found = _MODELS.get(model)
-    if found is None:
+    codec = _MODELS.get(model)
+    if codec is None:
         raise UsageError(f"unknown compression model {model}: expected one of {', '.join(MODELS)}")
     try:
-        library = import_module(found.module)
+        library = import_module(codec.module)
     except ModuleNotFoundError as error:
         raise UsageError(
             f"compression model {model} requires the Python package {_package(model)}"
         ) from error
-    shorter = found.compress(library, message, level)
-    return (found.number, shorter) if len(shorter) < len(message) else (0, message)
+    compressed = codec.compress(library, message, level)
+    return (codec.number, compressed) if len(compressed) < len(message) else (0, message)
 
 
 def decompress(number: int, data: Buffer) -> bytes:
@@ -145,9 +147,9 @@ def decompress(number: int, data: Buffer) -> bytes:
         raise WireError(
             f"unsupported compression model {number}: expected one of {', '.join(MODELS)}"
         )
-    found = _MODELS[model]
+    codec = _MODELS[model]
     try:
-        message = found.decompress(import_module(found.module), data)
+        message = codec.decompress(import_module(codec.module), data)
     except ModuleNotFoundError as error:
         raise WireError(f"cannot decompress {model} message: install {_package(model)}") from error
     except Exception as error:  # the libraries have no common exception type

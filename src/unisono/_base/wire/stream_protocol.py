@@ -18,7 +18,7 @@ from unisono._base.limits import GROUP_NAME_BYTES_MAX, NODES_MAX, STREAM_FRAME_B
 from unisono._base.ring_interface import Buffer
 
 VERSION: Final = 1
-JOIN_WANTS_RINGS: Final = 1
+JOIN_TRACK_RINGS: Final = 1
 """JOIN flag that subscribes to RING frames."""
 SEND_SAFE: Final = 1
 """SEND flag that delays delivery until every ring member has received the message."""
@@ -48,7 +48,7 @@ class Kind(IntEnum):
     PROGRESS = 70
 
 
-class What(IntEnum):
+class QueryType(IntEnum):
     """The subject of a QUERY frame."""
 
     STATUS = 1
@@ -225,7 +225,7 @@ assert _QUERY.size == _REPLY.size == _BATCH.size == _ANSWER.size == 8
 assert _BATCH_FRAME.size == 16
 
 _FLAGS: Final = {
-    Kind.JOIN: JOIN_WANTS_RINGS,
+    Kind.JOIN: JOIN_TRACK_RINGS,
     Kind.SEND: SEND_SAFE,
     Kind.KEYRING: KEYRING_FORCE,
     Kind.VIEW: VIEW_QUORATE,
@@ -241,7 +241,7 @@ _BATCH_KIND: Final = int(Kind.BATCH)
 # -- Framing ---------------------------------------------------------------------------------------
 
 
-_SOLE_SEND: Final = Struct("<IBBHII")
+_SINGLE_SEND: Final = Struct("<IBBHII")
 """A frame header followed by the header of a single-payload batch."""
 _SEND_BYTES_MAX: Final = STREAM_FRAME_BYTES_MAX - _BATCH_FRAME.size + HEADER_BYTES
 """Size of the largest SEND whose batch still fits in a BATCH frame, which has a longer header."""
@@ -291,10 +291,10 @@ def decode_frame(frame: memoryview) -> tuple[int, int, memoryview]:
     """
     if len(frame) < HEADER_BYTES:
         raise WireError(f"frame too short: {len(frame)} bytes (minimum {HEADER_BYTES})")
-    length, kind, flags, zero = _HEADER.unpack_from(frame)
-    if length != len(frame) or length > STREAM_FRAME_BYTES_MAX or zero:
+    length, kind, flags, reserved = _HEADER.unpack_from(frame)
+    if length != len(frame) or length > STREAM_FRAME_BYTES_MAX or reserved:
         raise WireError(
-            f"invalid header in frame of {len(frame)} bytes: length {length}, reserved field {zero}"
+            f"invalid header in frame of {len(frame)} bytes: length {length}, reserved {reserved}"
         )
     if flags & ~_FLAGS.get(kind, 0):
         raise WireError(f"frame of kind {kind} has unknown flags {flags:#x}")
@@ -312,7 +312,7 @@ def encode_join(name: bytes, *, rings: bool = False) -> bytes:
     """Encode a JOIN frame. Raise UsageError if the name exceeds 128 bytes."""
     if len(name) > GROUP_NAME_BYTES_MAX:
         raise UsageError(f"group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})")
-    return frame_header(Kind.JOIN, len(name), JOIN_WANTS_RINGS if rings else 0) + name
+    return frame_header(Kind.JOIN, len(name), JOIN_TRACK_RINGS if rings else 0) + name
 
 
 def encode_leave() -> bytes:
@@ -366,21 +366,21 @@ def split_send(frame: memoryview) -> memoryview | None:
     `decode_send` then rejects.
     """
     size = len(frame)
-    if not _SOLE_SEND.size <= size <= _SEND_BYTES_MAX:
+    if not _SINGLE_SEND.size <= size <= _SEND_BYTES_MAX:
         return None
-    length, kind, flags, zero, count, end = _SOLE_SEND.unpack_from(frame)
-    if kind != Kind.SEND or flags or zero or length != size or count != 1:
+    length, kind, flags, reserved, count, end = _SINGLE_SEND.unpack_from(frame)
+    if kind != Kind.SEND or flags or reserved or length != size or count != 1:
         return None
-    return frame[HEADER_BYTES:] if end == size - _SOLE_SEND.size else None
+    return frame[HEADER_BYTES:] if end == size - _SINGLE_SEND.size else None
 
 
 def decode_hello(frame: memoryview) -> Hello:
-    return Hello(*_exactly(_HELLO, decode_frame(frame)[2]))
+    return Hello(*_unpack_exact(_HELLO, decode_frame(frame)[2]))
 
 
 def decode_join(frame: memoryview) -> Join:
     _, flags, body = decode_frame(frame)
-    return Join(_name(body), flags == JOIN_WANTS_RINGS)
+    return Join(_decode_name(body), flags == JOIN_TRACK_RINGS)
 
 
 def decode_leave(frame: memoryview) -> Leave:
@@ -390,13 +390,13 @@ def decode_leave(frame: memoryview) -> Leave:
 
 def decode_query(frame: memoryview) -> Query:
     body = decode_frame(frame)[2]
-    request, what = _at_least(_QUERY, body)
-    return Query(request, what, _name(body[_QUERY.size :]))
+    request, what = _unpack_prefix(_QUERY, body)
+    return Query(request, what, _decode_name(body[_QUERY.size :]))
 
 
 def decode_keyring(frame: memoryview) -> Keyring:
     _, flags, body = decode_frame(frame)
-    request, verb, timeout_ms = _at_least(_KEYRING, body)
+    request, verb, timeout_ms = _unpack_prefix(_KEYRING, body)
     argument = bytes(body[_KEYRING.size :])
     return Keyring(request, verb, flags == KEYRING_FORCE, timeout_ms, argument)
 
@@ -477,8 +477,8 @@ def split_batch(frame: memoryview) -> tuple[int, int, memoryview] | None:
     """
     if len(frame) < _BATCH_FRAME.size:
         return None
-    _, kind, flags, zero, node_id, pid = _BATCH_FRAME.unpack_from(frame)
-    if kind != _BATCH_KIND or flags or zero:
+    _, kind, flags, reserved, node_id, pid = _BATCH_FRAME.unpack_from(frame)
+    if kind != _BATCH_KIND or flags or reserved:
         return None
     return node_id, pid, frame[_BATCH_FRAME.size :]
 
@@ -488,7 +488,7 @@ def decode_to_client(frame: memoryview) -> ToClient:
     kind, flags, body = decode_frame(frame)
     match kind:
         case Kind.BATCH:
-            node_id, pid = _at_least(_BATCH, body)
+            node_id, pid = _unpack_prefix(_BATCH, body)
             batch = body[_BATCH.size :]
             return Batch(NodeId(node_id), Pid(pid), batch, flags == BATCH_TRANSITIONAL)
         case Kind.VIEW:
@@ -496,15 +496,15 @@ def decode_to_client(frame: memoryview) -> ToClient:
         case Kind.RING:
             return _decode_ring(body)
         case Kind.REPLY:
-            return Reply(*_exactly(_REPLY, body))
+            return Reply(*_unpack_exact(_REPLY, body))
         case Kind.ANSWER:
-            request, error = _at_least(_ANSWER, body)
+            request, error = _unpack_prefix(_ANSWER, body)
             return Answer(request, error, body[_ANSWER.size :])
         case Kind.PROGRESS:
-            (request,) = _at_least(_PROGRESS, body)
+            (request,) = _unpack_prefix(_PROGRESS, body)
             return Progress(request, body[_PROGRESS.size :])
         case Kind.WELCOME:
-            version, node_id, pid, rep, seq = _exactly(_WELCOME, body)
+            version, node_id, pid, rep, seq = _unpack_exact(_WELCOME, body)
             ring = RingId(NodeId(rep), RingSeq(seq))
             return Welcome(version, NodeId(node_id), Pid(pid), ring)
         case _:
@@ -513,21 +513,21 @@ def decode_to_client(frame: memoryview) -> ToClient:
 
 def decode_view_body(body: memoryview, *, quorate: bool = True) -> View:
     """Decode the body of a VIEW frame or of the ANSWER to a MEMBERS query."""
-    counts = _at_least(_VIEW, body)
+    counts = _unpack_prefix(_VIEW, body)
     entries = body[_VIEW.size :]
     _require(
         len(entries) == sum(counts) * _MEMBER.size,
         f"VIEW body of {len(body)} bytes does not match its counts {counts}",
     )
-    everyone = _members(_MEMBER.iter_unpack(entries))
+    all_members = _decode_members(_MEMBER.iter_unpack(entries))
     n_members, n_joined, _ = counts
     joined_end = n_members + n_joined
-    now, joined = everyone[:n_members], everyone[n_members:joined_end]
-    return View(now, joined, everyone[joined_end:], quorate)
+    current, joined = all_members[:n_members], all_members[n_members:joined_end]
+    return View(current, joined, all_members[joined_end:], quorate)
 
 
 def _decode_ring(body: memoryview) -> Ring:
-    rep, count, seq = _at_least(_RING, body)
+    rep, count, seq = _unpack_prefix(_RING, body)
     fits = count <= NODES_MAX and len(body) == _RING.size + 4 * count
     _require(fits, f"invalid member count {count} in RING body of {len(body)} bytes")
     members = [NodeId(node) for node in Struct(f"<{count}I").unpack_from(body, _RING.size)]
@@ -542,7 +542,7 @@ def _require(condition: bool, text: str) -> None:
         raise WireError(text)
 
 
-def _exactly(layout: Struct, body: memoryview) -> tuple[int, ...]:
+def _unpack_exact(layout: Struct, body: memoryview) -> tuple[int, ...]:
     _require(
         len(body) == layout.size,
         f"invalid frame body size {len(body)}: expected {layout.size} bytes",
@@ -550,14 +550,14 @@ def _exactly(layout: Struct, body: memoryview) -> tuple[int, ...]:
     return layout.unpack(body)
 
 
-def _at_least(layout: Struct, body: memoryview) -> tuple[int, ...]:
+def _unpack_prefix(layout: Struct, body: memoryview) -> tuple[int, ...]:
     _require(
         len(body) >= layout.size, f"frame body too short: {len(body)} bytes (minimum {layout.size})"
     )
     return layout.unpack_from(body)
 
 
-def _name(field: memoryview) -> bytes:
+def _decode_name(field: memoryview) -> bytes:
     _require(
         len(field) <= GROUP_NAME_BYTES_MAX,
         f"group name too long: {len(field)} bytes (maximum {GROUP_NAME_BYTES_MAX})",
@@ -565,5 +565,5 @@ def _name(field: memoryview) -> bytes:
     return bytes(field)
 
 
-def _members(entries: Iterable[tuple[int, ...]]) -> list[Member]:
+def _decode_members(entries: Iterable[tuple[int, ...]]) -> list[Member]:
     return [Member(NodeId(node), Pid(pid), reason) for node, pid, reason in entries]

@@ -13,10 +13,9 @@ from typing import Any, Final, Protocol
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
-    AnswerClients,
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Disconnect,
     DumpReport,
@@ -24,6 +23,7 @@ from unisono._base.ipc_interface import (
     PauseClients,
     ReadersBehind,
     ResumeClients,
+    ResumeControlClients,
 )
 from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
@@ -32,18 +32,22 @@ from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
-    FormAnew,
     Leave,
     Log,
     Multicast,
+    ReformRing,
     RingLost,
     SendAll,
-    Submitted,
+    SubmitResult,
     SyncFinished,
     Throttle,
 )
 from unisono._engine.core.membership_log import format_members, format_membership
-from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX, REFUSED_MULTICASTS_MAX, TURN_ROUNDS_MAX
+from unisono._engine.limits import (
+    CLIENTS_OUTPUT_BYTES_MAX,
+    REFUSED_MULTICASTS_MAX,
+    ROUNDS_PER_ITERATION_MAX,
+)
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
 
 QUEUE_CRITICAL: Final = 0.75
@@ -59,7 +63,7 @@ _SERVICE_REQUESTS: Final = frozenset(
     (
         ClientRequest,
         ClientConnected,
-        ClientGone,
+        ClientDisconnected,
         DumpReport,
         KeysChanged,
         ConfigurationRead,
@@ -83,7 +87,7 @@ class Ring(Protocol):
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
         """Process one datagram from the network."""
 
-    def submit(self, request: Any, now: Nanos) -> Submitted:
+    def submit(self, request: Any, now: Nanos) -> SubmitResult:
         """Process a request. Only a `Multicast` can be refused."""
 
     def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
@@ -318,7 +322,7 @@ class NodeCore:
     def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
         self._has_more_work = True
-        for _ in range(TURN_ROUNDS_MAX):
+        for _ in range(ROUNDS_PER_ITERATION_MAX):
             if self._has_service_work:
                 self._drain_services(now, is_last=True)
             effects = ring.drain(now)
@@ -414,7 +418,7 @@ class NodeCore:
                     ring, text = effect.ring, format_members(self._view)
                     pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
             elif (
-                event_type is Leave or event_type is FormAnew
+                event_type is Leave or event_type is ReformRing
             ):  # the services have finished leaving
                 self._submit_to_ring(effect, now)
             else:
@@ -434,7 +438,7 @@ class NodeCore:
         """
         self._has_ring_work = True
         queue = self._refused if self._services.agreed else self._refused_in_sync
-        if not queue and self._ring.submit(request, now) is Submitted.ACCEPTED:
+        if not queue and self._ring.submit(request, now) is SubmitResult.ACCEPTED:
             if self._observed:
                 self._emit_if_observed(request)
             return
@@ -454,7 +458,7 @@ class NodeCore:
         ring = self._ring
         any_accepted = False
         while queue and ring.has_room(len(queue[0].payload)):
-            if ring.submit(queue[0], now) is not Submitted.ACCEPTED:
+            if ring.submit(queue[0], now) is not SubmitResult.ACCEPTED:
                 break
             self._emit_if_observed(queue.popleft())
             any_accepted = True
@@ -479,7 +483,7 @@ class NodeCore:
         if is_query_mode != self._is_query_mode:
             self._is_query_mode = is_query_mode
             if self.paused:
-                self._effects.append(AnswerClients() if is_query_mode else PauseClients())
+                self._effects.append(ResumeControlClients() if is_query_mode else PauseClients())
 
     def _poll_readers(self, now: Nanos) -> None:
         """Poll the client output queues and apply back-pressure for lagging clients."""

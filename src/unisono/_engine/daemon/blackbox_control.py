@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.errors import CsError
-from unisono._base.ipc_interface import DumpAsked, DumpReport
+from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -73,9 +73,9 @@ class BlackboxControl:
         self._on_log = on_log
         self._report = report
         self._loop = loop
-        self._awaiting_dump: list[DumpAsked] = []
+        self._awaiting_dump: list[DumpRequested] = []
         """Requests waiting for the dump that is being written."""
-        self._awaiting_conversion: list[DumpAsked] = []
+        self._awaiting_conversion: list[DumpRequested] = []
         """Requests whose dump has been written but not yet converted to libqb's format."""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -136,7 +136,7 @@ class BlackboxControl:
 
     # -- on-demand dumps ---------------------------------------------------------------------------
 
-    def request_dump(self, request: DumpAsked) -> None:
+    def request_dump(self, request: DumpRequested) -> None:
         """Request a dump for a client, and reply once the crash dumper has written it."""
         error = CsError.OK
         if self._dumper.descriptor < 0:
@@ -185,6 +185,6 @@ class BlackboxControl:
         if self._dumper.start(self._recorder):
             self._loop.add_reader(self._dumper.descriptor, self._on_dumper)
 
-    def _answer(self, requests: list[DumpAsked], text: bytes, error: CsError) -> None:
+    def _answer(self, requests: list[DumpRequested], text: bytes, error: CsError) -> None:
         for request in requests:
             self._report(DumpReport(request.client, request.request, error, text))

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from unisono._base.errors import ConfigError
-from unisono._base.ipc_interface import ANSWERING, Service
+from unisono._base.ipc_interface import CONTROL_SERVICES, Service
 from unisono._base.ring_interface import Log
 from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.clients import Clients
@@ -90,7 +90,7 @@ class IpcServers:
 
     def answer(self) -> None:
         """Resume reading requests only for services that do not depend on the ring's state."""
-        for service in ANSWERING:
+        for service in CONTROL_SERVICES:
             self._servers[service].resume()
 
     def resume(self) -> None:

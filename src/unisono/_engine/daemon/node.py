@@ -18,10 +18,10 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Nanos
 from unisono._base.ipc_interface import (
-    ANSWERING,
+    CONTROL_SERVICES,
     Credentials,
-    DumpAsked,
     DumpReport,
+    DumpRequested,
     KeysChanged,
     ReopenLogs,
     Service,
@@ -173,7 +173,7 @@ class Node:
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(lambda effect: self._ring_seq.store(effect.seq), StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
-        self._driver.register_handler(self.blackbox.request_dump, DumpAsked)
+        self._driver.register_handler(self.blackbox.request_dump, DumpRequested)
         self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
@@ -299,7 +299,7 @@ class Node:
         """Return 0 to admit a client, EACCES if it is denied, or EAGAIN during a ring change."""
         if not is_allowed(credentials, service, Role.READ, self._services.access, os.geteuid()):
             return errno.EACCES
-        answers = service in ANSWERING and self._core.has_synced
+        answers = service in CONTROL_SERVICES and self._core.has_synced
         return 0 if answers or self._services.accepting else errno.EAGAIN
 
     # -- logging and status ------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from unisono._base.config.running_nodes import find_conflicts
 from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
-from unisono._engine.limits import RELOADS_WAITING_MAX
+from unisono._engine.limits import PENDING_RELOADS_MAX
 
 RELOAD_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a reload fails. A result that arrives later is discarded."""
@@ -82,12 +82,12 @@ class ConfigReloader:
 
     def read(self, effect: ReadConfiguration) -> None:
         """Queue a reload. Its result is reported with the ticket of `effect`."""
-        if len(self._waiting) >= RELOADS_WAITING_MAX:
+        if len(self._waiting) >= PENDING_RELOADS_MAX:
             self._on_result(
                 ConfigurationRead(
                     effect.ticket,
                     None,
-                    (f"too many pending reloads (maximum {RELOADS_WAITING_MAX})",),
+                    (f"too many pending reloads (maximum {PENDING_RELOADS_MAX})",),
                 )
             )
             return

@@ -12,10 +12,9 @@ from typing import Any, Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.ipc_interface import (
-    AnswerClients,
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Disconnect,
     HoldClient,
@@ -24,6 +23,7 @@ from unisono._base.ipc_interface import (
     ReleaseClient,
     Reply,
     ResumeClients,
+    ResumeControlClients,
 )
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Discard, Log, SendAll, SendTo
@@ -99,7 +99,7 @@ class NodeDriver:
             HoldClient: lambda effect: clients.hold(effect.client, True),
             ReleaseClient: lambda effect: clients.hold(effect.client, False),
             PauseClients: lambda _: ipc.pause(),
-            AnswerClients: lambda _: ipc.answer(),
+            ResumeControlClients: lambda _: ipc.answer(),
             ResumeClients: lambda _: ipc.resume(),
             SendTo: lambda effect: self.transport.send_to(effect.target, effect.datagram),
             SendAll: self._send_all,
@@ -130,7 +130,7 @@ class NodeDriver:
             self._fail(error)
 
     def submit_client_event(
-        self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind
+        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
     ) -> None:
         """Process a client event. A batch of `ClientRequest`s must be followed by `end_batch`."""
         if self._is_stopped:

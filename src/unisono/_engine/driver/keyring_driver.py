@@ -14,7 +14,7 @@ from typing import TypeAlias, assert_never
 
 from unisono._base.config.settings import SecureSettings
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.ring_interface import Buffer, Log, Multicast
 from unisono._base.wire import stream_protocol
 from unisono._engine.core import run_effects
@@ -36,7 +36,7 @@ from unisono._linux.key_file import (
     write_key_file,
 )
 
-Event: TypeAlias = KeyringView | KeyringDelivered | KeyringAsked
+Event: TypeAlias = KeyringView | KeyringDelivered | KeyringRequested
 
 
 class KeyFiles:
@@ -133,7 +133,7 @@ class KeyringDriver:
     def on_service_event(self, event: Event) -> None:
         """Process a keyring effect from the services, in delivery order."""
         now = Nanos(self._clock())
-        if isinstance(event, KeyringAsked):
+        if isinstance(event, KeyringRequested):
             self._rotation.submit(event, now)
         else:
             self._rotation.receive(event, now)

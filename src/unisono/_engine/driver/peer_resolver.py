@@ -19,7 +19,7 @@ from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.limits import LOOK_UPS_MAX
+from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
 from unisono._linux.sockets import family_of
 
 RESOLVE_SECONDS: Final = 60.0
@@ -104,7 +104,7 @@ class PeerResolver:
         self._start()
 
     def _start(self) -> None:
-        while self._waiting and self._running < LOOK_UPS_MAX:
+        while self._waiting and self._running < CONCURRENT_LOOKUPS_MAX:
             self._running += 1
             entry = self._waiting.popleft()
             entry.is_pending = True

@@ -14,7 +14,7 @@ from typing import Final
 from unisono._base.config.settings import SecureSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, NodeId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, NodeDown
 from unisono._engine.driver.driver import NodeDriver
@@ -84,7 +84,7 @@ class SecureNetwork:
             loop=loop,
         )
         driver.register_handler(
-            self._keyring.on_service_event, KeyringView, KeyringDelivered, KeyringAsked
+            self._keyring.on_service_event, KeyringView, KeyringDelivered, KeyringRequested
         )
 
     def open(self, settings: Settings) -> LinkedTransport:

@@ -16,7 +16,7 @@ from unisono._base.errors import ConfigError, ConnectionLost
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.ipc_interface import (
     Credentials,
-    DumpAsked,
+    DumpRequested,
     ReopenLogs,
     Service,
     ShutDown,
@@ -98,7 +98,7 @@ class Member:
             self._ignore_effect,
             StoreRingSeq,
             StoreExpectedVotes,
-            DumpAsked,
+            DumpRequested,
             ReopenLogs,
             SettingsChanged,
         )

@@ -12,7 +12,7 @@ from typing import Final
 from unisono._base.config.hosts import is_loopback
 from unisono._engine.driver.peer_resolver import look_up
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.limits import LOOK_UPS_MAX
+from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
 from unisono._linux.sockets import family_of, source_address_for
 from unisono._runtime.blocking_calls import BlockingCalls
 
@@ -29,7 +29,9 @@ class NameResolver:
     def __init__(self, peers: Iterable[Peer]) -> None:
         self._names = [peer for peer in peers if peer.is_name]
         self._numeric = {peer: (peer.host,) for peer in peers if not peer.is_name}
-        self._calls = BlockingCalls("unisono-names", LOOK_UPS_MAX) if self._names else None
+        self._calls = (
+            BlockingCalls("unisono-names", CONCURRENT_LOOKUPS_MAX) if self._names else None
+        )
         self._pending: set[Peer] = set()
         """Peers whose lookup is still running."""
 

@@ -10,7 +10,7 @@ from collections import Counter
 from typing import Final, Protocol
 
 from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
-from unisono._engine.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
+from unisono._engine.limits import HANDSHAKES_PER_UID_MAX, UNAUTHORIZED_HANDSHAKES_MAX
 
 REFUSED: Final = -1
 """Pseudo-uid charged for peers that will be rejected once their handshake completes."""
@@ -89,4 +89,4 @@ class DescriptorBudget:
 
 def _limits(uid: int) -> tuple[int, int]:
     """Return the maximum number of pending handshakes for `uid` and the cost of each."""
-    return (GREETINGS_REFUSED_MAX, 0) if uid == REFUSED else (GREETINGS_PER_UID_MAX, 1)
+    return (UNAUTHORIZED_HANDSHAKES_MAX, 0) if uid == REFUSED else (HANDSHAKES_PER_UID_MAX, 1)

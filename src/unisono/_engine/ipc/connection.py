@@ -16,7 +16,7 @@ from typing import ClassVar, Final, Protocol
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import (
-    ANSWERING,
+    CONTROL_SERVICES,
     ClientBehind,
     ClientRequest,
     Credentials,
@@ -150,7 +150,7 @@ class Connection(ABC):
         self.owner.handler.submit(ClientBehind(self.client))
 
     def _check_output(self) -> None:
-        if self.owner.service in ANSWERING:
+        if self.owner.service in CONTROL_SERVICES:
             limit = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
         else:
             limit = CLIENT_OUTPUT_BYTES_MAX

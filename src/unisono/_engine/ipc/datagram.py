@@ -17,7 +17,7 @@ from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import qb
-from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_AT, FLOW_CRITICAL, FLOW_OPEN
+from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_OFFSET, FLOW_CRITICAL, FLOW_OPEN
 from unisono._engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono._engine.ipc.shm import REQUESTS_PER_BATCH_MAX
@@ -141,7 +141,7 @@ class DatagramConnection(QbConnection):
 
     def _set_flow(self, level: int) -> None:
         with suppress(OSError):
-            os.pwrite(self._control_fd, level.to_bytes(4, "little"), CONTROL_FLOW_AT)
+            os.pwrite(self._control_fd, level.to_bytes(4, "little"), CONTROL_FLOW_OFFSET)
 
     def _on_stream(self) -> None:
         try:

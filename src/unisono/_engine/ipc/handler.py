@@ -1,7 +1,7 @@
 """The interface between the IPC servers and their owner.
 
 It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected` is matched by one
-`ClientGone`.
+`ClientDisconnected`.
 """
 
 from typing import Protocol
@@ -9,7 +9,7 @@ from typing import Protocol
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -24,7 +24,9 @@ class Handler(Protocol):
         """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
         ...
 
-    def submit(self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind) -> None:
+    def submit(
+        self, request: ClientConnected | ClientRequest | ClientDisconnected | ClientBehind
+    ) -> None:
         """Process one request. This may call back into the server for any client."""
         ...
 

@@ -18,7 +18,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import (
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Service,
@@ -273,11 +273,11 @@ class InProcessServer:
     # -- called by connections ---------------------------------------------------------------------
 
     def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
-        """Close a connection and submit `ClientGone` in a later loop iteration."""
+        """Close a connection and submit `ClientDisconnected` in a later loop iteration."""
         if connection.alive:
             self._close_connection(connection)
             self.on_log(event, connection, reason)
-            self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
+            self.loop.call_soon(self.handler.submit, ClientDisconnected(connection.client))
 
     def retry(self, connection: Connection) -> None:
         """Fail: in-process connections never need a retry."""

@@ -1,8 +1,8 @@
 """The protocol-independent part of an IPC server: handshakes, limits, pausing and shutdown.
 
 A peer that stalls during its handshake occupies one socket for at most five seconds. Connections
-are limited per user and in total. When a client is dropped, its `ClientGone` is submitted exactly
-once, in a later event-loop iteration.
+are limited per user and in total. When a client is dropped, its `ClientDisconnected` is submitted
+exactly once, in a later event-loop iteration.
 
 See libqb's lib/ipcs.c and Corosync's exec/ipc_glue.c.
 """
@@ -16,7 +16,7 @@ from errno import EACCES, EAGAIN, EMFILE
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from unisono._base.errors import WireError
-from unisono._base.ipc_interface import ClientConnected, ClientGone, Credentials, Service
+from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, Credentials, Service
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -148,7 +148,10 @@ class Server(ABC, Generic[_HandshakeT]):
         return self._connections.keys()
 
     def close(self) -> None:
-        """Stop listening and close all connections, without `ClientGone`. This is idempotent."""
+        """Stop listening and close all connections.
+
+        This is idempotent and emits no `ClientDisconnected`.
+        """
         if self._listener is not None:
             self._acceptor.stop()
             self._listener.close()
@@ -166,14 +169,14 @@ class Server(ABC, Generic[_HandshakeT]):
     # -- called by connections ---------------------------------------------------------------------
 
     def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
-        """Close a connection and submit `ClientGone` in a later loop iteration."""
+        """Close a connection and submit `ClientDisconnected` in a later loop iteration."""
         if not connection.alive:
             return
         connection.alive = False
         self._blocked.pop(connection, None)
         self._release(connection)
         self.on_log(event, connection, reason)
-        self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
+        self.loop.call_soon(self.handler.submit, ClientDisconnected(connection.client))
 
     def end_batch(self) -> None:
         """Flush new events and tell the handler that the batch of requests is complete."""

@@ -57,14 +57,14 @@ class ZeroCopyBuffers:
             if not stat.S_ISREG(file_stat.st_mode) or file_stat.st_uid != self._uid:
                 return CsError.ACCESS
             Path(path).unlink()
-            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_AT:
+            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_OFFSET:
                 return CsError.INVALID_PARAM
             is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
             if is_full or not self._budget.acquire(self._uid, 1):
                 return CsError.NO_RESOURCES
             token = int.from_bytes(os.urandom(8)) >> 1 | 1
             self._files[token] = descriptor
-            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_AT)
+            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_OFFSET)
             return CsError.OK
         finally:
             if token not in self._files:
@@ -84,9 +84,9 @@ class ZeroCopyBuffers:
         descriptor = self._files.get(cpg.decode_zc_execute(message))
         if descriptor is None:
             raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
-        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_AT)
+        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_OFFSET)
         guarantee, payload_bytes = cpg.decode_zc_header(header)
-        offset = cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
+        offset = cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES
         payload = os.pread(descriptor, payload_bytes, offset)
         if len(payload) != payload_bytes:
             raise WireError(

@@ -17,7 +17,7 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import ClientId, Nanos
 from unisono._base.ipc_interface import (
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Disconnect,
     DumpReport,
@@ -31,7 +31,7 @@ from unisono._base.ring_interface import (
     Delivered,
     Leave,
     RingLost,
-    Submitted,
+    SubmitResult,
 )
 from unisono._base.wire.service import extension, header
 from unisono._engine.services.cfg import Cfg
@@ -51,7 +51,7 @@ SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum
 Request: TypeAlias = (
     ClientConnected
     | ClientRequest
-    | ClientGone
+    | ClientDisconnected
     | DumpReport
     | KeysChanged
     | ReadersBehind
@@ -110,7 +110,7 @@ class ServiceManager:
         self._messages = {extension.HELLO: self._sync.hello}
         self._reports: dict[type, Callable[[Any], None]] = {
             ClientConnected: self._connect,
-            ClientGone: self._disconnected,
+            ClientDisconnected: self._disconnected,
             DumpReport: self._on_dumped,
             KeysChanged: lambda report: context.keys_changed(report.prefix),
             Leave: self._leave,
@@ -151,7 +151,7 @@ class ServiceManager:
         except _BAD_INPUT as error:
             context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
 
-    def submit(self, request: Request, now: Nanos) -> Submitted:
+    def submit(self, request: Request, now: Nanos) -> SubmitResult:
         """Process a client's connection, request or disconnection, or a report from the daemon.
 
         The request is always accepted. The drivers apply back-pressure when queues fill up.
@@ -160,10 +160,10 @@ class ServiceManager:
         context.now = now
         if not isinstance(request, ClientRequest):
             self._reports[type(request)](request)
-            return Submitted.ACCEPTED
+            return SubmitResult.ACCEPTED
         connection = self._connections.get(request.client)
         if connection is None:
-            return Submitted.ACCEPTED
+            return SubmitResult.ACCEPTED
         message = request.message
         try:
             handler_id = connection.read_header(message)[0]
@@ -176,7 +176,7 @@ class ServiceManager:
                 context.effects.append(Reply(request.client, reply))
         except _BAD_INPUT as error:
             context.effects.append(Disconnect(request.client, str(error)))
-        return Submitted.ACCEPTED
+        return SubmitResult.ACCEPTED
 
     def relay(
         self, client: ClientId, message: memoryview, try_fast_send: FastSend, now: Nanos
@@ -299,7 +299,7 @@ class ServiceManager:
         """Pass the request on to the ring. This is the default if no service intercepts it."""
         self._context.effects.append(request)
 
-    def _disconnected(self, request: ClientGone) -> None:
+    def _disconnected(self, request: ClientDisconnected) -> None:
         connection = self._connections.pop(request.client, None)
         if connection is not None:
             connection.service.disconnected(connection)

@@ -13,11 +13,11 @@ from typing import Final, NamedTuple, Protocol
 
 from unisono._base.ids import SECOND, ClientId, Nanos
 from unisono._engine.limits import (
-    CLIENT_ASLEEP_SECONDS,
-    CLIENT_AWAKE_BYTES,
-    CLIENT_OUTPUT_BYTES_FAR,
     CLIENT_OUTPUT_BYTES_MAX,
     CLIENT_OUTPUT_BYTES_SLOW,
+    CLIENT_OUTPUT_BYTES_THROTTLE,
+    CLIENT_PROGRESS_BYTES_MIN,
+    CLIENT_STALL_SECONDS,
     CLIENTS_OUTPUT_BYTES_MAX,
     PACE_LEVELS,
 )
@@ -43,11 +43,11 @@ class Bounds(NamedTuple):
     """The queue size thresholds and stall timeout. The simulator uses smaller values."""
 
     slow_bytes: int = CLIENT_OUTPUT_BYTES_SLOW
-    far_bytes: int = CLIENT_OUTPUT_BYTES_FAR
+    far_bytes: int = CLIENT_OUTPUT_BYTES_THROTTLE
     client_bytes: int = CLIENT_OUTPUT_BYTES_MAX
     all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
-    progress_bytes: int = CLIENT_AWAKE_BYTES
-    stall_timeout_ns: int = CLIENT_ASLEEP_SECONDS * SECOND
+    progress_bytes: int = CLIENT_PROGRESS_BYTES_MIN
+    stall_timeout_ns: int = CLIENT_STALL_SECONDS * SECOND
 
 
 class _Progress(NamedTuple):

@@ -19,8 +19,8 @@ from unisono._base.ids import NO_RING, ClientId, Nanos, NodeId, RingId
 from unisono._base.ipc_interface import (
     Credentials,
     Disconnect,
-    DumpAsked,
     DumpReport,
+    DumpRequested,
     HoldClient,
     Notify,
     ReleaseClient,
@@ -29,20 +29,20 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
     Delivered,
-    FormAnew,
     Guarantee,
     Leave,
     Log,
     Multicast,
+    ReformRing,
     SyncFinished,
 )
 from unisono._base.wire.ipc.qb import REQUEST_HEADER, encode_status
-from unisono._base.wire.service.extension import Hello, SettingsHeld
+from unisono._base.wire.service.extension import Hello, SettingsFingerprints
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.agreement import Agreement
 from unisono._engine.services.access import Role, is_allowed
@@ -54,7 +54,7 @@ Effect: TypeAlias = (
     Multicast
     | SyncFinished
     | Leave
-    | FormAnew
+    | ReformRing
     | Reply
     | Notify
     | Disconnect
@@ -64,8 +64,8 @@ Effect: TypeAlias = (
     | Log
     | KeyringView
     | KeyringDelivered
-    | KeyringAsked
-    | DumpAsked
+    | KeyringRequested
+    | DumpRequested
     | ReopenLogs
     | StoreExpectedVotes
     | ReadConfiguration
@@ -127,7 +127,7 @@ class ServiceContext:
 
     def __init__(self, settings: Settings, owner: int = 0, highest_expected: int = 0) -> None:
         self.settings = settings
-        self.settings_held = SettingsHeld(fingerprint(settings))
+        self.settings_held = SettingsFingerprints(fingerprint(settings))
         """The settings fingerprints that are announced when a ring forms."""
         self.access = settings.access
         """The ids that may connect, from the settings and from grants made through CMAP."""

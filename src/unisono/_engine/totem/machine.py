@@ -14,12 +14,12 @@ from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
-    FormAnew,
     Leave,
     Log,
     Multicast,
     NodeDown,
-    Submitted,
+    ReformRing,
+    SubmitResult,
     SyncFinished,
     Throttle,
 )
@@ -64,7 +64,7 @@ class Reconfigure:
 
 
 Request: TypeAlias = (
-    Start | Multicast | SyncFinished | Leave | FormAnew | Throttle | NodeDown | Reconfigure
+    Start | Multicast | SyncFinished | Leave | ReformRing | Throttle | NodeDown | Reconfigure
 )
 
 
@@ -137,7 +137,7 @@ class Totem:
         if self._context.to_self:
             self._run_to_self(now)
 
-    def submit(self, request: Request, now: Nanos) -> Submitted:
+    def submit(self, request: Request, now: Nanos) -> SubmitResult:
         """Process a request. Only a `Multicast` can be refused."""
         match request:
             case Multicast():
@@ -152,7 +152,7 @@ class Totem:
                 self._ring.leave(now)
             case Throttle():
                 self._hold.set_throttle(request.level, now)
-            case FormAnew():
+            case ReformRing():
                 self._context.effects.append(Log(LogEvent.GATHER_ORDERED))
                 self._ring.step(Input.GATHER_ORDERED, now)
             case NodeDown():
@@ -163,7 +163,7 @@ class Totem:
                 self._visit.reconfigure(now)
         if self._context.to_self:
             self._run_to_self(now)
-        return Submitted.ACCEPTED
+        return SubmitResult.ACCEPTED
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due at `now`."""
@@ -267,17 +267,17 @@ class Totem:
 
     # -- requests ---------------------------------------------------------------------------------
 
-    def _submit_multicast(self, request: Multicast, now: Nanos) -> Submitted:
+    def _submit_multicast(self, request: Multicast, now: Nanos) -> SubmitResult:
         size = len(request.payload)
         queue = self._queue_for_new()
         if self._is_closed() or size > MULTICAST_BYTES_MAX or not queue.has_room(size):
             self._context.effects.append(Log(LogEvent.QUEUE_FULL, size))
-            return Submitted.FULL
+            return SubmitResult.FULL
         is_first = not queue
         queue.push(request.group, request.payload, safe=bool(request.guarantee))
         if is_first:
             self._visit.request_token(now)
-        return Submitted.ACCEPTED
+        return SubmitResult.ACCEPTED
 
     def _queue_for_new(self) -> SendQueue:
         """Return the queue for new messages, by the sync state that the caller has seen."""

@@ -17,14 +17,14 @@ from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc.shm import (
     CHUNK,
     COMMITTED,
-    FLOW_AT,
+    FLOW_OFFSET,
     HEADER,
     HEADER_BYTES,
-    READ_AT,
-    REFERENCE_COUNT_AT,
-    SEMAPHORE_AT,
+    READ_OFFSET,
+    REFERENCE_COUNT_OFFSET,
+    SEMAPHORE_OFFSET,
     WORD,
-    WRITE_AT,
+    WRITE_OFFSET,
     data_bytes,
 )
 from unisono._linux.futex import ADD_MAX, SharedWords
@@ -68,14 +68,14 @@ class Ring:
 
     def set_flow_control(self, level: int) -> None:
         """Set the flow-control level (0 to 2) that the client checks before it sends."""
-        self._store(FLOW_AT, level)
+        self._store(FLOW_OFFSET, level)
 
     def set_reference_count(self, count: int) -> None:
         """Store libqb's reference count (0 on teardown, 2 while a client is connected)."""
-        self._store(REFERENCE_COUNT_AT, count)
+        self._store(REFERENCE_COUNT_OFFSET, count)
 
     def load(self, offset: int) -> int:
-        """Read a header word non-atomically. Use it only for hints, or if just one byte can change."""
+        """Read a header word non-atomically. Use it only for hints or single-byte changes."""
         raw = os.pread(self.header_fd, 4, offset)
         if len(raw) != 4:
             raise RingBroken("ring header file is truncated")
@@ -182,7 +182,7 @@ class Consumer:
     @property
     def committed(self) -> int:
         """The number of unread chunks, according to the producer."""
-        return self._ring.load(SEMAPHORE_AT)
+        return self._ring.load(SEMAPHORE_OFFSET)
 
     def take(self, count: int, *, counted: bool = True) -> list[memoryview]:
         """Remove between one and `count` chunks and return private copies of them.
@@ -192,7 +192,7 @@ class Consumer:
         RingBroken if a chunk is invalid.
         """
         chunks, length = self._find(count)
-        if counted and not self._ring.words.add(SEMAPHORE_AT, -len(chunks)):
+        if counted and not self._ring.words.add(SEMAPHORE_OFFSET, -len(chunks)):
             raise RingBroken("ring header file is truncated")
         self._chunk_bytes = length // len(chunks)
         self._advance(length // 4)
@@ -239,7 +239,7 @@ class Consumer:
         return int(CHUNK.unpack_from(window)[0])
 
     def _estimate_read_size(self, count: int) -> int:
-        """Estimate how many bytes to read for `count` chunks, from the size of the previous ones."""
+        """Estimate how many bytes to read for `count` chunks, based on the previous ones."""
         return min(_PAGE_BYTES + count * self._chunk_bytes, WINDOW_BYTES)
 
     def _window(self, length: int) -> bytes:
@@ -264,11 +264,11 @@ class Consumer:
         intact = True
         if new >= self._ring.word_size:
             new -= self._ring.word_size
-            intact = words.clear(READ_AT)
+            intact = words.clear(READ_OFFSET)
             old = 0
         while intact and new > old:
             step = min(new - old, ADD_MAX)
-            intact = words.add(READ_AT, step)
+            intact = words.add(READ_OFFSET, step)
             old += step
         if not intact:
             raise RingBroken("ring header file is truncated")
@@ -339,21 +339,21 @@ class Producer:
         self._publish()
         while count:
             step = min(count, ADD_MAX)
-            if not ring.words.add(SEMAPHORE_AT, step, step):
+            if not ring.words.add(SEMAPHORE_OFFSET, step, step):
                 raise RingBroken("ring header file is truncated")
             count -= step
 
     def _publish(self) -> None:
         """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
         with contextlib.suppress(OSError):
-            os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_AT)
+            os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_OFFSET)
 
     def _refresh(self) -> None:
         """Recompute the free space from the consumer's read index, which may only move forward."""
         ring = self._ring
         for _ in range(INDEX_ATTEMPTS_MAX):
-            read = ring.load(READ_AT)
-            if ring.words.equals(READ_AT, read):
+            read = ring.load(READ_OFFSET)
+            if ring.words.equals(READ_OFFSET, read):
                 break
         else:
             return

@@ -22,7 +22,7 @@ from unisono._base.ids import MS, ClientId, NodeId, Pid
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Credentials,
     Disconnect,
@@ -343,7 +343,7 @@ class SimulatedIpc:
             self._add(
                 trace.ClientEnded(self.now, self._node.process, client.member, client.group, died)
             )
-            self._node.post_notification(ClientGone(client.number))
+            self._node.post_notification(ClientDisconnected(client.number))
 
     def sent(self, client: SimulatedClient, key: int, safe: bool) -> None:
         """Record that the daemon has read a client's message."""

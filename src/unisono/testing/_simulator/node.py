@@ -20,9 +20,8 @@ from unisono._base.config.reload_interface import (
 from unisono._base.config.settings import RingSettings, TransportSettings
 from unisono._base.ids import MS, NO_RING, ClientId, Nanos, NodeId, RingId
 from unisono._base.ipc_interface import (
-    AnswerClients,
     ClientBehind,
-    ClientGone,
+    ClientDisconnected,
     ClientRequest,
     Disconnect,
     HoldClient,
@@ -31,6 +30,7 @@ from unisono._base.ipc_interface import (
     ReleaseClient,
     Reply,
     ResumeClients,
+    ResumeControlClients,
     ShutDown,
     StoreExpectedVotes,
 )
@@ -80,7 +80,7 @@ BUFFERED_MULTICASTS_MAX: Final = 512
 TRACED_EVENTS: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
 """The events between ring and services that the core exposes for the trace."""
 
-Notification: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadRequested
+Notification: TypeAlias = ClientDisconnected | ClientBehind | ConfigurationRead | ReloadRequested
 """Inputs that reach the services even while client requests are paused."""
 
 
@@ -229,7 +229,7 @@ class SimulatedNode:
             Disconnect: self._client_effect,
             HoldClient: lambda effect: self._held.add(effect.client),
             ReleaseClient: lambda effect: self._held.discard(effect.client),
-            AnswerClients: self._ignore,
+            ResumeControlClients: self._ignore,
             PauseClients: self._ignore,
             ResumeClients: self._ignore,
             ShutDown: self._shut_down,

@@ -16,7 +16,7 @@ from unisono._engine.limits import (
     LINK_CHANGES_MAX,
     PINGS_OUTSTANDING_MAX,
     PONGS_NEEDED_MAX,
-    PROBES_WAITING_MAX,
+    QUEUED_PROBES_MAX,
     SECURE_PAYLOAD_BYTES_MIN,
 )
 from unisono._engine.net.links.links import (
@@ -329,10 +329,10 @@ def test_undrained_probes_and_changes_are_bounded() -> None:
         world.links.on_session(turn % 2, world.now)
         world.links.stop(world.now)
         world.links.on_session(turn % 2, world.now)
-    for _ in range(PROBES_WAITING_MAX):
+    for _ in range(QUEUED_PROBES_MAX):
         world.now = Nanos(world.now + 100 * MS)
         world.links.expire(world.now)
-    assert len(world.links.take_probes()) <= PROBES_WAITING_MAX
+    assert len(world.links.take_probes()) <= QUEUED_PROBES_MAX
     assert len(world.links.take_changes()) <= LINK_CHANGES_MAX
 
 

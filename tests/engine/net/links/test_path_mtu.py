@@ -7,7 +7,7 @@ from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
+from unisono._engine.limits import SECURE_PAYLOAD_BYTES_FLOOR, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.path_mtu import STEP_BYTES, PathMtu
 
 
@@ -136,7 +136,7 @@ def test_small_interface_limit_is_clamped() -> None:
     max_payload.limit(700, Nanos(0))
     assert max_payload.max_payload == 700
     max_payload.limit(5, Nanos(0))
-    assert max_payload.max_payload == SECURE_PAYLOAD_BYTES_LEAST
+    assert max_payload.max_payload == SECURE_PAYLOAD_BYTES_FLOOR
 
 
 def test_interface_shrink_applies_at_once_and_growth_is_probed() -> None:

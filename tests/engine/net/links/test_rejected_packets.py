@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
-from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
+from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
 from unisono._engine.net.links.rejected_packets import (
     LOG_INTERVAL_NS,
@@ -125,19 +125,19 @@ def test_suppressed_count_is_reported_with_next_line() -> None:
 def test_spoofed_addresses_keep_table_and_log_bounded() -> None:
     rejected = RejectedPackets()
     lines = [note(rejected, f"10.1.{n // 250}.{n % 250}:5405", n / 1_000) for n in range(2_000)]
-    assert sum(line is not None for line in lines) == COMPLAINT_LINES_MAX
+    assert sum(line is not None for line in lines) == BAD_PACKET_LOG_LINES_MAX
     rows = rejected.status(at(20))
-    assert len(rows) == COMPLAINTS_MAX
+    assert len(rows) == BAD_PACKET_SOURCES_MAX
     assert sum(int(str(row["packets"])) for row in rows) == 2_000
 
 
 def test_full_table_uses_overflow_entry() -> None:
     rejected = RejectedPackets()
-    for n in range(COMPLAINTS_MAX - 1):
+    for n in range(BAD_PACKET_SOURCES_MAX - 1):
         note(rejected, f"10.1.0.{n}:5405", n * 0.01)
     lines = [note(rejected, f"10.2.0.{n % 200}:5405", 2.6 + n * 0.01) for n in range(2_700)]
     assert not any(lines)  # the first sources used up this period's lines
-    for n in range(COMPLAINTS_MAX - 1):
+    for n in range(BAD_PACKET_SOURCES_MAX - 1):
         note(rejected, f"10.1.0.{n}:5405", 29.6)
     late = [note(rejected, f"10.2.0.{n}:5405", 30 + n * 0.01) for n in range(200)]
     emitted = [line for line in late if line]
@@ -150,7 +150,7 @@ def test_full_table_uses_overflow_entry() -> None:
 
 def test_full_table_evicts_expired_entries() -> None:
     rejected = RejectedPackets()
-    for n in range(COMPLAINTS_MAX + 50):
+    for n in range(BAD_PACKET_SOURCES_MAX + 50):
         note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
     line = note(rejected, "10.9.9.9:5405", 31)
     assert line is not None and line.startswith("Invalid digest from 10.9.9.9:5405 ")
@@ -159,7 +159,7 @@ def test_full_table_evicts_expired_entries() -> None:
 
 def test_active_entry_is_not_evicted() -> None:
     rejected = RejectedPackets()
-    for n in range(COMPLAINTS_MAX):
+    for n in range(BAD_PACKET_SOURCES_MAX):
         note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
     note(rejected, "10.1.0.0:5405", 20)
     line = note(rejected, "10.9.9.9:5405", 31)
@@ -168,7 +168,7 @@ def test_active_entry_is_not_evicted() -> None:
 
 def test_line_over_budget_is_logged_in_next_period() -> None:
     rejected = RejectedPackets()
-    for n in range(COMPLAINT_LINES_MAX):
+    for n in range(BAD_PACKET_LOG_LINES_MAX):
         assert note(rejected, f"10.1.0.{n}:5405")
     assert note(rejected, seconds=29) is None
     line = note(rejected, seconds=30)
@@ -197,10 +197,10 @@ def test_log_rate_is_bounded_for_any_input(
         if line is not None:
             assert line.startswith("Invalid digest from ") and "\n" not in line
             emitted.append((now, (source, reason)))
-        assert len(rejected.status(now)) <= COMPLAINTS_MAX
+        assert len(rejected.status(now)) <= BAD_PACKET_SOURCES_MAX
     for index, (when, key) in enumerate(emitted):
         window = [one for one in emitted[index:] if one[0] < when + LOG_INTERVAL_NS]
-        assert len(window) <= 2 * COMPLAINT_LINES_MAX
+        assert len(window) <= 2 * BAD_PACKET_LOG_LINES_MAX
         assert [one[1] for one in window].count(key) == 1
 
 

@@ -359,7 +359,7 @@ async def test_accepting_resumes_at_next_poll_after_emfile():
 async def test_connection_flood_is_closed_and_rate_limited(
     monkeypatch,
 ):
-    monkeypatch.setattr(failure_detector, "CONNECTIONS_PER_LOOK_MAX", 8)
+    monkeypatch.setattr(failure_detector, "ACCEPTS_PER_INTERVAL_MAX", 8)
     with open_nodes(*LOOPBACK[:2]) as (a, _), contextlib.ExitStack() as stack:
         await wait_until(lambda: connected(a) == {2})
         a.transport._poll()

@@ -10,7 +10,7 @@ from random import Random
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, Multicast
 from unisono._base.wire.service.extension import HEADER_BYTES
@@ -146,7 +146,7 @@ class World:
     ) -> int:
         """Submit a command on `node`, and return its key in `answers`."""
         request = next(self._requests)
-        command = KeyringAsked(ClientId(1), request, verb, force, seconds * 1_000, argument)
+        command = KeyringRequested(ClientId(1), request, verb, force, seconds * 1_000, argument)
         self.up[node].submit(command, self.now)
         self.run_node(node)
         return request

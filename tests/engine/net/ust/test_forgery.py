@@ -15,7 +15,7 @@ from unisono._base.crypto.noise import Handshake
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.limits import COMPLAINT_LINES_MAX
+from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX
 from unisono._engine.net.ust.cookies import CookieJar, open_cookie
 from unisono._engine.net.ust.wire.fragments import decode_fragment, encode_fragments
 from unisono._engine.net.ust.wire.handshake import (
@@ -200,7 +200,7 @@ def test_forgeries_are_counted_and_change_nothing(
     assert network.frames == frames
     assert network.events[2][events:] == []
     lines = network.logged(2, LogEvent.INVALID_DIGEST)
-    assert len(lines) <= COMPLAINT_LINES_MAX
+    assert len(lines) <= BAD_PACKET_LOG_LINES_MAX
     assert network.is_formed()
     network.send(1, b"still here")
     network.run(100)

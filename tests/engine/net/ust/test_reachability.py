@@ -8,7 +8,7 @@ import pytest
 from tests.support.cases import in_one_test, one_in
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
-from unisono._engine.limits import HEARING_BYTES_MAX
+from unisono._engine.limits import REACHABILITY_BYTES_MAX
 from unisono._engine.net.ust.reachability import EXPIRY_TIMEOUTS, NEWCOMER_TIMEOUTS, Reachability
 from unisono._engine.net.ust.wire.records import (
     UNHEARD_VERSION_MAX,
@@ -200,7 +200,7 @@ def test_excess_reports_are_bounded_and_rotated() -> None:
         now = Nanos(beat * 1 * MS * 100 % (9 * SECOND))
         reports: Collection[object] = reachability.reports_for(NodeId(2), now)
         records = [record for record in reports if isinstance(record, ReachabilityReport)]
-        assert len(encode_records(records)) <= HEARING_BYTES_MAX
+        assert len(encode_records(records)) <= REACHABILITY_BYTES_MAX
         seen.update(record.node for record in records)
     assert len(seen) > 90
 

@@ -6,16 +6,16 @@ from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, World
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service.extension import HEADER_BYTES
 from unisono._base.wire.service.keyring import (
-    Order,
-    Ordered,
+    KeyAction,
+    KeyCommand,
     decode_keyring,
-    encode_held,
-    encode_ordered,
+    encode_key_command,
+    encode_key_state,
 )
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
@@ -434,8 +434,8 @@ def test_command_before_all_reports_is_ignored() -> None:
     keys = Authkeys(OLD, previous=NEW)
     rotation = unjoined_rotation(keys)
     rotation.receive(KeyringView((NodeId(1), NodeId(2))), NOW)
-    held = encode_held(keys.held(1))
-    remove = encode_ordered(Ordered(Order.REMOVE, NEW.kid))
+    held = encode_key_state(keys.held(1))
+    remove = encode_key_command(KeyCommand(KeyAction.REMOVE, NEW.kid))
     rotation.receive(KeyringDelivered(NodeId(2), held), NOW)
     rotation.receive(KeyringDelivered(NodeId(2), remove), NOW)
     assert rotation.keys == keys
@@ -448,23 +448,23 @@ def test_ignored_command_is_resent() -> None:
     rotation = unjoined_rotation(Authkeys(OLD))
     members = NodeId(1), NodeId(2)
 
-    def orders() -> list[Ordered]:
+    def orders() -> list[KeyCommand]:
         sent = [effect for effect in rotation.drain() if isinstance(effect, Multicast)]
         messages = [decode_keyring(effect.payload[HEADER_BYTES:]) for effect in sent]
-        return [one for one in messages if isinstance(one, Ordered)]
+        return [one for one in messages if isinstance(one, KeyCommand)]
 
     def complete() -> None:
         rotation.receive(KeyringView(members), NOW)
         for node in members:
-            body = encode_held(Authkeys(OLD).held(1))
+            body = encode_key_state(Authkeys(OLD).held(1))
             rotation.receive(KeyringDelivered(node, body), NOW)
 
     complete()
-    command = KeyringAsked(ClientId(1), 1, INSTALL, False, 1_000, NEW.raw)
+    command = KeyringRequested(ClientId(1), 1, INSTALL, False, 1_000, NEW.raw)
     rotation.submit(command, NOW)
     (order,) = orders()
     rotation.receive(KeyringView(members), NOW)
-    rotation.receive(KeyringDelivered(NodeId(1), encode_ordered(order)), NOW)
+    rotation.receive(KeyringDelivered(NodeId(1), encode_key_command(order)), NOW)
     assert orders() == []
     complete()
     assert orders() == [order]
@@ -484,9 +484,9 @@ def test_delivered_command_reserves_key_before_reports() -> None:
     member_keys.begin((NodeId(1),))
     member_keys.report(NodeId(1), Authkeys(OLD, next=NEW).held(1))
     assert member_keys.conflicting_role(NEW.kid) == ""
-    member_keys.take(Ordered(Order.REMOVE, NEW.kid))
+    member_keys.take(KeyCommand(KeyAction.REMOVE, NEW.kid))
     assert member_keys.conflicting_role(NEW.kid) == "was removed"
-    member_keys.take(Ordered(Order.USE, OTHER.kid))
+    member_keys.take(KeyCommand(KeyAction.USE, OTHER.kid))
     assert member_keys.conflicting_role(OTHER.kid) == "is already active"
 
 

@@ -156,7 +156,9 @@ def decode_get_node_addrs_reply(message: memoryview) -> NodeAddrsReply:
         )
     length = ADDRESS_BYTES if family == AF_INET6 else 4
     starts = range(_NODE_ADDRS.size, _NODE_ADDRS.size + ADDRESS_BYTES * count, ADDRESS_BYTES)
-    return NodeAddrsReply(error, family, [bytes(message[at : at + length]) for at in starts])
+    return NodeAddrsReply(
+        error, family, [bytes(message[offset : offset + length]) for offset in starts]
+    )
 
 
 def encode_local_get() -> bytes:

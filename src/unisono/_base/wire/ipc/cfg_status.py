@@ -57,8 +57,8 @@ def encode_ring_status_reply(rings: Sequence[tuple[str, str]], error: int = CsEr
     """Encode a RINGSTATUSGET reply from up to 16 (name, status) pairs, truncating long strings."""
     rings = rings[:RINGS_MAX]
     size = _RINGS.size + RINGS_MAX * (_NAME_BYTES + _STATUS_BYTES)
-    names = b"".join([_field(name, _NAME_BYTES) for name, _ in rings])
-    states = b"".join([_field(status, _STATUS_BYTES) for _, status in rings])
+    names = b"".join([_encode_text(name, _NAME_BYTES) for name, _ in rings])
+    states = b"".join([_encode_text(status, _STATUS_BYTES) for _, status in rings])
     head = _RINGS.pack(Response.RINGSTATUSGET, size, error, len(rings))
     body = names.ljust(RINGS_MAX * _NAME_BYTES, b"\0") + states
     return (head + body).ljust(size, b"\0")
@@ -111,7 +111,7 @@ def decode_node_status_reply(message: memoryview) -> tuple[int, NodeStatus | Non
         enabled, connected, dynamic, mtu, source, destination = _LINK.unpack_from(message, start)
         if enabled:
             links[number] = Link(
-                connected != 0, mtu, _text(source), _text(destination), dynamic != 0
+                connected != 0, mtu, _decode_text(source), _decode_text(destination), dynamic != 0
             )
     flags = (reachable != 0, remote != 0, external != 0)
     return error, NodeStatus(NodeId(node_id), *flags, links)
@@ -124,14 +124,14 @@ def encode_node_status_failure(error: int) -> bytes:
 def _encode_link(link: Link | None) -> bytes:
     if link is None:
         return bytes(_LINK.size)
-    source, destination = _field(link.source, 256), _field(link.destination, 256)
+    source, destination = _encode_text(link.source, 256), _encode_text(link.destination, 256)
     return _LINK.pack(True, link.connected, link.dynamic, link.mtu, source, destination)
 
 
-def _field(text: str, size: int) -> bytes:
+def _encode_text(text: str, size: int) -> bytes:
     """Encode `text` as a NUL-terminated field of `size` bytes, truncating it if necessary."""
     return text.encode()[: size - 1].ljust(size, b"\0")
 
 
-def _text(field: bytes) -> str:
+def _decode_text(field: bytes) -> str:
     return field.partition(b"\0")[0].decode(errors="replace")

@@ -185,8 +185,8 @@ def encode_value(kind: ValueType, value: float | str | bytes) -> bytes:
         return value if isinstance(value, bytes) else str(value).encode()
     try:
         return _NUMBERS[kind].pack(value)
-    except StructError as reason:
-        raise UsageError(f"cannot represent {value!r} as {kind.name}") from reason
+    except StructError as error:
+        raise UsageError(f"cannot represent {value!r} as {kind.name}") from error
 
 
 def decode_value(kind: int, value: Buffer, errors: str = "replace") -> int | float | str | bytes:
@@ -199,20 +199,20 @@ def decode_value(kind: int, value: Buffer, errors: str = "replace") -> int | flo
         return bytes(value).partition(b"\0")[0].decode(errors=errors)
     if kind == ValueType.BINARY:
         return bytes(value)
-    form = _NUMBERS.get(kind)  # type: ignore[call-overload]  # an int hashes like its IntEnum
-    if form is None or len(value) != form.size:
+    layout = _NUMBERS.get(kind)  # type: ignore[call-overload]  # an int hashes like its IntEnum
+    if layout is None or len(value) != layout.size:
         raise WireError(
             f"invalid CMAP value: type {kind} is unknown or cannot be {len(value)} bytes long"
         )
-    number: int | float = form.unpack(value)[0]
+    number: int | float = layout.unpack(value)[0]
     return number
 
 
 def wrap(kind: ValueType, number: int) -> int:
     """Wrap `number` into the range of an integer type, as a C cast would."""
-    form = _NUMBERS[kind]
-    low = number & (1 << 8 * form.size) - 1
-    wrapped: int = form.unpack(low.to_bytes(form.size, "little"))[0]
+    layout = _NUMBERS[kind]
+    low = number & (1 << 8 * layout.size) - 1
+    wrapped: int = layout.unpack(low.to_bytes(layout.size, "little"))[0]
     return wrapped
 
 
@@ -312,8 +312,8 @@ def decode_iter_handle(message: memoryview) -> int:
     return qb.decode_u64_request(message)
 
 
-def encode_set_current_map(which: int) -> bytes:
-    return _SET_MAP.pack(Request.SET_CURRENT_MAP, 24, which)
+def encode_set_current_map(map_id: int) -> bytes:
+    return _SET_MAP.pack(Request.SET_CURRENT_MAP, 24, map_id)
 
 
 def decode_set_current_map(message: memoryview) -> int:

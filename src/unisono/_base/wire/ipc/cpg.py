@@ -116,9 +116,9 @@ assert _ZC_ALLOC.size == 152
 assert _ZC_FREE.size == 32
 assert _PARTIAL.size == 56
 MCAST_HEADER_BYTES: Final = 40
-ZC_TOKEN_AT: Final = 8
+ZC_TOKEN_OFFSET: Final = 8
 """Offset in a zero-copy file at which the daemon writes the buffer's token."""
-ZC_MESSAGE_AT: Final = 16
+ZC_MESSAGE_OFFSET: Final = 16
 """Offset of the MCAST request in a zero-copy file."""
 assert _MEMBER.size == 24
 assert _MEMBERSHIP.size == 32
@@ -539,22 +539,22 @@ class DeliverHeaders:
     The cache is cleared when it is full, so varying sizes cannot exhaust memory.
     """
 
-    __slots__ = ("_known", "_name_field")
-    KNOWN_MAX: Final = 256
+    __slots__ = ("_cache", "_name_field")
+    CACHE_ENTRIES_MAX: Final = 256
 
     def __init__(self, name: bytes) -> None:
         self._name_field = encode_name(name)
-        self._known: dict[tuple[int, int, int], bytes] = {}
+        self._cache: dict[tuple[int, int, int], bytes] = {}
 
     def header(self, node_id: int, pid: int, payload_bytes: int) -> bytes:
         """Return the DELIVER header for the given sender and payload size."""
         key = (node_id, pid, payload_bytes)
-        header = self._known.get(key)
+        header = self._cache.get(key)
         if header is None:
-            if len(self._known) >= self.KNOWN_MAX:
-                self._known.clear()
+            if len(self._cache) >= self.CACHE_ENTRIES_MAX:
+                self._cache.clear()
             header = deliver_header(self._name_field, node_id, pid, payload_bytes)
-            self._known[key] = header
+            self._cache[key] = header
         return header
 
 

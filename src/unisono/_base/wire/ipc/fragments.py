@@ -20,12 +20,12 @@ _LAST: Final = int(Fragment.LAST)
 class Assembler:
     """Reassembles the fragmented messages of one group, separately for each sender."""
 
-    __slots__ = ("_bytes_max", "_senders_max", "_unfinished")
+    __slots__ = ("_bytes_max", "_senders_max", "_incomplete")
 
     def __init__(self, *, bytes_max: int, senders_max: int) -> None:
         self._bytes_max = bytes_max
         self._senders_max = senders_max
-        self._unfinished: dict[Sender, bytearray] = {}
+        self._incomplete: dict[Sender, bytearray] = {}
 
     def add(
         self, sender: Sender, fragment: int, message_bytes: int, payload: Buffer
@@ -36,28 +36,28 @@ class Assembler:
             WireError: If the first fragment is missing, the sizes are inconsistent or a limit is
                 exceeded. The incomplete message is discarded.
         """
-        whole = self._unfinished.pop(sender, None)
+        message = self._incomplete.pop(sender, None)
         if fragment == _FIRST:
-            if len(self._unfinished) >= self._senders_max:
+            if len(self._incomplete) >= self._senders_max:
                 raise WireError(
                     f"too many incomplete fragmented messages (maximum {self._senders_max})"
                 )
-            whole = bytearray()
-        if whole is None:
+            message = bytearray()
+        if message is None:
             raise WireError("received a continuation without the first fragment")
-        whole += payload
-        length, is_last = len(whole), fragment == _LAST
-        least = message_bytes if is_last else 0
-        if not least <= length <= message_bytes <= self._bytes_max:
+        message += payload
+        length, is_last = len(message), fragment == _LAST
+        length_min = message_bytes if is_last else 0
+        if not length_min <= length <= message_bytes <= self._bytes_max:
             raise WireError(
                 f"fragments total {length} bytes, but the message declares {message_bytes} "
                 f"(maximum {self._bytes_max})"
             )
         if is_last:
-            return whole
-        self._unfinished[sender] = whole
+            return message
+        self._incomplete[sender] = message
         return None
 
-    def forget(self, sender: Sender) -> None:
+    def discard(self, sender: Sender) -> None:
         """Discard the incomplete message of a sender that has left."""
-        self._unfinished.pop(sender, None)
+        self._incomplete.pop(sender, None)

@@ -35,9 +35,9 @@ assert RESPONSE_HEADER.size == 24
 assert CONNECT_REQUEST.size == 24
 assert CONNECT_REPLY.size == 12_328
 
-_SOLE_U32: Final = Struct("<i4xi4xI4x")
+_REQUEST_U32: Final = Struct("<i4xi4xI4x")
 _REPLY_U32: Final = Struct("<i4xi4xi4xI4x")
-_SOLE_U64: Final = Struct("<i4xi4xQ")
+_REQUEST_U64: Final = Struct("<i4xi4xQ")
 _REPLY_U64: Final = Struct("<i4xi4xi4xQ")
 
 
@@ -105,10 +105,10 @@ def check_event(message: memoryview, ident: int, bytes_min: int) -> None:
     length = len(message)
     if length < bytes_min:
         raise WireError(f"event too short: {length} bytes (minimum {bytes_min})")
-    found, size, _ = RESPONSE_HEADER.unpack_from(message)
-    if found != ident or size != length:
+    actual_id, size, _ = RESPONSE_HEADER.unpack_from(message)
+    if actual_id != ident or size != length:
         raise WireError(
-            f"invalid event header: got ID {found} and size {size}, expected ID {ident} and "
+            f"invalid event header: got ID {actual_id} and size {size}, expected ID {ident} and "
             f"size {length}"
         )
 
@@ -138,21 +138,21 @@ def decode_status(message: memoryview) -> int:
 
 
 def encode_u32_request(ident: int, value: int) -> bytes:
-    return _SOLE_U32.pack(ident, 24, value)
+    return _REQUEST_U32.pack(ident, 24, value)
 
 
 def decode_u32_request(message: memoryview) -> int:
     check_request(message, 24)
-    return int(_SOLE_U32.unpack_from(message)[2])
+    return int(_REQUEST_U32.unpack_from(message)[2])
 
 
 def encode_u64_request(ident: int, value: int) -> bytes:
-    return _SOLE_U64.pack(ident, 24, value)
+    return _REQUEST_U64.pack(ident, 24, value)
 
 
 def decode_u64_request(message: memoryview) -> int:
     check_request(message, 24)
-    return int(_SOLE_U64.unpack_from(message)[2])
+    return int(_REQUEST_U64.unpack_from(message)[2])
 
 
 def encode_u32_reply(ident: int, error: int, value: int) -> bytes:

@@ -20,11 +20,11 @@ user data word.
 HEADER_BYTES: Final = HEADER.size + 4
 """Size of the header file. libqb pads the struct to 8 bytes and then adds 4 bytes of user data."""
 assert HEADER_BYTES == 8_252
-WRITE_AT: Final = 0
-READ_AT: Final = 4
-REFERENCE_COUNT_AT: Final = 8_204
-SEMAPHORE_AT: Final = 8_208
-FLOW_AT: Final = 8_240
+WRITE_OFFSET: Final = 0
+READ_OFFSET: Final = 4
+REFERENCE_COUNT_OFFSET: Final = 8_204
+SEMAPHORE_OFFSET: Final = 8_208
+FLOW_OFFSET: Final = 8_240
 """Offset of the user data word, which the request ring uses for flow control."""
 
 CHUNK: Final = Struct("<II")
@@ -36,7 +36,7 @@ WORD: Final = Struct("<I")
 CONTROL: Final = Struct("<6i")
 """The control file: a sent counter and a flow control word for requests, responses and events."""
 assert CONTROL.size == 24
-CONTROL_FLOW_AT: Final = 4
+CONTROL_FLOW_OFFSET: Final = 4
 
 FLOW_OPEN: Final = 0
 FLOW_CLOSED: Final = 1

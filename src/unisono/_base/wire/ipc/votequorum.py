@@ -190,7 +190,7 @@ def encode_device_name(request: Request, name: bytes) -> bytes:
 def decode_device_name(message: memoryview) -> bytes:
     """Return the device name in a QDEVICE_REGISTER or QDEVICE_UNREGISTER request."""
     qb.check_request(message, 272)
-    return _name(_NAME.unpack_from(message)[2])
+    return _decode_name(_NAME.unpack_from(message)[2])
 
 
 def encode_update(old_name: bytes, new_name: bytes) -> bytes:
@@ -202,7 +202,7 @@ def decode_update(message: memoryview) -> tuple[bytes, bytes]:
     """Return the old and new device names in a QDEVICE_UPDATE request."""
     qb.check_request(message, 528)
     _, _, old, new = _UPDATE.unpack_from(message)
-    return _name(old), _name(new)
+    return _decode_name(old), _decode_name(new)
 
 
 def encode_poll(poll: Poll) -> bytes:
@@ -212,7 +212,7 @@ def encode_poll(poll: Poll) -> bytes:
 def decode_poll(message: memoryview) -> Poll:
     qb.check_request(message, 296)
     _, _, name, casts, rep, seq = _POLL.unpack_from(message)
-    return Poll(_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
+    return Poll(_decode_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
 
 
 def encode_master_wins(name: bytes, *, allow: bool) -> bytes:
@@ -223,10 +223,10 @@ def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
     """Return the device name and the allow flag in a QDEVICE_MASTER_WINS request."""
     qb.check_request(message, 280)
     _, _, name, allow = _MASTER_WINS.unpack_from(message)
-    return _name(name), allow != 0
+    return _decode_name(name), allow != 0
 
 
-def _name(field: bytes) -> bytes:
+def _decode_name(field: bytes) -> bytes:
     name, end, _ = field.partition(b"\0")
     if not end:
         raise WireError("quorum device name is not NUL-terminated")
@@ -264,8 +264,8 @@ def decode_getinfo_reply(message: memoryview) -> tuple[int, Info | None]:
     error = qb.check_reply(message, 320)
     if error != CsError.OK:
         return error, None
-    _, _, _, *facts, name = _GETINFO_REPLY.unpack_from(message)
-    return error, Info(*facts, _name(name))  # type: ignore[call-arg]  # nine fields
+    _, _, _, *fields, name = _GETINFO_REPLY.unpack_from(message)
+    return error, Info(*fields, _decode_name(name))  # type: ignore[call-arg]  # nine fields
 
 
 def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]]) -> bytes:
@@ -277,7 +277,7 @@ def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]])
 def decode_quorum(message: memoryview) -> QuorumEvent:
     qb.check_event(message, Response.QUORUM, 48)
     _, _, _, quorate, context, count = _QUORUM.unpack_from(message)
-    words = _words(message, 48, 2 * count)
+    words = _decode_words(message, 48, 2 * count)
     nodes = [(NodeId(node), state) for node, state in zip(words[::2], words[1::2], strict=True)]
     return QuorumEvent(context, quorate != 0, nodes)
 
@@ -302,11 +302,11 @@ def encode_nodelist(context: int, ring: RingId, nodes: Sequence[int]) -> bytes:
 def decode_nodelist(message: memoryview) -> NodelistEvent:
     qb.check_event(message, Response.NODELIST, 56)
     _, _, _, context, rep, seq, count = _NODELIST.unpack_from(message)
-    nodes = [NodeId(node) for node in _words(message, 56, count)]
+    nodes = [NodeId(node) for node in _decode_words(message, 56, count)]
     return NodelistEvent(context, RingId(NodeId(rep), RingSeq(seq)), nodes)
 
 
-def _words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
+def _decode_words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
     if count > 2 * (NODES_MAX + 1) or offset + 4 * count > len(message):
         raise WireError(f"invalid list length {count} in votequorum event of {len(message)} bytes")
     return Struct(f"<{count}I").unpack_from(message, offset)

@@ -20,10 +20,10 @@ RELOAD_CONFIG: Final = make_id(Service.CFG, 3)
 CRYPTO_RECONFIG: Final = make_id(Service.CFG, 4)
 REASON_BYTES_MAX: Final = 255
 
-_SOURCED: Final = Struct("<i4xi4xI4x8x")
+_WITH_SOURCE: Final = Struct("<i4xi4xI4x8x")
 _KILLNODE: Final = Struct("<i4xi4xI4xH6x256s")
 _CRYPTO: Final = Struct("<i4xi4xI4x")
-assert _SOURCED.size == 32
+assert _WITH_SOURCE.size == 32
 assert _KILLNODE.size == 288
 assert _CRYPTO.size == 24
 
@@ -36,10 +36,10 @@ class KillNode:
     reason: bytes
 
 
-def encode_killnode(order: KillNode) -> bytes:
+def encode_killnode(command: KillNode) -> bytes:
     """Encode a killnode message, truncating the reason to 255 bytes."""
-    reason = order.reason[:REASON_BYTES_MAX]
-    return _KILLNODE.pack(KILLNODE, 288, order.node_id, len(reason) + 1, reason)
+    reason = command.reason[:REASON_BYTES_MAX]
+    return _KILLNODE.pack(KILLNODE, 288, command.node_id, len(reason) + 1, reason)
 
 
 def decode_killnode(message: memoryview) -> KillNode:
@@ -63,17 +63,17 @@ def decode_shutdown(message: memoryview) -> None:
 
 
 def encode_reload_config(source: int) -> bytes:
-    return _SOURCED.pack(RELOAD_CONFIG, 32, source)
+    return _WITH_SOURCE.pack(RELOAD_CONFIG, 32, source)
 
 
 def encode_ringreenable(source: int) -> bytes:
-    return _SOURCED.pack(RINGREENABLE, 32, source)
+    return _WITH_SOURCE.pack(RINGREENABLE, 32, source)
 
 
-def decode_sourced(message: memoryview) -> NodeId:
+def decode_source_node(message: memoryview) -> NodeId:
     """Return the node whose client requested a reload_config or ringreenable."""
-    header.check(message, _SOURCED.size)
-    return NodeId(_SOURCED.unpack_from(message)[2])
+    header.check(message, _WITH_SOURCE.size)
+    return NodeId(_WITH_SOURCE.unpack_from(message)[2])
 
 
 def encode_crypto_reconfig(phase: int) -> bytes:

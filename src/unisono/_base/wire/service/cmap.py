@@ -58,20 +58,20 @@ def decode_mcast(message: memoryview) -> Mcast:
     header.check(message, _MCAST.size)
     _, _, reason, count = _MCAST.unpack_from(message)
     items: list[Item] = []
-    at = _MCAST.size
+    offset = _MCAST.size
     for _ in range(count):
-        if at + _ITEM.size > len(message):
+        if offset + _ITEM.size > len(message):
             raise WireError(f"truncated CMAP message: expected {count} items, got {len(items)}")
-        key_bytes, key, kind, value_bytes = _ITEM.unpack_from(message, at)
-        at += _ITEM.size
-        end = at + value_bytes
+        key_bytes, key, kind, value_bytes = _ITEM.unpack_from(message, offset)
+        offset += _ITEM.size
+        end = offset + value_bytes
         if key_bytes > _KEY_BYTES or value_bytes > CMAP_VALUE_BYTES_MAX or end > len(message):
             raise WireError(
                 f"CMAP item is truncated or too large: key of {key_bytes} bytes, value of "
                 f"{value_bytes} bytes"
             )
-        items.append(Item(key[:key_bytes], kind, bytes(message[at:end])))
-        at = end + -end % 8
+        items.append(Item(key[:key_bytes], kind, bytes(message[offset:end])))
+        offset = end + -end % 8
     return Mcast(reason, items)
 
 

@@ -162,24 +162,24 @@ class McastHeaders:
     The cache is cleared when it is full, so varying sizes cannot exhaust memory.
     """
 
-    __slots__ = ("_known", "_name_field", "_node_id", "_pid")
-    KNOWN_MAX: Final = 64
+    __slots__ = ("_cache", "_name_field", "_node_id", "_pid")
+    CACHE_ENTRIES_MAX: Final = 64
 
     def __init__(self, name: bytes, pid: int, node_id: int) -> None:
         self._name_field = encode_name(name)
         self._pid = pid
         self._node_id = node_id
-        self._known: dict[int, bytes] = {}
+        self._cache: dict[int, bytes] = {}
 
     def header(self, payload_bytes: int) -> bytes:
         """Return the mcast header for the given payload size."""
-        found = self._known.get(payload_bytes)
-        if found is None:
-            if len(self._known) >= self.KNOWN_MAX:
-                self._known.clear()
-            found = mcast_header(self._name_field, self._pid, self._node_id, payload_bytes)
-            self._known[payload_bytes] = found
-        return found
+        cached = self._cache.get(payload_bytes)
+        if cached is None:
+            if len(self._cache) >= self.CACHE_ENTRIES_MAX:
+                self._cache.clear()
+            cached = mcast_header(self._name_field, self._pid, self._node_id, payload_bytes)
+            self._cache[payload_bytes] = cached
+        return cached
 
     def partial_header(self, message_bytes: int, payload_bytes: int, fragment: int) -> bytes:
         """Return the 200-byte header of a partial_mcast message."""
@@ -220,8 +220,8 @@ def decode_partial_mcast(message: memoryview) -> PartialMcast:
     header.check(message, PARTIAL_BYTES)
     fields = _PARTIAL.unpack_from(message)
     _, _, field, message_bytes, payload_bytes, pid, fragment, _, _ = fields
-    is_whole = payload_bytes == len(message) - PARTIAL_BYTES <= message_bytes
-    if not is_whole or len(message) > IPC_MESSAGE_BYTES_MAX:
+    is_consistent = payload_bytes == len(message) - PARTIAL_BYTES <= message_bytes
+    if not is_consistent or len(message) > IPC_MESSAGE_BYTES_MAX:
         raise WireError(
             f"invalid payload length {payload_bytes} in fragment of {len(message)} bytes"
         )

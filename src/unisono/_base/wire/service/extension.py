@@ -37,7 +37,7 @@ assert _HELLO.size == 32
 
 
 @event
-class SettingsHeld:
+class SettingsFingerprints:
     """Fingerprints of a node's active, pending and previous cluster-wide settings."""
 
     active: int
@@ -50,7 +50,7 @@ class Hello:
     """A Unisono daemon's announcement during synchronisation. `features` is reserved."""
 
     ring: RingId
-    settings: SettingsHeld
+    settings: SettingsFingerprints
     features: int = 0
 
 
@@ -65,9 +65,17 @@ class Batch:
 
 def encode_hello(hello: Hello) -> bytes:
     rep, seq = hello.ring
-    held = hello.settings
+    settings = hello.settings
     return _HELLO.pack(
-        KIND_HELLO, VERSION, 0, held.next, rep, held.previous, seq, hello.features, held.active
+        KIND_HELLO,
+        VERSION,
+        0,
+        settings.next,
+        rep,
+        settings.previous,
+        seq,
+        hello.features,
+        settings.active,
     )
 
 
@@ -104,15 +112,15 @@ def encode_held(names: Collection[bytes]) -> bytes:
 
 def decode_held(message: memoryview) -> frozenset[bytes]:
     """Return the group names in a message built by `encode_held`."""
-    names, at = set(), HEADER_BYTES
+    names, offset = set(), HEADER_BYTES
     count = _HEADER.unpack_from(message)[2] if len(message) >= HEADER_BYTES else HELD_GROUPS_MAX + 1
     if count > HELD_GROUPS_MAX or message[1] != VERSION:
         raise WireError(f"held-groups message of {len(message)} bytes has an invalid header")
     for _ in range(count):
-        end = at + 1 + (message[at] if at < len(message) else 0)
-        names.add(bytes(message[at + 1 : end]))
-        at = end
-    if at != len(message):
+        end = offset + 1 + (message[offset] if offset < len(message) else 0)
+        names.add(bytes(message[offset + 1 : end]))
+        offset = end
+    if offset != len(message):
         raise WireError(
             f"held-groups message of {len(message)} bytes does not match its count of {count}"
         )
@@ -125,9 +133,9 @@ def decode_hello(message: memoryview) -> Hello:
             f"invalid hello of {len(message)} bytes: expected {_HELLO.size} bytes and version "
             f"{VERSION}"
         )
-    _, _, _, following, rep, previous, seq, features, active = _HELLO.unpack(message)
-    held = SettingsHeld(active, following, previous)
-    return Hello(RingId(NodeId(rep), RingSeq(seq)), held, features)
+    _, _, _, pending, rep, previous, seq, features, active = _HELLO.unpack(message)
+    settings = SettingsFingerprints(active, pending, previous)
+    return Hello(RingId(NodeId(rep), RingSeq(seq)), settings, features)
 
 
 def decode_batch(message: memoryview) -> Batch:

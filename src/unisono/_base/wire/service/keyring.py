@@ -14,17 +14,17 @@ from unisono._base.limits import KEYS_RETIRED_MAX
 from unisono._base.ring_interface import Buffer
 
 KID_BYTES: Final = 4
-_ORDER: Final = Struct("<B3x4s")
-_HELD: Final = Struct("<BBHI4s4s4s")
-assert _ORDER.size == 8
-assert _HELD.size == 20
-_KIND_HELD: Final = 64
+_COMMAND: Final = Struct("<B3x4s")
+_KEY_STATE: Final = Struct("<BBHI4s4s4s")
+assert _COMMAND.size == 8
+assert _KEY_STATE.size == 20
+_KIND_KEY_STATE: Final = 64
 _HAS_NEXT: Final = 1
 _HAS_PREVIOUS: Final = 2
 _NO_KID: Final = bytes(KID_BYTES)
 
 
-class Order(IntEnum):
+class KeyAction(IntEnum):
     """A step of a key rotation, applied on all nodes."""
 
     INSTALL = 1
@@ -36,15 +36,15 @@ class Order(IntEnum):
 
 
 @event
-class Ordered:
+class KeyCommand:
     """A command to apply an action to the key with fingerprint `kid`."""
 
-    order: Order
+    action: KeyAction
     kid: bytes
 
 
 @event
-class Held:
+class KeyState:
     """The fingerprints of the keys that the sender has stored on disk."""
 
     serial: int
@@ -60,38 +60,38 @@ class Held:
         return tuple(kid for kid in (self.active, self.next, self.previous) if kid is not None)
 
 
-def encode_ordered(message: Ordered) -> bytes:
-    return _ORDER.pack(message.order, message.kid)
+def encode_key_command(message: KeyCommand) -> bytes:
+    return _COMMAND.pack(message.action, message.kid)
 
 
-def encode_held(held: Held) -> bytes:
-    flags = _HAS_NEXT * (held.next is not None) | _HAS_PREVIOUS * (held.previous is not None)
-    kids = held.active, held.next or _NO_KID, held.previous or _NO_KID
-    head = _HELD.pack(_KIND_HELD, flags, len(held.retired), held.serial, *kids)
-    return head + b"".join(held.retired)
+def encode_key_state(state: KeyState) -> bytes:
+    flags = _HAS_NEXT * (state.next is not None) | _HAS_PREVIOUS * (state.previous is not None)
+    kids = state.active, state.next or _NO_KID, state.previous or _NO_KID
+    head = _KEY_STATE.pack(_KIND_KEY_STATE, flags, len(state.retired), state.serial, *kids)
+    return head + b"".join(state.retired)
 
 
-def decode_keyring(body: Buffer) -> Ordered | Held:
+def decode_keyring(body: Buffer) -> KeyCommand | KeyState:
     """Decode the body of a keyring message, or raise WireError."""
-    if len(body) == _ORDER.size:
-        number, kid = _ORDER.unpack(body)
-        if number not in Order.__members__.values():
+    if len(body) == _COMMAND.size:
+        number, kid = _COMMAND.unpack(body)
+        if number not in KeyAction.__members__.values():
             raise WireError(f"unknown key action {number}: expected 1 to 3")
-        return Ordered(Order(number), kid)
-    if len(body) < _HELD.size or body[0] != _KIND_HELD:
+        return KeyCommand(KeyAction(number), kid)
+    if len(body) < _KEY_STATE.size or body[0] != _KIND_KEY_STATE:
         raise WireError(
             f"keyring message of {len(body)} bytes is neither a command nor a key state"
         )
-    _, flags, count, serial, active, next_kid, previous = _HELD.unpack_from(body)
-    rest = bytes(body[_HELD.size :])
+    _, flags, count, serial, active, next_kid, previous = _KEY_STATE.unpack_from(body)
+    rest = bytes(body[_KEY_STATE.size :])
     if count > KEYS_RETIRED_MAX or len(rest) != count * KID_BYTES:
         raise WireError(
             f"invalid count of retired keys ({count}) in keyring message of {len(body)} bytes"
         )
-    return Held(
+    return KeyState(
         serial,
         active,
         next_kid if flags & _HAS_NEXT else None,
         previous if flags & _HAS_PREVIOUS else None,
-        tuple(rest[at : at + KID_BYTES] for at in range(0, len(rest), KID_BYTES)),
+        tuple(rest[offset : offset + KID_BYTES] for offset in range(0, len(rest), KID_BYTES)),
     )

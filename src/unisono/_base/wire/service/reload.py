@@ -39,7 +39,7 @@ class Report:
 
     leader: NodeId
     number: int
-    is_good: bool
+    is_valid: bool
     body: dict[str, Any]
     """The details of the report.
 
@@ -55,7 +55,7 @@ def encode_proposal(number: int) -> bytes:
 
 def encode_report(report: Report) -> bytes:
     """Encode a report. If it is too large, truncate its lists and set `is_cut`."""
-    head = _REPORT.pack(_KIND_REPORT, report.is_good, report.number, report.leader)
+    head = _REPORT.pack(_KIND_REPORT, report.is_valid, report.number, report.leader)
     body = dict(report.body)
     data = json.dumps(body).encode()
     while len(data) > RELOAD_REPORT_BYTES_MAX:
@@ -77,11 +77,11 @@ def decode_reload(message: Buffer) -> Proposal | Report:
         raise WireError(
             f"reload message of {len(message)} bytes is neither a proposal nor a report"
         )
-    kind, is_good, number, leader = _REPORT.unpack_from(message)
+    kind, is_valid, number, leader = _REPORT.unpack_from(message)
     if kind != _KIND_REPORT:
         raise WireError(f"invalid reload report kind {kind}: expected {_KIND_REPORT}")
     body = _decode_body(bytes(message[_REPORT.size :]))
-    return Report(NodeId(leader), number, bool(is_good), body)
+    return Report(NodeId(leader), number, bool(is_valid), body)
 
 
 def _decode_body(data: bytes) -> dict[str, Any]:
@@ -91,18 +91,18 @@ def _decode_body(data: bytes) -> dict[str, Any]:
         raise WireError(f"reload report is not valid JSON: {error}") from error
     if not isinstance(body, dict):
         raise WireError(f"reload report must be a JSON object, got {type(body).__name__}")
-    found: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
+    validated: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
     for name in _LISTS:
         entries = body.get(name, [])
         is_entry = _is_text if name == "problems" else _is_change
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
             raise WireError(f"reload report has a malformed {name!r} list")
-        found[name] = entries
+        validated[name] = entries
     settings = body.get("settings")
-    found["settings"] = settings if isinstance(settings, int) else 0
+    validated["settings"] = settings if isinstance(settings, int) else 0
     crypto = body.get("crypto")
-    found["crypto"] = crypto if isinstance(crypto, str) else ""
-    return found
+    validated["crypto"] = crypto if isinstance(crypto, str) else ""
+    return validated
 
 
 def _is_text(entry: object) -> bool:

@@ -7,7 +7,7 @@ it within two seconds. See _seq_num_lookup in libknet's host.c, and threads_rx.c
 
 from typing import Final
 
-from unisono._base.crypto.replay import Window
+from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.ids import MS, SECOND, Nanos
 
 WINDOW: Final = 4_096
@@ -28,7 +28,7 @@ class MessageWindow:
     __slots__ = ("_consistent_at", "_first_message_at", "_last_active_clock", "_highest", "_window")
 
     def __init__(self) -> None:
-        self._window: Window | None = None
+        self._window: ReplayWindow | None = None
         """The window, or None if the next message determines its position."""
         self._highest = 0
         """The highest sequence number seen, unwrapped."""
@@ -53,7 +53,7 @@ class MessageWindow:
         """Record `seq`, and return False if it is a duplicate or outside the window."""
         window = self._window
         if window is None:
-            window = self._window = Window(WINDOW)
+            window = self._window = ReplayWindow(WINDOW)
             self._highest = _WRAP + seq
             self._first_message_at = now
         number = self._unwrap(seq)

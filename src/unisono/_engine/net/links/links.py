@@ -14,7 +14,7 @@ from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos
 from unisono._base.limits import LINKS_MAX
-from unisono._engine.limits import LINK_CHANGES_MAX, PROBES_WAITING_MAX, SECURE_PAYLOAD_BYTES_MIN
+from unisono._engine.limits import LINK_CHANGES_MAX, QUEUED_PROBES_MAX, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.link import Link
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class Links:
         self._by_priority = _by_priority(configs)
         self._choice: tuple[int, ...] = self._by_priority[:1]
         self._next_index = 0
-        self._probes: deque[Probe] = deque(maxlen=PROBES_WAITING_MAX)
+        self._probes: deque[Probe] = deque(maxlen=QUEUED_PROBES_MAX)
         self._changes: deque[tuple[int, bool]] = deque(maxlen=LINK_CHANGES_MAX)
         self._is_running = False
         self._last_ping = int(now)

@@ -8,7 +8,7 @@ from typing import Final
 
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
+from unisono._engine.limits import SECURE_PAYLOAD_BYTES_FLOOR, SECURE_PAYLOAD_BYTES_MIN
 
 STEP_BYTES: Final = 16
 """The resolution of the search."""
@@ -184,4 +184,4 @@ class PathMtu:
 
 
 def _clamp(payload: int) -> int:
-    return min(max(payload, SECURE_PAYLOAD_BYTES_LEAST), UDP_PAYLOAD_BYTES_MAX)
+    return min(max(payload, SECURE_PAYLOAD_BYTES_FLOOR), UDP_PAYLOAD_BYTES_MAX)

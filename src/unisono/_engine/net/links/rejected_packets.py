@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
-from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
+from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.ust.wire import header as ust
 from unisono._engine.totem.wire import srp
 
@@ -183,7 +183,7 @@ class RejectedPackets:
         if key in entries:
             return key
         # Reserve one slot for the overflow entry.
-        if len(entries) - (_OVERFLOW in entries) < COMPLAINTS_MAX - 1:
+        if len(entries) - (_OVERFLOW in entries) < BAD_PACKET_SOURCES_MAX - 1:
             return key
         oldest = next(candidate for candidate in entries if candidate != _OVERFLOW)
         if now - entries[oldest].last_at < LOG_INTERVAL_NS:
@@ -196,7 +196,7 @@ class RejectedPackets:
         if self._window_at is None or now - self._window_at >= LOG_INTERVAL_NS:
             self._window_at, self._lines = now, 0
         self._lines += 1
-        return self._lines <= COMPLAINT_LINES_MAX
+        return self._lines <= BAD_PACKET_LOG_LINES_MAX
 
 
 def host_of(source: str) -> str:
@@ -213,7 +213,7 @@ def _format_line(entry: _Entry, reason: Reason, now: Nanos, *, is_shared: bool) 
     peer = "the peer" if entry.node is None else f"node {entry.node}"
     text = _REMEDIES[reason].format(peer=peer)
     if is_shared:
-        text = f"and from other sources (more than {COMPLAINTS_MAX} in total); {text}"
+        text = f"and from other sources (more than {BAD_PACKET_SOURCES_MAX} in total); {text}"
     return (
         f"Invalid digest from {entry.source} link={entry.link} claims-node={claims} "
         f"reason={reason.value}{fingerprints} packets={entry.unlogged} in={since}s: {text}"

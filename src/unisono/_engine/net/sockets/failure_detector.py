@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any, Final
 
 from unisono._base.ids import NodeId
-from unisono._engine.limits import CONNECTIONS_PER_LOOK_MAX
+from unisono._engine.limits import ACCEPTS_PER_INTERVAL_MAX
 from unisono._engine.net.sockets.peer_addresses import PeerAddresses
 from unisono._engine.net.sockets.port_probe import OnHint, PortProbe
 from unisono._linux.acceptor import Acceptor
@@ -93,7 +93,7 @@ class FailureDetector:
                     loop=self._loop,
                 )
         if self._acceptor is not None:
-            self._acceptor.start(limit=CONNECTIONS_PER_LOOK_MAX)
+            self._acceptor.start(limit=ACCEPTS_PER_INTERVAL_MAX)
         for node in self._present - self._watching.keys():
             self._connect(node)
 

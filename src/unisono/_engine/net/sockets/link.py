@@ -20,7 +20,7 @@ from unisono._engine.limits import (
     BUSY_READ_BYTES,
     DATAGRAM_BYTES_MAX,
     DISCARD_READS_MAX,
-    SOURCES_REMEMBERED_MAX,
+    SOURCE_CACHE_ENTRIES_MAX,
 )
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.failure_detector import FailureDetector
@@ -145,7 +145,7 @@ class Link:
     def _identify(self, address: tuple[str, int]) -> tuple[str, NodeId | None]:
         """Return and cache a source's text form and node ID."""
         host = f"[{address[0]}]" if ":" in address[0] else address[0]
-        if len(self._known) >= SOURCES_REMEMBERED_MAX:
+        if len(self._known) >= SOURCE_CACHE_ENTRIES_MAX:
             self._known.clear()
         node = self._peers.identify(address)
         if self._checks_ports and node is not None:

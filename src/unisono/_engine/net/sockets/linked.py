@@ -17,7 +17,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
-from unisono._engine.limits import ROUTES_REMEMBERED_MAX, TURN_ROUNDS_MAX
+from unisono._engine.limits import ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
 from unisono._engine.net.links.events import (
     ALL_NODES,
     Begin,
@@ -371,7 +371,7 @@ class LinkedTransport:
             return
         now = Nanos(self._clock())
         self._machine.submit(request, now)
-        for _ in range(TURN_ROUNDS_MAX):
+        for _ in range(ROUNDS_PER_ITERATION_MAX):
             effects = self._machine.drain()
             if not effects:
                 break
@@ -402,7 +402,7 @@ class LinkedTransport:
             waiting, self._deferred = self._deferred, []
             for deferred in waiting:
                 handlers[type(deferred)](deferred)
-        for _ in range(TURN_ROUNDS_MAX):
+        for _ in range(ROUNDS_PER_ITERATION_MAX):
             effects = drain()
             if not effects:
                 break
@@ -430,7 +430,7 @@ class LinkedTransport:
                 self.counters.send_errors += 1
             else:
                 by_link.setdefault(number, []).append(address)
-        if len(self._routes) >= ROUTES_REMEMBERED_MAX:
+        if len(self._routes) >= ROUTE_CACHE_ENTRIES_MAX:
             self._routes.clear()
         routes = [(self._links[number].sender, addresses) for number, addresses in by_link.items()]
         self._routes[paths] = routes

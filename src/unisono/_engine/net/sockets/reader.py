@@ -15,7 +15,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.limits import COMPLAINTS_MAX, DATAGRAM_BYTES_MAX, DISCARD_READS_MAX
+from unisono._engine.limits import BAD_PACKET_SOURCES_MAX, DATAGRAM_BYTES_MAX, DISCARD_READS_MAX
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._linux.sockets import (
     GRO_ANCILLARY_BYTES,
@@ -140,7 +140,7 @@ class DatagramReader:
             # Log each address once, so that a flood cannot fill the log and the blackbox.
             if (
                 address[0] not in self._logged_sources
-                and len(self._logged_sources) < COMPLAINTS_MAX
+                and len(self._logged_sources) < BAD_PACKET_SOURCES_MAX
             ):
                 self._logged_sources.add(address[0])
                 self._on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address[0]))

@@ -10,7 +10,7 @@ from typing import Self
 
 from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.limits import KEYS_RETIRED_MAX
-from unisono._base.wire.service.keyring import Held
+from unisono._base.wire.service.keyring import KeyState
 from unisono._engine.net.ust.context import Keyring
 
 
@@ -91,9 +91,9 @@ class Authkeys:
         space = max(KEYS_RETIRED_MAX - len(self.retired) - len(held), 0)
         return self.with_retired([*held, *rest[:space]])
 
-    def held(self, serial: int) -> Held:
+    def held(self, serial: int) -> KeyState:
         """Return the fingerprints to report to the other members."""
-        return Held(
+        return KeyState(
             serial,
             self.active.kid,
             self.next.kid if self.next else None,

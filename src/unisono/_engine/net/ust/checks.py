@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.ids import NodeId
-from unisono._base.keyring_interface import KeyringAsked
-from unisono._base.wire.service.keyring import KID_BYTES, Held, Order
+from unisono._base.keyring_interface import KeyringRequested
+from unisono._base.wire.service.keyring import KID_BYTES, KeyAction, KeyState
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active
 
@@ -34,7 +34,7 @@ class CommandValidator:
         """The nodes in the configuration."""
 
     def check(
-        self, order: Order, command: KeyringAsked, keys: Authkeys
+        self, order: KeyAction, command: KeyringRequested, keys: Authkeys
     ) -> tuple[bytes, Authkey | None]:
         """Return the fingerprint that the command refers to, and the key itself if it is new.
 
@@ -42,11 +42,11 @@ class CommandValidator:
             CommandRejected: If a precondition does not hold.
         """
         match order:
-            case Order.INSTALL:
+            case KeyAction.INSTALL:
                 return self._install(command, keys)
-            case Order.USE:
+            case KeyAction.USE:
                 return self._use(command), None
-            case Order.REMOVE:
+            case KeyAction.REMOVE:
                 return self._remove(command, keys), None
 
     def absent(self) -> list[NodeId]:
@@ -63,7 +63,7 @@ class CommandValidator:
             if node not in member_keys.known or active not in member_keys.known[node].accepted
         ]
 
-    def _install(self, command: KeyringAsked, keys: Authkeys) -> tuple[bytes, Authkey | None]:
+    def _install(self, command: KeyringRequested, keys: Authkeys) -> tuple[bytes, Authkey | None]:
         member_keys = self._member_keys
         if not command.argument:
             if member_keys.wanted is None:
@@ -85,7 +85,7 @@ class CommandValidator:
             raise CommandRejected(CsError.BAD_OPERATION, text)
         return key.kid, key
 
-    def _use(self, command: KeyringAsked) -> bytes:
+    def _use(self, command: KeyringRequested) -> bytes:
         member_keys = self._member_keys
         reports = member_keys.reports.values()
         kid = _parse_fingerprint(command) or member_keys.wanted
@@ -109,7 +109,7 @@ class CommandValidator:
             raise CommandRejected(CsError.BAD_OPERATION, text, missing_key)
         return kid
 
-    def _remove(self, command: KeyringAsked, keys: Authkeys) -> bytes:
+    def _remove(self, command: KeyringRequested, keys: Authkeys) -> bytes:
         member_keys = self._member_keys
         reports = member_keys.reports
         kid = _parse_fingerprint(command)
@@ -162,7 +162,7 @@ def keyring_status(
     }
 
 
-def _format_report(held: Held) -> dict[str, object]:
+def _format_report(held: KeyState) -> dict[str, object]:
     return {
         "active": held.active.hex(),
         "next": held.next.hex() if held.next else None,
@@ -171,7 +171,7 @@ def _format_report(held: Held) -> dict[str, object]:
     }
 
 
-def _parse_fingerprint(command: KeyringAsked) -> bytes | None:
+def _parse_fingerprint(command: KeyringRequested) -> bytes | None:
     """Return the fingerprint given with the command, if any, after checking its length."""
     if command.argument and len(command.argument) != KID_BYTES:
         raise CommandRejected(

@@ -10,7 +10,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from unisono._base.crypto.hashing import hmac_sha256, is_equal
+from unisono._base.crypto.hashing import constant_time_equal, hmac_sha256
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Nanos
@@ -30,7 +30,7 @@ def first_mac(keys: ClusterKeys, body: Buffer) -> bytes:
 
 def is_first_mac(keys: ClusterKeys, body: Buffer, mac: bytes) -> bool:
     """Return True if `mac` was made with the authkey. This does not rule out a replay."""
-    return is_equal(keys.mac1, first_mac(keys, body), mac)
+    return constant_time_equal(keys.mac1, first_mac(keys, body), mac)
 
 
 def second_mac(cookie: bytes | None, body_with_first: Buffer) -> bytes:
@@ -76,7 +76,9 @@ class CookieJar:
     def accepts(self, address: bytes, body_with_first: Buffer, mac: bytes) -> bool:
         """Return True if `mac` was made with a cookie recently issued to `address`."""
         return any(
-            is_equal(secret, second_mac(_derive_cookie(secret, address), body_with_first), mac)
+            constant_time_equal(
+                secret, second_mac(_derive_cookie(secret, address), body_with_first), mac
+            )
             for secret in (self._secret, self._previous)
             if secret
         )

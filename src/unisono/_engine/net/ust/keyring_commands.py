@@ -10,12 +10,12 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringAsked
+from unisono._base.keyring_interface import KeyringRequested
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service.extension import encode_keyring
 from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._base.wire.service.keyring import Order, Ordered, encode_ordered
+from unisono._base.wire.service.keyring import KeyAction, KeyCommand, encode_key_command
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.limits import KEYRING_COMMANDS_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
@@ -23,10 +23,10 @@ from unisono._engine.net.ust.checks import CommandRejected, CommandValidator, ke
 from unisono._engine.net.ust.keyring_messages import CommandResult, Effect, Progress
 from unisono._engine.net.ust.member_keys import MemberKeys
 
-_ORDER_BY_VERB: Final[dict[int, Order]] = {
-    Verb.INSTALL: Order.INSTALL,
-    Verb.USE: Order.USE,
-    Verb.REMOVE: Order.REMOVE,
+_ORDER_BY_VERB: Final[dict[int, KeyAction]] = {
+    Verb.INSTALL: KeyAction.INSTALL,
+    Verb.USE: KeyAction.USE,
+    Verb.REMOVE: KeyAction.REMOVE,
 }
 
 
@@ -41,11 +41,11 @@ class _Phase(Enum):
 class _PendingCommand:
     """A keyring command in progress."""
 
-    __slots__ = ("command", "deadline", "done", "key", "kid", "order", "phase")
+    __slots__ = ("command", "deadline", "done", "key", "kid", "action", "phase")
 
-    def __init__(self, command: KeyringAsked, order: Order, now: Nanos) -> None:
+    def __init__(self, command: KeyringRequested, action: KeyAction, now: Nanos) -> None:
         self.command = command
-        self.order = order
+        self.action = action
         self.deadline = Nanos(now + min(command.timeout_ms * MS, KEYRING_SECONDS_MAX * SECOND))
         self.phase = _Phase.READY
         self.kid = b""
@@ -67,14 +67,14 @@ class KeyringCommands:
 
     # -- called by Rotation ------------------------------------------------------------------------
 
-    def submit(self, command: KeyringAsked, keys: Authkeys, now: Nanos) -> None:
+    def submit(self, command: KeyringRequested, keys: Authkeys, now: Nanos) -> None:
         """Accept a command. Its response is emitted as an effect, now or later."""
-        order = _ORDER_BY_VERB.get(command.verb)
+        action = _ORDER_BY_VERB.get(command.verb)
         if command.verb == Verb.SHOW:
             self._respond(
                 command, CsError.OK, keyring_status(self._member_keys, self._validator.nodes, keys)
             )
-        elif order is None:
+        elif action is None:
             self._respond(
                 command,
                 CsError.NOT_SUPPORTED,
@@ -87,10 +87,10 @@ class KeyringCommands:
             )
             self._respond(command, CsError.TRY_AGAIN, {"text": text})
         else:
-            self._pending.append(_PendingCommand(command, order, now))
+            self._pending.append(_PendingCommand(command, action, now))
             self.step(keys)
 
-    def ordered(self, message: Ordered, rejection: str | None) -> Authkey | None:
+    def ordered(self, message: KeyCommand, rejection: str | None) -> Authkey | None:
         """Handle the delivery of one of our commands, and return the key if it installs one.
 
         `rejection` is the reason why the command has no effect, or "" if it has one. None means
@@ -99,7 +99,7 @@ class KeyringCommands:
         for pending in self._pending:
             if pending.phase is not _Phase.SENT:
                 continue
-            if (pending.order, pending.kid) != (message.order, message.kid):
+            if (pending.action, pending.kid) != (message.action, message.kid):
                 continue
             if rejection is None:
                 pending.phase = _Phase.READY
@@ -136,18 +136,18 @@ class KeyringCommands:
 
     def _send(self, pending: _PendingCommand, keys: Authkeys) -> None:
         try:
-            pending.kid, pending.key = self._validator.check(pending.order, pending.command, keys)
+            pending.kid, pending.key = self._validator.check(pending.action, pending.command, keys)
         except CommandRejected as rejection:
             body: dict[str, object] = {"text": str(rejection), "missing": rejection.nodes}
             self._finish(pending, rejection.error, body)
             return
         pending.phase = _Phase.SENT
-        body_bytes = encode_ordered(Ordered(pending.order, pending.kid))
+        body_bytes = encode_key_command(KeyCommand(pending.action, pending.kid))
         self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
 
     def _track_progress(self, pending: _PendingCommand) -> None:
         member_keys = self._member_keys
-        if pending.order is Order.INSTALL and self._was_interrupted(pending.kid):
+        if pending.action is KeyAction.INSTALL and self._was_interrupted(pending.kid):
             pending.phase = _Phase.READY
             return
         missing = self._missing(pending)
@@ -173,12 +173,12 @@ class KeyringCommands:
 
     def _missing(self, pending: _PendingCommand) -> list[NodeId]:
         member_keys, kid = self._member_keys, pending.kid
-        match pending.order:
-            case Order.INSTALL:
+        match pending.action:
+            case KeyAction.INSTALL:
                 return member_keys.missing_key(kid)
-            case Order.USE:
+            case KeyAction.USE:
                 return member_keys.not_using(kid)
-            case Order.REMOVE:
+            case KeyAction.REMOVE:
                 return member_keys.not_retired(kid)
 
     def _success_response(self, pending: _PendingCommand) -> dict[str, object]:
@@ -188,7 +188,7 @@ class KeyringCommands:
             "missing": [],
             "absent": self._validator.absent(),
         }
-        if pending.order is Order.REMOVE:
+        if pending.action is KeyAction.REMOVE:
             body["by_hand"] = self._validator.locked_out()
         return body
 
@@ -212,5 +212,5 @@ class KeyringCommands:
         self._pending.remove(pending)
         self._respond(pending.command, error, body)
 
-    def _respond(self, command: KeyringAsked, error: CsError, body: dict[str, object]) -> None:
+    def _respond(self, command: KeyringRequested, error: CsError, body: dict[str, object]) -> None:
         self.effects.append(CommandResult(command.client, command.request, error, body))

@@ -5,7 +5,7 @@ from typing import TypeAlias
 from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono._base.ids import ClientId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.ring_interface import Log, Multicast
 from unisono._engine.net.ust.authkeys import Authkeys
 from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
@@ -21,7 +21,7 @@ class Stored:
     problem: str = ""
 
 
-Request: TypeAlias = KeyringAsked | Stored | SessionEstablished | KeyReceived
+Request: TypeAlias = KeyringRequested | Stored | SessionEstablished | KeyReceived
 Event: TypeAlias = KeyringView | KeyringDelivered
 
 # -- effects ------------------------------------------------------------------------------------

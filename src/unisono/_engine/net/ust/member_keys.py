@@ -8,23 +8,23 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from unisono._base.ids import NodeId
-from unisono._base.wire.service.keyring import Held, Order, Ordered
-from unisono._engine.agreement import Agreement, prevailing
+from unisono._base.wire.service.keyring import KeyAction, KeyCommand, KeyState
+from unisono._engine.agreement import Agreement, select_version
 
 
-def all_retired(reports: Iterable[Held]) -> list[bytes]:
+def all_retired(reports: Iterable[KeyState]) -> list[bytes]:
     """Return the fingerprints that any member has retired, without duplicates."""
     return list(dict.fromkeys(kid for held in reports for kid in held.retired))
 
 
-def agreed_active(reports: Iterable[Held]) -> bytes:
+def agreed_active(reports: Iterable[KeyState]) -> bytes:
     """Return the key that all members should make active, even after partitions have diverged."""
     reports = list(reports)
-    kid: bytes = prevailing(reports, all_retired(reports))
+    kid: bytes = select_version(reports, all_retired(reports))
     return kid
 
 
-def agreed_next(reports: Iterable[Held]) -> bytes | None:
+def agreed_next(reports: Iterable[KeyState]) -> bytes | None:
     """Return the next key that is most common among the members and has no other role, or None."""
     reports = list(reports)
     taken = {held.active for held in reports} | {held.previous for held in reports}
@@ -34,14 +34,14 @@ def agreed_next(reports: Iterable[Held]) -> bytes | None:
     return max(count, key=lambda kid: (count[kid], kid or b""), default=None)
 
 
-class MemberKeys(Agreement[Held]):
+class MemberKeys(Agreement[KeyState]):
     """The keys that the current members have reported, and the rotation in progress."""
 
     __slots__ = ("activated", "known", "removed", "wanted")
 
     def __init__(self) -> None:
         super().__init__()
-        self.known: dict[NodeId, Held] = {}
+        self.known: dict[NodeId, KeyState] = {}
         """The last report from every node that has been a member since this daemon started."""
         self.wanted: bytes | None = None
         """The next key, which is the one whose INSTALL was delivered first."""
@@ -56,19 +56,19 @@ class MemberKeys(Agreement[Held]):
         self.wanted = self.activated = None
         self.removed.clear()
 
-    def take(self, message: Ordered) -> None:
+    def take(self, message: KeyCommand) -> None:
         """Apply a valid command at its position in the total order."""
-        if message.order is Order.INSTALL:
+        if message.action is KeyAction.INSTALL:
             self.wanted = message.kid
             return
-        if message.order is Order.USE:
+        if message.action is KeyAction.USE:
             self.activated = message.kid
         else:
             self.removed.add(message.kid)
         if self.wanted == message.kid:
             self.wanted = None
 
-    def report(self, origin: NodeId, report: Held) -> bool:
+    def report(self, origin: NodeId, report: KeyState) -> bool:
         """Record a member's report, and return True if it is new."""
         previous, was_complete = self.reports.get(origin), self.is_complete
         if previous is not None and report.serial <= previous.serial:

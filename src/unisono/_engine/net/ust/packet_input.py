@@ -11,7 +11,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
-from unisono._engine.limits import COMPLAINTS_MAX
+from unisono._engine.limits import BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
 from unisono._engine.net.ust.channel import Channel
@@ -141,7 +141,10 @@ class PacketInput:
             self.effects.append(UnlistedHello(header.sender, origin.source))
             return
         address = host_of(origin.source)
-        if address not in self._logged_sources and len(self._logged_sources) < COMPLAINTS_MAX:
+        if (
+            address not in self._logged_sources
+            and len(self._logged_sources) < BAD_PACKET_SOURCES_MAX
+        ):
             self._logged_sources.add(address)
             self.effects.append(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address))
 

@@ -14,7 +14,7 @@ from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.limits import HEARING_BYTES_MAX, UNHEARD_NODES_MAX
+from unisono._engine.limits import REACHABILITY_BYTES_MAX, UNREACHABLE_NODES_MAX
 from unisono._engine.net.ust.cliques import BrokenPairs, clique_of, reachable_from
 from unisono._engine.net.ust.wire.records import (
     UNHEARD_VERSION_MAX,
@@ -204,7 +204,7 @@ class Reachability:
             if (entry := self._reports.get(node)) is not None:
                 entry.is_outdated = True
         self._silent = frozenset((*silent, *unseen))
-        own = tuple(sorted((*silent, *one_way)))[:UNHEARD_NODES_MAX]
+        own = tuple(sorted((*silent, *one_way)))[:UNREACHABLE_NODES_MAX]
         is_due = now - self._changed_at > RENEW_TIMEOUTS * self._timeout_ns
         if own != self._own.nodes:
             self._update_own_report(own, self._own.version, now)
@@ -315,7 +315,7 @@ class Reachability:
 def _fit_heartbeat(records: list[Record], now: Nanos) -> list[Record]:
     """Return as many records as fit in a heartbeat, rotating so that all are eventually sent."""
     start = now // _ROTATION_NS % len(records) if records else 0
-    space, chosen = HEARING_BYTES_MAX, []
+    space, chosen = REACHABILITY_BYTES_MAX, []
     for record in records[start:] + records[:start]:
         space -= len(encode_records([record]))
         if space >= 0:

@@ -11,13 +11,19 @@ from typing import Final
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringAsked, KeyringView
+from unisono._base.keyring_interface import KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, Multicast
 from unisono._base.wire.service.extension import encode_keyring
 from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._base.wire.service.keyring import Held, Order, Ordered, decode_keyring, encode_held
-from unisono._engine.limits import KEY_TRANSFERS_MAX, KEY_TRANSFERS_OUTSIDE_MAX
+from unisono._base.wire.service.keyring import (
+    KeyAction,
+    KeyCommand,
+    KeyState,
+    decode_keyring,
+    encode_key_state,
+)
+from unisono._engine.limits import KEY_TRANSFERS_MAX, NON_MEMBER_KEY_TRANSFERS_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.checks import CommandValidator, install_problem
 from unisono._engine.net.ust.context import Context
@@ -85,7 +91,7 @@ class Rotation:
         except WireError as error:
             self._log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, str(error))
             return
-        if isinstance(message, Held):
+        if isinstance(message, KeyState):
             if self._member_keys.report(event.origin, message):
                 self._reconcile(now)
         else:
@@ -95,7 +101,7 @@ class Rotation:
     def submit(self, request: Request, now: Nanos) -> None:
         """Process an operator's command, the result of a disk write, or a session event."""
         match request:
-            case KeyringAsked():
+            case KeyringRequested():
                 self._commands.submit(request, self._keys, now)
             case Stored():
                 self._on_stored(request, now)
@@ -135,7 +141,7 @@ class Rotation:
 
     # -- commands ----------------------------------------------------------------------------------
 
-    def _on_command(self, origin: NodeId, message: Ordered, now: Nanos) -> None:
+    def _on_command(self, origin: NodeId, message: KeyCommand, now: Nanos) -> None:
         """Apply a delivered command. All members ignore it if their reports are incomplete."""
         rejection = self._rejection_reason(message) if self._member_keys.is_complete else None
         is_own = origin == self._context.me
@@ -144,31 +150,31 @@ class Rotation:
             self._apply_command(message, key)
             self._reconcile(now)
 
-    def _rejection_reason(self, message: Ordered) -> str:
+    def _rejection_reason(self, message: KeyCommand) -> str:
         """Return why the command is invalid, or "" if it is valid; all members agree on this."""
         member_keys, kid = self._member_keys, message.kid
-        match message.order:
-            case Order.INSTALL:
+        match message.action:
+            case KeyAction.INSTALL:
                 return install_problem(member_keys, kid)
-            case Order.USE:
+            case KeyAction.USE:
                 return (
                     ""
                     if kid == member_keys.wanted
                     else f"key {kid.hex()} is no longer the next key"
                 )
-            case Order.REMOVE:
+            case KeyAction.REMOVE:
                 return (
                     f"key {kid.hex()} is active and cannot be removed"
                     if member_keys.is_active(kid)
                     else ""
                 )
 
-    def _apply_command(self, message: Ordered, key: Authkey | None) -> None:
+    def _apply_command(self, message: KeyCommand, key: Authkey | None) -> None:
         keys = self._keys
         self._member_keys.take(message)
         self._transfers = KeyTransfers()
-        match message.order:
-            case Order.INSTALL:
+        match message.action:
+            case KeyAction.INSTALL:
                 if key is not None:
                     self._installing_kid = key.kid
                 elif self._early_key is not None and self._early_key.kid == message.kid:
@@ -176,11 +182,11 @@ class Rotation:
                 self._early_key = None
                 if key is not None:
                     self._set_keys(keys.with_next(key))
-            case Order.USE:
+            case KeyAction.USE:
                 found = keys.find(message.kid)
                 if found is not None:
                     self._set_keys(keys.with_active(found))
-            case Order.REMOVE:
+            case KeyAction.REMOVE:
                 self._set_keys(keys.with_retired([message.kid]))
 
     # -- local keys --------------------------------------------------------------------------------
@@ -211,10 +217,10 @@ class Rotation:
 
     def _report_keys(self) -> None:
         self._serial += 1
-        body = encode_held(self._stored.held(self._serial))
+        body = encode_key_state(self._stored.held(self._serial))
         self._effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body)))
 
-    def _reports(self) -> list[Held]:
+    def _reports(self) -> list[KeyState]:
         """Return all members' reports, with our current keys in place of our last report."""
         reports = dict(self._member_keys.reports)
         reports[self._context.me] = self._keys.held(0)
@@ -267,7 +273,7 @@ class Rotation:
             return
         kid = self._keys.active.kid
         self._transfers.drop(event.node)
-        self._transfers.start(event.node, KeyTransfer(kid, True, now, KEY_TRANSFERS_OUTSIDE_MAX))
+        self._transfers.start(event.node, KeyTransfer(kid, True, now, NON_MEMBER_KEY_TRANSFERS_MAX))
 
     def _on_key_chunk(self, event: KeyReceived) -> None:
         """Process an authkey chunk; raise `WireError` or `UsageError` if the key is invalid."""

@@ -12,7 +12,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from unisono._base.crypto.keys import KEY_BYTES, group_key
-from unisono._base.crypto.replay import Window
+from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.ring_interface import Buffer
@@ -123,7 +123,7 @@ class _Generation:
     def __init__(self, aead: Aead, secret: bytes, next_counter: int) -> None:
         self.aead = aead
         self.secret = bytearray(secret)
-        self.window = Window(GROUP_WINDOW, next_counter)
+        self.window = ReplayWindow(GROUP_WINDOW, next_counter)
         self.drop_at: Nanos | None = None
         """When the key expires; set on the first frame under a newer generation."""
 

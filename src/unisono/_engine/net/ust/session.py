@@ -6,7 +6,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 
 from unisono._base.crypto.noise import Secrets
-from unisono._base.crypto.replay import Window
+from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
@@ -61,7 +61,7 @@ class Session:
         self._me = me
         self._send = cipher(secrets.send)
         self._receive = cipher(secrets.receive)
-        self._window = Window(PAIR_WINDOW)
+        self._window = ReplayWindow(PAIR_WINDOW)
         self._counter = 0
         self.index = index
         self.peer = peer

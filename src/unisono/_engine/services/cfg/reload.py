@@ -33,8 +33,8 @@ from unisono._base.wire.service import extension
 from unisono._base.wire.service.cfg import encode_crypto_reconfig, encode_reload_config
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
-from unisono._engine.agreement import Agreement, prevailing
-from unisono._engine.limits import RELOAD_TRIES_MAX
+from unisono._engine.agreement import Agreement, select_version
+from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
 from unisono._engine.services.service import ServiceContext
 
 UNCOORDINATED_READS_MAX: Final = 2
@@ -151,11 +151,11 @@ class Reload:
         """Retry a proposal that a membership change or a concurrent reload has invalidated."""
         request.number = 0
         request.attempts += 1
-        if request.attempts > RELOAD_TRIES_MAX:
+        if request.attempts > RELOAD_ATTEMPTS_MAX:
             self._finish(
                 request,
                 CsError.TRY_AGAIN,
-                f"gave up after {RELOAD_TRIES_MAX} attempts, each interrupted by a membership "
+                f"gave up after {RELOAD_ATTEMPTS_MAX} attempts, each interrupted by a membership "
                 "change or another reload",
             )
         else:
@@ -222,9 +222,9 @@ class Reload:
                 self._apply(self._in_doubt)
         self._propose()
 
-    def _compare(self, fingerprints: Mapping[NodeId, extension.SettingsHeld]) -> int:
+    def _compare(self, fingerprints: Mapping[NodeId, extension.SettingsFingerprints]) -> int:
         """Return the prevailing fingerprint, and log the members that differ from it."""
-        active: int = prevailing(fingerprints.values())
+        active: int = select_version(fingerprints.values())
         self.differing = sorted(
             node for node, value in fingerprints.items() if active not in (value.active, value.next)
         )
@@ -255,7 +255,7 @@ class Reload:
         if is_own and request is not None:
             request.reports = proposal.reports
         mismatch = _crypto_mismatch(proposal.reports)
-        if mismatch or not all(report.is_good for report in proposal.reports.values()):
+        if mismatch or not all(report.is_valid for report in proposal.reports.values()):
             if mismatch:
                 self._context.on_log(LogEvent.CONFIGURATION_REFUSED, text=mismatch)
             self._context.on_log(LogEvent.RELOAD_DROPPED, leader)
@@ -270,7 +270,7 @@ class Reload:
             self._apply(proposal.changes)
         self._compare(
             {
-                node: extension.SettingsHeld(report.body["settings"])
+                node: extension.SettingsFingerprints(report.body["settings"])
                 for node, report in proposal.reports.items()
                 if report.body["settings"]
             }
@@ -360,7 +360,7 @@ class Reload:
         active = fingerprint(self._context.settings)
         previous = fingerprints.active if active != fingerprints.active else fingerprints.previous
         in_doubt = fingerprint(self._in_doubt.settings) if self._in_doubt is not None else 0
-        self._context.settings_held = extension.SettingsHeld(active, in_doubt, previous)
+        self._context.settings_held = extension.SettingsFingerprints(active, in_doubt, previous)
 
 
 def _crypto_mismatch(reports: Mapping[NodeId, Report]) -> str:

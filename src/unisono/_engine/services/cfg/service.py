@@ -138,12 +138,12 @@ class Cfg(Service):
 
     def on_reload_config(self, event: Delivered) -> None:
         """Reload the local configuration without coordinating with other nodes."""
-        wire.decode_sourced(event.payload)
+        wire.decode_source_node(event.payload)
         self.reload.on_reload_config(event.origin)
 
     def on_ringreenable(self, event: Delivered) -> None:
         """Log and ignore a request to re-enable the ring."""
-        wire.decode_sourced(event.payload)
+        wire.decode_source_node(event.payload)
         self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin)
 
     def on_crypto_reconfig(self, event: Delivered) -> None:

@@ -15,10 +15,10 @@ from unisono._base.config.directive import U8
 from unisono._base.config.key_map import runtime_directive
 from unisono._base.config.settings import AccessSettings
 from unisono._base.errors import CsError, WireError
-from unisono._base.ipc_interface import DumpAsked, DumpReport
+from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import FormAnew
+from unisono._base.ring_interface import ReformRing
 from unisono._base.wire.ipc import cmap as ipc
 from unisono._base.wire.ipc.cmap import Map, Request, Response, Track, ValueType
 from unisono._base.wire.ipc.qb import encode_status
@@ -193,14 +193,14 @@ class Cmap(ConfigVersion):
         if client.map is Map.STATS:
             return self.statistics.write(name)
         if name == _DUMP_KEY:
-            self.context.effects.append(DumpAsked(client.client, response, for_libqb=True))
+            self.context.effects.append(DumpRequested(client.client, response, for_libqb=True))
             return None
         if name == _DUMP_STATE_KEY:
             state = dumps(self.context.status(), separators=(",", ":"))
             self.context.on_log(LogEvent.STATE_RECORDED, text=state)
             return CsError.OK
         if name == _FORCE_GATHER_KEY:
-            self.context.effects.append(FormAnew())
+            self.context.effects.append(ReformRing())
             return CsError.OK
         if name == _CANCEL_WAIT_KEY and value is not None and value[1]:  # a trigger, never stored
             self.context.find(Votequorum).cancel_wait_for_all()

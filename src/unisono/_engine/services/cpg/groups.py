@@ -91,7 +91,7 @@ class Groups:
         if group is None or not group.has(node_id, pid):
             return None
         del group.members[bisect_left(group.members, (node_id, pid))]
-        group.assembler.forget((node_id, pid))
+        group.assembler.discard((node_id, pid))
         self.count -= 1
         left = group.nodes[node_id] - 1
         if left:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Nanos, NodeId, Pid
-from unisono._base.ipc_interface import DumpAsked, DumpReport, Notify
+from unisono._base.ipc_interface import DumpReport, DumpRequested, Notify
 from unisono._base.ipc_interface import Service as ServiceId
-from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
@@ -68,10 +68,10 @@ class Stream(Service):
             stream.Kind.KEYRING: Handler(self._on_keyring),
         }
         self._queries: dict[int, tuple[_Query, Role]] = {
-            stream.What.STATUS: (self._on_status, Role.READ),
-            stream.What.MEMBERS: (self._on_members, Role.READ),
-            stream.What.DUMP: (self._on_dump, Role.ADMIN),
-            stream.What.RELOAD: (self._on_reload, Role.ADMIN),
+            stream.QueryType.STATUS: (self._on_status, Role.READ),
+            stream.QueryType.MEMBERS: (self._on_members, Role.READ),
+            stream.QueryType.DUMP: (self._on_dump, Role.ADMIN),
+            stream.QueryType.RELOAD: (self._on_reload, Role.ADMIN),
         }
         self.messages = {
             ring.BATCH: self.on_batch,
@@ -262,7 +262,7 @@ class Stream(Service):
         if request.verb != stream.Verb.SHOW and Role.ADMIN not in client.roles:
             return stream.encode_answer(request.request, _KEYS_REFUSED, CsError.ACCESS)
         self.context.effects.append(
-            KeyringAsked(
+            KeyringRequested(
                 client.client,
                 request.request,
                 request.verb,
@@ -307,7 +307,7 @@ class Stream(Service):
         self.context.reply(connection.client, answer)
 
     def _on_dump(self, client: StreamClient, query: stream.Query) -> None:
-        request = DumpAsked(client.client, query.request)
+        request = DumpRequested(client.client, query.request)
         self.context.effects.append(request)
 
     def _on_reload(self, client: StreamClient, query: stream.Query) -> None:

@@ -55,8 +55,10 @@ PAYLOAD_BASE: Final = 4_096
 PAYLOAD_PER_NODE: Final = 512
 PAYLOAD_PER_GROUP: Final = 52_000
 PAYLOAD_PER_CLIENT: Final = 13_000
-"""Covers the header caches: 256 entries per group (`DeliverHeaders.KNOWN_MAX`) and 64 per local
-client (`McastHeaders.KNOWN_MAX`).
+"""Covers the header caches.
+
+They hold 256 entries per group (`DeliverHeaders.CACHE_ENTRIES_MAX`) and 64 per local client
+(`McastHeaders.CACHE_ENTRIES_MAX`).
 """
 
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ring_interface import Buffer
-from unisono._engine.limits import UNHEARD_NODES_MAX
+from unisono._engine.limits import UNREACHABLE_NODES_MAX
 
 _HEAD: Final = Struct(">BBH")
 assert _HEAD.size == 4
@@ -248,10 +248,10 @@ def _decode_rotate(body: bytes) -> Rotate:
 
 def _decode_reachability(body: bytes) -> ReachabilityReport:
     count, remainder = divmod(len(body) - _UNHEARD.size, _NODE_BYTES)
-    if remainder or not 0 <= count <= UNHEARD_NODES_MAX:
+    if remainder or not 0 <= count <= UNREACHABLE_NODES_MAX:
         raise WireError(
             f"invalid UNHEARD record size {len(body)}: expected {_UNHEARD.size} bytes plus at "
-            f"most {UNHEARD_NODES_MAX} node IDs"
+            f"most {UNREACHABLE_NODES_MAX} node IDs"
         )
     node, votes, version = _UNHEARD.unpack_from(body)
     ids = body[_UNHEARD.size :]
