@@ -62,11 +62,13 @@ _RETURN_TYPES = {
 }
 
 
-def _qualify_return_type(_app: Any, _what: str, name: str, *details: Any) -> tuple[str, str] | None:
-    _object, _options, parameters, _return_type = details
-    return (parameters, _RETURN_TYPES[name]) if name in _RETURN_TYPES else None
+def _qualify_types(_app: Any, _what: str, name: str, *details: Any) -> tuple[str, str]:
+    _object, _options, parameters, return_type = details
+    # Sphinx would otherwise resolve the builtin `type` to the AIS message attributes of that name.
+    parameters = parameters and parameters.replace(": type[", ": ~typing.Type[")
+    return parameters, _RETURN_TYPES.get(name, return_type)
 
 
 def setup(app: Any) -> None:
     """Register the hooks above with Sphinx."""
-    app.connect("autodoc-process-signature", _qualify_return_type)
+    app.connect("autodoc-process-signature", _qualify_types)
