@@ -8,7 +8,7 @@ import pytest
 
 from tests.base.wire.test_ipc import load
 from tests.engine.services.bus import Bus, Node, cluster, settings
-from tests.engine.services.test_orders import RequestClient, value
+from tests.engine.services.test_commands import RequestClient, value
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.engine.services.bus import Bus, LibcpgClient, Message, StreamClient, View, cluster
+from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import ClientId, NodeId, Pid
 from unisono._base.ipc_interface import ClientRequest
@@ -162,7 +163,7 @@ def test_join_during_pending_leave_is_try_again() -> None:
     assert second.members == ((1, 5),)
 
 
-@pytest.mark.parametrize("length", [0, 1, 128])
+@in_one_test("length", [0, 1, 128])
 def test_group_name_of_any_valid_length_works(length: int) -> None:
     bus = cluster(2)
     clients = joined(bus, 1, 2, name=b"\xff" * length)
@@ -322,7 +323,7 @@ def test_message_from_node_without_member_is_dropped() -> None:
     assert bus.nodes[NodeId(1)].logged(LogEvent.SENDER_UNKNOWN)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("guarantee", "expected"),
     [
         (0, Guarantee.AGREED),
@@ -365,7 +366,7 @@ def test_undeliverable_message_size_disconnects_sender() -> None:
     assert len(two.messages) == 1
 
 
-@pytest.mark.parametrize("is_whole", [True, False])
+@in_one_test("is_whole", [True, False])
 def test_oversized_message_from_peer_is_logged(is_whole: bool) -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
@@ -422,7 +423,7 @@ def test_fragment_without_join_is_not_exist() -> None:
     assert bus.libcpg(1).send_partial(b"abc", 6, 1) == CsError.NOT_EXIST
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "parts",
     [
         [(1, b"abcdef", 6), (2, b"g", 6)],
@@ -463,7 +464,7 @@ def test_local_get_returns_node_id() -> None:
     assert ipc.decode_local_get_reply(memoryview(reply)) == (CsError.OK, 2)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("kind", "name", "expected"),
     [
         (ipc.IterationType.NAME_ONLY, b"", [(b"g", 0), (b"h", 0)]),
@@ -528,7 +529,7 @@ def test_iteration_entries_are_limited_per_user(
     assert begin(two) == CsError.OK
 
 
-@pytest.mark.parametrize("handler_id", [9, 10, 13, 99])
+@in_one_test("handler_id", [9, 10, 13, 99])
 def test_unknown_request_is_invalid_param(handler_id: int) -> None:
     """Requests 9 and 10 manage buffers and are normally handled by the IPC server."""
     client = cluster(1).libcpg(1)

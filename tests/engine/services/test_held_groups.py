@@ -3,6 +3,7 @@
 import pytest
 
 from tests.engine.services.bus import Bus, StreamClient, cluster
+from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._base.ipc_interface import ReadersBehind
 from unisono._base.limits import HELD_GROUPS_MAX
@@ -73,7 +74,7 @@ def test_sender_is_released_when_lagging_node_leaves() -> None:
     assert sender.node.held == {sender.id}
 
 
-@pytest.mark.parametrize("names", [[], [b"a"], [b"", b"name" * 32]])
+@in_one_test("names", [[], [b"a"], [b"", b"name" * 32]])
 def test_held_message_round_trips_and_rejects_corruption(names: list[bytes]) -> None:
     message = extension.encode_held(names)
     assert extension.decode_held(memoryview(message)) == {*names}

@@ -2,10 +2,10 @@
 
 import json
 from dataclasses import replace
-
-import pytest
+from itertools import product
 
 from tests.engine.services.bus import Bus, Node, StreamClient, cluster, settings
+from tests.support.cases import in_one_test
 from unisono._base.config.settings import UST, SecureSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, RingId, RingSeq, Seq
@@ -91,8 +91,7 @@ def test_request_before_hello_disconnects_client() -> None:
     assert keyring_effects(node) == []
 
 
-@pytest.mark.parametrize("verb", [*stream.Verb, 99])
-@pytest.mark.parametrize("uid", [0, 1000, 1001])
+@in_one_test(("uid", "verb"), product([0, 1000, 1001], [*stream.Verb, 99]))
 def test_only_root_and_owner_may_change_keys(uid: int, verb: int) -> None:
     node = secure_node()
     reply = user(node, uid).ask(stream.encode_keyring(7, verb, b""))

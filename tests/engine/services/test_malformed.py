@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.engine.services.bus import Bus, Client, cluster
+from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Pid, Seq
 from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
@@ -82,7 +83,7 @@ def feed(bus: Bus, group: bytes, payload: bytes, origin: int = 2) -> None:
     node.take(Delivered(NodeId(origin), group, memoryview(payload), node.ring, Seq(1)))
 
 
-@pytest.mark.parametrize("name", MESSAGES)
+@in_one_test("name", MESSAGES)
 def test_truncated_message_is_logged_as_malformed(name: str) -> None:
     bus = ready()
     group, payload = messages(bus)[name]

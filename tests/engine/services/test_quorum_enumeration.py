@@ -44,6 +44,12 @@ def options(nodes: int) -> Iterator[QuorumSettings]:
         )
 
 
+def sampled_options(nodes: int) -> list[QuorumSettings]:
+    """Return a fixed sample of `options` in the quick suite, and all of them otherwise."""
+    every = list(options(nodes))
+    return Random(nodes).sample(every, min(examples(len(every)), len(every)))
+
+
 # -- model of votequorum(5) --------------------------------------------------------------------
 
 
@@ -104,7 +110,7 @@ def check_second_cut(world: World, config: QuorumSettings, part: Ring, expected:
 
 @pytest.mark.parametrize("nodes", SHORT_NODES)
 def test_two_partitions_in_a_row_match_manual(nodes: int) -> None:
-    for config in options(nodes):
+    for config in sampled_options(nodes) if nodes > 3 else options(nodes):
         check_cuts(nodes, config)
 
 
@@ -161,7 +167,7 @@ def check_every_state(nodes: int, config: QuorumSettings) -> int:
 def test_no_split_brain_in_any_state_of_small_cluster(
     nodes: int,
 ) -> None:
-    for config in options(nodes):
+    for config in sampled_options(nodes):
         check_every_state(nodes, config)
 
 

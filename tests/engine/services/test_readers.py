@@ -2,8 +2,7 @@
 
 from dataclasses import dataclass
 
-import pytest
-
+from tests.support.cases import in_one_test
 from unisono._base.ids import ClientId
 from unisono._engine.limits import PACE_LEVELS
 from unisono._engine.services.readers import Bounds, Readers
@@ -94,7 +93,7 @@ def test_largest_stalled_client_is_evicted_at_total_limit() -> None:
     assert readers.to_evict is None
 
 
-@pytest.mark.parametrize("count", [20, 31])
+@in_one_test("count", [20, 31])
 def test_many_small_queues_throttle_ring(count: int) -> None:
     readers = Readers(BOUNDS)
     readers.update(queues(*[999] * count), 0)

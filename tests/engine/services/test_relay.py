@@ -2,9 +2,8 @@
 
 from typing import Any
 
-import pytest
-
 from tests.engine.services.bus import NOW, Bus, Node, StreamClient, cluster
+from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Seq
 from unisono._base.ring_interface import Delivered, Guarantee, SendAll
 from unisono._base.wire import stream_protocol as stream
@@ -50,7 +49,7 @@ def test_fast_path_delivers_same_as_normal_path() -> None:
     assert relayed == sent
 
 
-@pytest.mark.parametrize(("data", "safe"), [((b"a", b"b"), False), ((), False), ((b"a",), True)])
+@in_one_test(("data", "safe"), [((b"a", b"b"), False), ((), False), ((b"a",), True)])
 def test_fast_path_takes_only_single_agreed_messages(data: tuple[bytes, ...], safe: bool) -> None:
     _, node, one, _ = ready()
     assert not relay(node, one, *data, safe=safe)

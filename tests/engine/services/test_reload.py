@@ -194,7 +194,7 @@ def test_differing_settings_are_reported_after_merge() -> None:
         assert node.engine.status()["settings_differ"] == [1, 2]
 
 
-@pytest.mark.parametrize(("votes", "differing"), [((9, 9, 9), []), ((9, 7, 9), [2])])
+@in_one_test(("votes", "differing"), [((9, 9, 9), []), ((9, 7, 9), [2])])
 def test_status_lists_nodes_that_differ_after_reload(
     votes: tuple[int, ...], differing: list[int]
 ) -> None:
@@ -369,7 +369,7 @@ def ask_cfg(bus: Bus, uid: int, request: cfg_ipc.Request) -> list[int]:
     return statuses
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("second", "expected"), [(read_valid, CsError.OK), (read_invalid, CsError.INVALID_PARAM)]
 )
 def test_cfg_reload_waits_for_all_nodes(second: Any, expected: CsError) -> None:
@@ -383,9 +383,7 @@ def test_cfg_reload_waits_for_all_nodes(second: Any, expected: CsError) -> None:
     assert statuses == [expected]
 
 
-@pytest.mark.parametrize(
-    "request_", [cfg_ipc.Request.RELOAD_CONFIG, cfg_ipc.Request.REOPEN_LOG_FILES]
-)
+@in_one_test("request_", [cfg_ipc.Request.RELOAD_CONFIG, cfg_ipc.Request.REOPEN_LOG_FILES])
 def test_cfg_command_requires_admin_role(request_: cfg_ipc.Request) -> None:
     bus = cluster(1)
     assert ask_cfg(bus, 1000, request_) == [CsError.ACCESS]

@@ -1,10 +1,9 @@
 """Tests of the CFG shutdown vote."""
 
-import pytest
-
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import MapClient
-from tests.engine.services.test_orders import RequestClient
+from tests.engine.services.test_commands import RequestClient
+from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.ipc_interface import Service, ShutDown
@@ -41,7 +40,7 @@ def stopped(bus: Bus) -> ShutDown | None:
     return bus.nodes[NodeId(1)].shut_down
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
+@in_one_test("nodes", [1, 3])
 def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     bus = cluster(nodes)
     assert decode_status(Voter(bus).get(cfg.encode_tryshutdown(0))) == CsError.OK
@@ -51,7 +50,7 @@ def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     assert shut_down.status == 0
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("flag", "answers", "outcome"),
     [
         (ShutdownFlag.REQUEST, (1, 1), CsError.OK),
@@ -102,7 +101,7 @@ def test_vote_is_cancelled_when_requester_disconnects() -> None:
     assert stopped(bus) is None
 
 
-@pytest.mark.parametrize(("timeout_ms", "due"), [(None, 5 * SECOND), (250, 250 * MS)])
+@in_one_test(("timeout_ms", "due"), [(None, 5 * SECOND), (250, 250 * MS)])
 def test_vote_timeout_counts_as_veto(timeout_ms: int | None, due: int) -> None:
     bus = cluster(1)
     node = bus.nodes[NodeId(1)]

@@ -113,7 +113,7 @@ def test_leave_sends_view_and_allows_rejoin() -> None:
     assert client.join(b"other") == CsError.OK
 
 
-@pytest.mark.parametrize("guarantee", list(Guarantee))
+@in_one_test("guarantee", list(Guarantee))
 def test_batch_travels_whole_on_unisono_ring(guarantee: Guarantee) -> None:
     bus = cluster(2)
     ours, libcpg, remote = pair(bus)
@@ -167,7 +167,7 @@ def test_large_message_reaches_both_client_types(size: int, corosync_ids: list[i
     assert bool(remote.fragments) == (size > CPG_ATOMIC_BYTES_MAX)
 
 
-@pytest.mark.parametrize("batch", [b"", b"\x05\0\0\0", b"\xff\xff\xff\xff" + bytes(50)])
+@in_one_test("batch", [b"", b"\x05\0\0\0", b"\xff\xff\xff\xff" + bytes(50)])
 def test_batch_with_truncated_offsets_disconnects_client(batch: bytes) -> None:
     ours, _, _ = pair(cluster(2))
     assert ours.ask(stream.encode_send(batch)) is None
@@ -182,7 +182,7 @@ def test_batch_with_too_many_messages_disconnects_client() -> None:
     assert ours.is_dropped
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@in_one_test("count", [1, 2])
 def test_batch_too_large_for_receivers_disconnects_client(
     count: int,
 ) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import pytest
 
 from tests.engine.services.bus import Bus, Node, cluster, settings, stub_manager
-from tests.support.cases import in_one_test
+from tests.support.cases import in_one_test, one_in
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
@@ -177,7 +177,7 @@ def abort_at(position: int, tail: int) -> tuple[Bus, bool]:
     return bus, done < position
 
 
-@pytest.mark.parametrize("tail", [0, 1, 50])
+@pytest.mark.parametrize("tail", one_in(3, [1, 0, 50]))
 def test_abort_at_any_message_leaves_no_ghost(tail: int) -> None:
     for position in range(200):
         bus, was_complete = abort_at(position, tail)
@@ -218,7 +218,7 @@ def test_stale_joinlist_is_ignored() -> None:
     assert bus.nodes[NodeId(1)].logged(LogEvent.JOINLIST_STALE)
 
 
-@pytest.mark.parametrize("origin", [1, 2])
+@pytest.mark.parametrize("origin", one_in(2, [2, 1]))
 def test_client_dying_during_sync_stays_gone(origin: int) -> None:
     """A leave can be queued before the join list is built and delivered before the list."""
     for position in range(80):

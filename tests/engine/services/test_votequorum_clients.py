@@ -4,8 +4,6 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 
-import pytest
-
 from tests.base.wire.test_ipc import VECTORS, load
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
@@ -120,7 +118,7 @@ def test_getinfo_reports_departed_node_as_dead() -> None:
     assert ipc.decode_getinfo_reply(memoryview(reply)) == (CsError.NOT_EXIST, None)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("quorum", "flags"),
     [
         (QuorumSettings(votequorum=True), InfoFlag.QUORATE),
@@ -203,7 +201,7 @@ def test_setexpected_is_applied_before_reply() -> None:
     assert votes(bus) == (4, 3, 3)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("number", "node", "error", "after"),
     [
         (3, 1, CsError.OK, (5, 5, 3)),

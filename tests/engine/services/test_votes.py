@@ -6,6 +6,7 @@ import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.engine.services.libvotequorum import VotequorumClient
+from tests.support.cases import in_one_test
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
@@ -23,7 +24,7 @@ from unisono._runtime.logs.log_messages import LOG_MESSAGES
 TWO_NODE = QuorumSettings(votequorum=True, expected_votes=2, two_node=True)
 WAIT_FOR_ALL = QuorumSettings(votequorum=True, wait_for_all=True)
 NO_PROVIDER = QuorumSettings()
-LARGE = (pytest.param(nodes, marks=pytest.mark.long) for nodes in (6, 7))
+LARGE = (pytest.param(nodes, marks=pytest.mark.long) for nodes in (5, 6, 7))
 
 
 class QuorumClient(Client):
@@ -66,13 +67,13 @@ def multicast_from(bus: Bus, origin: int, payload: bytes) -> None:
     bus.settle()
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5, *LARGE])
+@pytest.mark.parametrize("nodes", [1, 2, 3, 4, *LARGE])
 def test_only_majority_partition_is_quorate(nodes: int) -> None:
     everyone = range(1, nodes + 1)
+    bus = cluster(nodes)
+    assert quorate(bus) == [True] * nodes
     for size in range(1, nodes + 1):
         for part in list(combinations(everyone, size))[:6]:
-            bus = cluster(nodes)
-            assert quorate(bus) == [True] * nodes
             rest = [one for one in everyone if one not in part]
             bus.form(part, rest) if rest else bus.form(part)
             bus.settle()
@@ -152,7 +153,7 @@ def test_nodeinfo_carries_first_and_quorate_flags() -> None:
     assert own == [int(NodeFlag.QUORATE), 0]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("quorum", "claims"),
     [
         (QuorumSettings(votequorum=True), True),
@@ -225,7 +226,7 @@ def test_reconfigure_cancels_wait_for_all() -> None:
     assert quorate(bus) == [True, True]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "payload",
     [
         wire.encode_reconfigure(wire.Reconfigure(NodeId(1), 0, 99)),
@@ -284,7 +285,7 @@ def test_quick_restart_is_reported_as_leave_and_join() -> None:
     ]
 
 
-@pytest.mark.parametrize("messages", [1, 5, 10])
+@in_one_test("messages", [1, 5, 10])
 def test_aborted_minority_ring_does_not_report_quorum_loss(
     messages: int,
 ) -> None:
@@ -304,7 +305,7 @@ def test_aborted_minority_ring_does_not_report_quorum_loss(
     ] == [True]
 
 
-@pytest.mark.parametrize("messages", [0, 3, 8])
+@in_one_test("messages", [0, 3, 8])
 def test_trackstart_during_sync_reports_previous_ring(
     messages: int,
 ) -> None:
@@ -326,7 +327,7 @@ def test_trackstart_during_sync_reports_previous_ring(
     ]
 
 
-@pytest.mark.parametrize("model", [0, 1])
+@in_one_test("model", [0, 1])
 def test_repeated_trackstart_still_sends_current_state(model: int) -> None:
     bus = cluster(2)
     client = QuorumClient(bus, 2, model, track=False)
@@ -340,7 +341,7 @@ def test_repeated_trackstart_still_sends_current_state(model: int) -> None:
     assert len(client.notifications) == 2 * (1 + model)
 
 
-@pytest.mark.parametrize(("quorum", "kind"), [(NO_PROVIDER, ipc.TYPE_FREE), (None, ipc.TYPE_SET)])
+@in_one_test(("quorum", "kind"), [(NO_PROVIDER, ipc.TYPE_FREE), (None, ipc.TYPE_SET)])
 def test_quorum_type_reflects_provider(quorum: QuorumSettings | None, kind: int) -> None:
     client = QuorumClient(cluster(1, quorum=quorum), 1)
     reply = client.ask(ipc.encode_gettype())

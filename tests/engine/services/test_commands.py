@@ -4,8 +4,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address
 
-import pytest
-
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
@@ -134,7 +132,7 @@ def test_shutdown_message_stops_only_sender() -> None:
     assert (shut_down.clean, shut_down.status) == (True, 0)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "payload",
     [
         wire.encode_ringreenable(2),
@@ -155,7 +153,7 @@ def test_local_get_returns_node_id() -> None:
     assert cfg_ipc.decode_local_get_reply(client.get(cfg_ipc.encode_local_get())) == (1, 2)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("node_id", "error", "addresses"),
     [(0, CsError.OK, ["10.77.0.1"]), (2, CsError.OK, ["10.77.0.2"]), (9, CsError.NOT_EXIST, [])],
 )
@@ -206,7 +204,7 @@ def test_link_keeps_number_after_earlier_link_is_removed() -> None:
     assert notifications is not None and list(notifications.links) == [1]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("request_id", "error"),
     [
         (1, CsError.NOT_SUPPORTED),
@@ -356,7 +354,7 @@ def test_overlong_key_is_name_too_long() -> None:
     assert decode_status(reply) == CsError.NAME_TOO_LONG
 
 
-@pytest.mark.parametrize("key", [b"", b"a", b"ab"])
+@in_one_test("key", [b"", b"a", b"ab"])
 def test_short_key_is_rejected_as_name_too_long(key: bytes) -> None:
     """Applications depend on Corosync's error codes."""
     client = RequestClient(cluster(1), 1, Service.CMAP)
