@@ -13,7 +13,7 @@ import pytest
 from unisono._base.errors import UnisonoError
 from unisono._cli.blackbox import describe, newest_dump, request_dump, run
 from unisono._linux.process_identity import boot_id, start_ticks
-from unisono._runtime.blackbox.formatting import WITHOUT_A_WORD
+from unisono._runtime.blackbox.formatting import NO_SIGNAL_MESSAGE
 from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb
@@ -26,7 +26,7 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
-from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
+from unisono._runtime.limits import FAULT_REPORT_BYTES
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "blackbox"
 CELLS = 64
@@ -57,14 +57,14 @@ def make_dump(
         1, 2_000_000, BlackboxRecord(1, 0, 0, 0, 0, 4, "main", 20, 8, "75% \x1b[31mof ä")
     )
     ring = encode_header(header) + cells.ljust(CELLS * CELL_BYTES, b"\0")
-    ring += words.ljust(BLACKBOX_LAST_WORDS_BYTES, b"\0")
+    ring += words.ljust(FAULT_REPORT_BYTES, b"\0")
     return encode_dump(ring, why, 2_000_000, WHEN_NS)
 
 
 EXPECTED_LINES = [
     "debug   Nov 21 15:23:31.702 token_duplicate(103):1: Dropped duplicate token from node 5 (b=7)",
     "warning Nov 21 15:23:31.703 main(20):8: 75% ?[31mof ä",
-    f"crit    Nov 21 15:23:31.703 ended(0):0: {WITHOUT_A_WORD}",
+    f"crit    Nov 21 15:23:31.703 ended(0):0: {NO_SIGNAL_MESSAGE}",
 ]
 TRACEBACK = b"Fatal Python error: Bus error\n\nStack (most recent call first):\n  File \x1b\n"
 

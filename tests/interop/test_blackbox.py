@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.runtime.logs.test_crash_dumper import Dying, await_end
+from tests.runtime.logs.test_crash_dumper import DyingDaemon, wait_for_exit
 from unisono._cli.blackbox import run
 
 SOURCE = Path(__file__).parents[1] / "vectors" / "blackbox" / "entries.c"
@@ -57,9 +57,9 @@ def test_bb15_exported_crash_dump_is_readable_by_qb_blackbox(
 ) -> None:
     state, exported = tmp_path / "state", tmp_path / "exported"
     state.mkdir()
-    dying = Dying(state, tmp_path / "counter")
+    dying = DyingDaemon(state, tmp_path / "counter")
     dying.kill(SIGKILL)
-    await_end(dying.dumper)
+    wait_for_exit(dying.dumper)
     (dump,) = state.glob("*.dump")
     lines = unisono_blackbox([dump], capsys)
     assert lines[-1].endswith(

@@ -19,15 +19,15 @@ async def test_run_returns_result_or_raises() -> None:
 
 async def test_hung_call_does_not_block_others_and_queue_is_bounded() -> None:
     calls = BlockingCalls("test", 2, waiting_max=1)
-    begun, release = threading.Semaphore(0), threading.Event()
+    started, release = threading.Semaphore(0), threading.Event()
 
     def hang() -> bool:
-        begun.release()
+        started.release()
         return release.wait()
 
     async def hanging() -> "asyncio.Task[bool]":
         task = asyncio.create_task(calls.run(hang))
-        while not begun.acquire(blocking=False):
+        while not started.acquire(blocking=False):
             await asyncio.sleep(0.001)
         return task
 

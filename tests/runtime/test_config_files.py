@@ -67,10 +67,10 @@ def test_setting_one_key_does_not_pick_up_other_changes(
     put_key(tmp_path / "authkey", bytes([1]) * 128)
     hosts.clear()
     written = read(ReadConfiguration(2, {"totem.join": "70"}, running))
-    assert [each.directive for each in compare(running, written.settings).applied] == ["totem.join"]
+    assert [item.directive for item in compare(running, written.settings).applied] == ["totem.join"]
     assert written.warnings == []
     with pytest.raises(ConfigErrors, match="does not exist"):
         read(ReadConfiguration(2, {"logging.to_logfile": "yes"}, running))
     hosts.update({"here.example": ["127.0.0.1"], "there.example": ["127.0.0.2"]})
     changes = compare(running, read(ReadConfiguration(3)).settings).applied
-    assert {"totem.token", "totem.key"} < {each.directive for each in changes}
+    assert {"totem.token", "totem.key"} < {item.directive for item in changes}

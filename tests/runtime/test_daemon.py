@@ -19,7 +19,7 @@ from unisono._runtime.daemon import Daemon
 
 async def serve(running):
     stopped, ready = (asyncio.get_running_loop().create_future() for _ in range(2))
-    with running.signals(lambda reason, **_: stopped.set_result(0), lambda: running.log.reopen()):
+    with running.handle_signals(lambda reason, **_: stopped.set_result(0), running.log.reopen):
         running.started(ready)
         ready.set_result("up")
         return await stopped
@@ -28,7 +28,7 @@ def start(daemon):
     daemon.detach(sys.argv[1])
     return daemon.serve(serve, LoggingSettings(to_syslog=False))
 
-sys.exit(Daemon("tiny", sys.argv[1], in_front="-f" in sys.argv).run(start))
+sys.exit(Daemon("tiny", sys.argv[1], foreground="-f" in sys.argv).run(start))
 """
 
 
@@ -66,6 +66,6 @@ def test_uncaught_exception_is_logged_and_exits_with_15(command: list[str], tmp_
     text = text.replace("lambda reason, **_: stopped.set_result(0)", "stop")
     program.write_text(text.replace("    with", "    def stop(reason, status=0, clean=True):\n"
                                     "        stopped.set_result(status)\n    with"))  # fmt: skip
-    ran = subprocess.run([*command, "-f"], capture_output=True, text=True, timeout=SECONDS_MAX)
-    assert ran.returncode == 15
-    assert "ZeroDivisionError: division by zero" in ran.stderr
+    result = subprocess.run([*command, "-f"], capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert result.returncode == 15
+    assert "ZeroDivisionError: division by zero" in result.stderr

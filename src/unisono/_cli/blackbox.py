@@ -147,11 +147,11 @@ def decode_any_dump(data: bytes) -> DecodedDump:
     if is_dump(data):
         dump = decode_dump(data)
         warnings = [] if dump.header.boot_id == boot_id() else [_OTHER_BOOT_WARNING]
-        defects = dump.damage.words()
+        defects = dump.damage.lines()
         return DecodedDump("unisono", format_records(dump), defects, warnings, _metadata(dump))
     if is_libqb(data):
         entries, damage = decode_libqb(data)
-        return DecodedDump("libqb", entries, damage.words(), [], {})
+        return DecodedDump("libqb", entries, damage.lines(), [], {})
     raise WireError("unrecognised file format: expected a Unisono or libqb blackbox dump")
 
 
@@ -167,7 +167,7 @@ def _metadata(dump: Dump) -> dict[str, Any]:
         "boot_id": header.boot_id.hex(),
         "this_boot": same_boot,
         "running": same_boot and start_ticks(header.pid) == header.start_ticks != 0,
-        "why": "died" if dump.why == DIED else "requested",
+        "why": "died" if dump.reason == DIED else "requested",
         "signal": dump.signal,
     }
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NoReturn
 
 from unisono._runtime.daemon import (
-    STATUS_BAD,
+    STATUS_FAILURE,
     STATUS_FORK,
     STATUS_NO_STATE_DIR,
     STATUS_PID_FILE,
@@ -17,17 +17,17 @@ from unisono._runtime.daemon import (
 )
 
 
-def exit_statuses(name: str, own: Mapping[int, str]) -> dict[int, str]:
+def exit_statuses(name: str, specific: Mapping[int, str]) -> dict[int, str]:
     """Return descriptions of the common exit statuses merged with the daemon's own, sorted."""
     common = {
         0: "the daemon started in the background, or stopped on request",
-        STATUS_BAD: "invalid arguments or configuration",
+        STATUS_FAILURE: "invalid arguments or configuration",
         STATUS_FORK: "cannot fork into the background",
         STATUS_NO_STATE_DIR: "the state directory is missing",
         STATUS_PID_FILE: "cannot write the PID file",
         STATUS_RUNNING: f"another {name} is running",
     }
-    return dict(sorted({**common, **own}.items()))
+    return dict(sorted({**common, **specific}.items()))
 
 
 class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
@@ -52,4 +52,4 @@ class DaemonParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the usage and `message`, and exit with status 1 instead of argparse's 2."""
         self.print_usage(sys.stderr)
-        self.exit(STATUS_BAD, f"{self.prog}: {message}\n")
+        self.exit(STATUS_FAILURE, f"{self.prog}: {message}\n")

@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 from unisono._base.errors import UnisonoError
 
 WAITING_MAX: Final = 1_024
-at_once: Final[ContextVar[bool]] = ContextVar("unisono_calls_at_once", default=False)
+run_inline: Final[ContextVar[bool]] = ContextVar("unisono_calls_at_once", default=False)
 """Whether calls run inline. Simulations set this, because threads are not deterministic."""
-_Answer = TypeVar("_Answer")
+_Result = TypeVar("_Result")
 
 
 class TooManyCalls(UnisonoError):
@@ -38,7 +38,7 @@ class BlockingCalls:
         self._idle = 0
         self._is_closed = False
 
-    async def run(self, function: Callable[..., _Answer], *arguments: Any) -> _Answer:
+    async def run(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call `function` in a worker thread and return its result or raise its exception.
 
         Cancelling the caller does not cancel the call.
@@ -46,22 +46,22 @@ class BlockingCalls:
         Raises:
             TooManyCalls: If the queue of pending calls is full.
         """
-        if at_once.get():
+        if run_inline.get():
             return function(*arguments)
-        answer: asyncio.Future[_Answer] = self._loop.create_future()
+        future: asyncio.Future[_Result] = self._loop.create_future()
         with self._condition:
             if len(self._calls) >= self._waiting_max:
                 raise TooManyCalls(
                     f"{self._name}: too many pending calls (maximum {self._waiting_max})"
                 )
-            self._calls.append(partial(self._call, answer, function, arguments))
+            self._calls.append(partial(self._call, future, function, arguments))
             if self._idle >= len(self._calls):
                 self._condition.notify()
             elif self._threads < self._threads_max:
                 # Use a daemon thread, because an executor's threads are joined at exit.
-                threading.Thread(target=self._work, name=self._name, daemon=True).start()
+                threading.Thread(target=self._worker, name=self._name, daemon=True).start()
                 self._threads += 1
-        return await answer
+        return await future
 
     def close(self) -> None:
         """Discard pending calls and let each thread exit after its current call."""
@@ -72,7 +72,7 @@ class BlockingCalls:
 
     # -- worker threads ----------------------------------------------------------------------------
 
-    def _work(self) -> None:
+    def _worker(self) -> None:
         while True:
             with self._condition:
                 self._idle += 1
@@ -86,21 +86,23 @@ class BlockingCalls:
 
     def _call(
         self,
-        answer: "asyncio.Future[_Answer]",
-        function: Callable[..., _Answer],
+        future: "asyncio.Future[_Result]",
+        function: Callable[..., _Result],
         arguments: tuple[Any, ...],
     ) -> None:
         try:
             result: Any = function(*arguments)
-            tell = partial(_set, answer, answer.set_result, result)
+            resolve = partial(_resolve_future, future, future.set_result, result)
         except Exception as error:  # noqa: BLE001  re-raised in the caller
-            tell = partial(_set, answer, answer.set_exception, error)
+            resolve = partial(_resolve_future, future, future.set_exception, error)
         try:
-            self._loop.call_soon_threadsafe(tell)
+            self._loop.call_soon_threadsafe(resolve)
         except RuntimeError:
             return  # the loop is closed, so the caller is gone
 
 
-def _set(answer: "asyncio.Future[Any]", setter: Callable[[Any], None], value: Any) -> None:
-    if not answer.done():
+def _resolve_future(
+    future: "asyncio.Future[Any]", setter: Callable[[Any], None], value: Any
+) -> None:
+    if not future.done():
         setter(value)

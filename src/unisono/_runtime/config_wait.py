@@ -20,12 +20,12 @@ from unisono._base.config.settings import Settings
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
 from unisono._linux.sockets import is_bindable, socket_address
-from unisono._runtime.readiness import STARTER_SECONDS_MAX
+from unisono._runtime.readiness import READY_TIMEOUT_SECONDS
 
-PAUSE_SECONDS: Final = 1.0
+RETRY_INTERVAL_SECONDS: Final = 1.0
 ADDRESS_ATTEMPTS_MAX: Final = 10
-ADDRESS_PAUSE_SECONDS: Final = 0.1
-Read = Callable[[], tuple[LoadedConfig, str]]
+ADDRESS_RETRY_SECONDS: Final = 0.1
+ConfigLoader = Callable[[], tuple[LoadedConfig, str]]
 
 
 def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
@@ -38,7 +38,7 @@ def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
 
 
 def await_configuration(
-    name: str, read: Read, text: str, ready: ReadyPipe | None
+    name: str, read: ConfigLoader, text: str, ready: ReadyPipe | None
 ) -> tuple[LoadedConfig, str]:
     """Retry `read` until it succeeds, and return the configuration and its path.
 
@@ -52,10 +52,10 @@ def await_configuration(
     Raises:
         ConfigErrors: If the configuration has an error that is not temporary.
     """
-    began = time.monotonic()
+    start_time = time.monotonic()
     while True:
-        time.sleep(PAUSE_SECONDS)
-        waited = time.monotonic() - began
+        time.sleep(RETRY_INTERVAL_SECONDS)
+        waited = time.monotonic() - start_time
         try:
             loaded, file = read()
         except ConfigErrors as error:
@@ -64,15 +64,15 @@ def await_configuration(
         else:
             warning = f"Waited {waited:.0f} s for this host. {text}"
             return replace(loaded, warnings=[warning, *loaded.warnings]), file
-        if ready is not None and waited >= STARTER_SECONDS_MAX:
+        if ready is not None and waited >= READY_TIMEOUT_SECONDS:
             ready.report_status(0, f"{name}: running in the background. {text}")
 
 
 async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:
     """Wait up to a second for the local node's newly configured addresses to become bindable."""
-    own = next(node for node in settings.nodes if node.node_id == settings.node_id)
-    addresses = [socket_address(address, 0) for address in own.addresses if address]
+    local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
+    addresses = [socket_address(address, 0) for address in local_node.addresses if address]
     for _ in range(ADDRESS_ATTEMPTS_MAX):
         if stopped.done() or all(map(is_bindable, addresses)):
             return
-        await asyncio.sleep(ADDRESS_PAUSE_SECONDS)
+        await asyncio.sleep(ADDRESS_RETRY_SECONDS)

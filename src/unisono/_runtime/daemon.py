@@ -48,7 +48,7 @@ from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
 from unisono._runtime.readiness import Readiness
 
-STATUS_BAD: Final = 1
+STATUS_FAILURE: Final = 1
 STATUS_TRY_AGAIN: Final = os.EX_TEMPFAIL
 """Exit status for a transient failure, after which a service manager should restart the daemon."""
 STATUS_FORK: Final = 4
@@ -62,25 +62,25 @@ STATE_DIR_MODE: Final = 0o755
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _IGNORED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 """Signals that have no meaning for the daemon and whose default action would kill it."""
-_HELD_SIGNALS: Final = (*_STOP_SIGNALS, signal.SIGHUP, *_IGNORED_SIGNALS)
+_BLOCKED_SIGNALS: Final = (*_STOP_SIGNALS, signal.SIGHUP, *_IGNORED_SIGNALS)
 
 
-class Refused(UnisonoError):
+class StartupError(UnisonoError):
     """The daemon cannot start. `status` is the exit status for the process."""
 
-    def __init__(self, text: str, status: int = STATUS_BAD) -> None:
+    def __init__(self, text: str, status: int = STATUS_FAILURE) -> None:
         super().__init__(text)
         self.status = status
 
 
-class Stop(Protocol):
+class StopCallback(Protocol):
     """A callback that stops the service."""
 
     def __call__(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
         """Log `reason` and stop with `status`. Skip the graceful shutdown if `clean` is False."""
 
 
-class Running:
+class RunningDaemon:
     """Logging, signal handling and readiness notification for a daemon in its event loop."""
 
     def __init__(self, log: DaemonLog, readiness: Readiness) -> None:
@@ -89,7 +89,7 @@ class Running:
         self._collector: IdleGarbageCollector | None = None
 
     @contextmanager
-    def signals(self, stop: Stop, hang_up: Callable[[], None]) -> Iterator[None]:
+    def handle_signals(self, stop: StopCallback, on_sighup: Callable[[], None]) -> Iterator[None]:
         """Handle signals and uncaught event loop errors for the duration of the block.
 
         Signals are blocked again on exit.
@@ -106,20 +106,20 @@ class Running:
 
         def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
             error = context.get("exception") or RuntimeError(context["message"])
-            self.log.failure("MAIN", error)
+            self.log.log_exception("MAIN", error)
             stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
 
         loop.set_exception_handler(on_error)
-        for number in _STOP_SIGNALS:
-            loop.add_signal_handler(number, on_stop)
-        loop.add_signal_handler(signal.SIGHUP, hang_up)
-        for number in _IGNORED_SIGNALS:
-            signal.signal(number, signal.SIG_IGN)
-        unblock_signals(_HELD_SIGNALS)
+        for signum in _STOP_SIGNALS:
+            loop.add_signal_handler(signum, on_stop)
+        loop.add_signal_handler(signal.SIGHUP, on_sighup)
+        for signum in _IGNORED_SIGNALS:
+            signal.signal(signum, signal.SIG_IGN)
+        unblock_signals(_BLOCKED_SIGNALS)
         try:
             yield
         finally:
-            block_signals(_HELD_SIGNALS)  # closing the loop restores the fatal default actions
+            block_signals(_BLOCKED_SIGNALS)  # closing the loop restores the fatal default actions
             if self._collector is not None:
                 self._collector.stop()
 
@@ -130,12 +130,12 @@ class Running:
             ready: Resolves to a human-readable status line when the daemon is ready.
             work: Returns a running count of work done, which is used to detect idle periods.
         """
-        self._readiness.follow(ready)
+        self._readiness.watch(ready)
         self._collector = IdleGarbageCollector(asyncio.get_running_loop(), work)
         self._collector.start()
 
 
-Serve: TypeAlias = Callable[[Running], Coroutine[Any, Any, int]]
+ServeFunction: TypeAlias = Callable[[RunningDaemon], Coroutine[Any, Any, int]]
 """A daemon's main coroutine function, which returns the exit status."""
 
 
@@ -151,7 +151,7 @@ class Daemon:
         pid_file: A path to use instead of the instance's default PID file.
     """
 
-    started_in: Path
+    start_directory: Path
     """The working directory at start-up, against which relative paths are resolved."""
     instance: Instance
 
@@ -160,34 +160,36 @@ class Daemon:
         name: str,
         directory: str | None = None,
         *,
-        in_front: bool = False,
-        goal: str = "ready",
+        foreground: bool = False,
+        ready_state: str = "ready",
         pid_file: str | None = None,
     ) -> None:
         self.name = name
-        self._goal = goal
+        self._ready_state = ready_state
         self._directory = directory
-        self._own_pid_file = pid_file
-        self.in_front = in_front
+        self._pid_file_override = pid_file
+        self.foreground = foreground
         """Whether to stay in the foreground. It may be changed until `detach` is called."""
         self._notifier = Notifier(os.environ)
-        self._ready: ReadyPipe | None = None
+        self._ready_pipe: ReadyPipe | None = None
         self._pid_file: PidFile | None = None
 
     def run(self, start: Callable[["Daemon"], int]) -> int:
         """Call `start`, report any start-up error, and return the exit status for the process."""
         open_standard_streams()
-        for number in _STOP_SIGNALS:  # until the event loop installs its handlers
-            signal.signal(number, signal.default_int_handler)
+        for signum in _STOP_SIGNALS:  # until the event loop installs its handlers
+            signal.signal(signum, signal.default_int_handler)
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # writing to a terminal must not suspend us
         try:
             unblock_signals(_STOP_SIGNALS)  # blocked by run_program during imports
             if is_setuid():
-                raise Refused("refusing to run set-uid or set-gid")
-            self.started_in = self._working_directory()
-            directory = self.started_in / self._directory if self._directory else None
-            own_pid_file = self.started_in / self._own_pid_file if self._own_pid_file else None
-            self.instance = Instance(directory, self.name, own_pid_file)
+                raise StartupError("refusing to run set-uid or set-gid")
+            self.start_directory = self._working_directory()
+            directory = self.start_directory / self._directory if self._directory else None
+            pid_file_override = (
+                self.start_directory / self._pid_file_override if self._pid_file_override else None
+            )
+            self.instance = Instance(directory, self.name, pid_file_override)
             return start(self)
         except ConfigErrors as error:
             hint = (
@@ -195,19 +197,19 @@ class Daemon:
                 if error.is_temporary
                 else []
             )
-            return self._refuse(STATUS_BAD, "\n".join(error.errors + hint))
+            return self._fail(STATUS_FAILURE, "\n".join(error.errors + hint))
         except AddressUnavailable as error:
-            return self._refuse(STATUS_TRY_AGAIN, f"{self.name}: {error}")
+            return self._fail(STATUS_TRY_AGAIN, f"{self.name}: {error}")
         except ConfigError as error:
-            return self._refuse(STATUS_BAD, f"{self.name}: {error}")
-        except Refused as error:
-            return self._refuse(error.status, f"{self.name}: {error}")
+            return self._fail(STATUS_FAILURE, f"{self.name}: {error}")
+        except StartupError as error:
+            return self._fail(error.status, f"{self.name}: {error}")
         except KeyboardInterrupt:
-            return self._refuse(STATUS_BAD, f"{self.name}: interrupted while starting")
+            return self._fail(STATUS_FAILURE, f"{self.name}: interrupted while starting")
         finally:
             self._unlock()
 
-    def read(self, read: config_wait.Read) -> tuple[LoadedConfig, str]:
+    def read(self, read: config_wait.ConfigLoader) -> tuple[LoadedConfig, str]:
         """Return the configuration and its path, waiting for temporary errors to clear.
 
         An error is temporary if the host is not ready yet, for example if an address is missing.
@@ -223,12 +225,14 @@ class Daemon:
                 raise
             temporary = error
         try:
-            missing = config_wait.report_errors(self.name, temporary, self._notifier)
-            self._enter(str(self.started_in))  # write the PID file so that it can be stopped
+            wait_message = config_wait.report_errors(self.name, temporary, self._notifier)
+            self._become_daemon(
+                str(self.start_directory)
+            )  # write the PID file so that it can be stopped
             unblock_signals(_STOP_SIGNALS)
-            return config_wait.await_configuration(self.name, read, missing, self._ready)
+            return config_wait.await_configuration(self.name, read, wait_message, self._ready_pipe)
         except KeyboardInterrupt:
-            raise Refused("stopped while waiting for the host to become ready", 0) from None
+            raise StartupError("stopped while waiting for the host to become ready", 0) from None
 
     def detach(self, state_dir: str, *, option: str = "system.state_dir") -> None:
         """Fork into the background, unless running in the foreground, and lock the PID file.
@@ -245,7 +249,7 @@ class Daemon:
             self.instance.prepare()
         except OSError as error:
             text = f"instance directory {self.instance.directory}: {errno_hint(error)}"
-            raise Refused(text, STATUS_NO_STATE_DIR) from error
+            raise StartupError(text, STATUS_NO_STATE_DIR) from error
         try:
             if not directory.is_dir():
                 directory.mkdir(mode=STATE_DIR_MODE)
@@ -254,15 +258,15 @@ class Daemon:
                 f"state directory {directory} cannot be created ({error.strerror}); "
                 f"run `mkdir -p {directory}` as root, or set {option}"
             )
-            raise Refused(text, STATUS_NO_STATE_DIR) from error
-        self._enter(str(directory))
+            raise StartupError(text, STATUS_NO_STATE_DIR) from error
+        self._become_daemon(str(directory))
 
-    def serve(self, serve: Serve, settings: LoggingSettings, *, node_id: int = 0) -> int:
+    def serve(self, serve: ServeFunction, settings: LoggingSettings, *, node_id: int = 0) -> int:
         """Open the log, run `serve` in a new event loop and return its exit status."""
         try:
             log = DaemonLog(settings, name=self.name, node_id=node_id)
         except OSError as error:
-            raise Refused(f"cannot open the log file: {error}") from error
+            raise StartupError(f"cannot open the log file: {error}") from error
         keep_freed_memory()
         raise_descriptor_limit()
         try:
@@ -270,12 +274,12 @@ class Daemon:
         finally:
             log.close()
 
-    async def _serve(self, serve: Serve, log: DaemonLog) -> int:
+    async def _serve(self, serve: ServeFunction, log: DaemonLog) -> int:
         loop = asyncio.get_running_loop()
         readiness = Readiness(
-            self.name, self._goal, self._ready, self._notifier, loop, flush=log.flush
+            self.name, self._ready_state, self._ready_pipe, self._notifier, loop, flush=log.flush
         )
-        status = await serve(Running(log, readiness))
+        status = await serve(RunningDaemon(log, readiness))
         readiness.close(status)
         return status
 
@@ -287,21 +291,21 @@ class Daemon:
                 "the working directory was deleted or is unreadable; start {} from another "
                 "directory"
             )
-            raise Refused(text.format(self.name)) from error
+            raise StartupError(text.format(self.name)) from error
 
-    def _enter(self, directory: str) -> None:
+    def _become_daemon(self, directory: str) -> None:
         """Daemonise and lock the PID file. If already in the background, only change directory."""
-        block_signals(_HELD_SIGNALS)
-        if self._ready is not None:
+        block_signals(_BLOCKED_SIGNALS)
+        if self._ready_pipe is not None:
             os.chdir(directory)
-        elif not self.in_front:
+        elif not self.foreground:
             try:
-                self._ready = daemonise(directory)
+                self._ready_pipe = daemonise(directory)
             except NoNullDevice as error:
-                raise Refused(str(error), STATUS_NULL_DEVICE) from error
+                raise StartupError(str(error), STATUS_NULL_DEVICE) from error
             except OSError as error:
                 text = f"cannot fork into the background: {error.strerror}"
-                raise Refused(text, STATUS_FORK) from error
+                raise StartupError(text, STATUS_FORK) from error
         if self._pid_file is None:
             self._lock()
 
@@ -310,28 +314,28 @@ class Daemon:
             self.instance.prepare()
             self._pid_file = PidFile(str(self.instance.pid_file))
         except AlreadyRunning as error:
-            raise Refused(str(error), STATUS_RUNNING) from error
+            raise StartupError(str(error), STATUS_RUNNING) from error
         except OSError as error:
             text = f"cannot write {self.instance.pid_file}: {errno_hint(error)}"
-            raise Refused(text, STATUS_PID_FILE) from error
+            raise StartupError(text, STATUS_PID_FILE) from error
 
     def _unlock(self) -> None:
-        held, self._pid_file = self._pid_file, None
-        if held is not None:
-            held.remove()
+        pid_lock, self._pid_file = self._pid_file, None
+        if pid_lock is not None:
+            pid_lock.remove()
 
-    def _refuse(self, status: int, text: str) -> int:
+    def _fail(self, status: int, text: str) -> int:
         self._unlock()
-        if self._ready is not None:  # no daemon is running, so the invoking process must fail
-            self._ready.report_status(status or STATUS_BAD, text)
+        if self._ready_pipe is not None:  # no daemon is running, so the invoking process must fail
+            self._ready_pipe.report_status(status or STATUS_FAILURE, text)
         else:
             sys.stderr.write(f"{text}\n")
         return status
 
 
-def ask_for_priority(on_log: Callable[[Log], None], *, real_time: bool) -> None:
+def request_priority(on_log: Callable[[Log], None], *, real_time: bool) -> None:
     """Try to raise the scheduling priority and lock memory. Failures are only logged."""
-    if refused := raise_priority(real_time=real_time):
-        on_log(Log(LogEvent.PRIORITY_REFUSED, text=refused))
-    if refused := lock_memory():
-        on_log(Log(LogEvent.MEMORY_LOCK_REFUSED, text=refused))
+    if error_text := raise_priority(real_time=real_time):
+        on_log(Log(LogEvent.PRIORITY_REFUSED, text=error_text))
+    if error_text := lock_memory():
+        on_log(Log(LogEvent.MEMORY_LOCK_REFUSED, text=error_text))

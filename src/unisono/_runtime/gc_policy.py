@@ -21,12 +21,12 @@ COLLECT_OBJECTS_MIN: Final = 500
 class IdleGarbageCollector:
     """A timer that runs the garbage collector. `work` returns the total number of reads so far."""
 
-    __slots__ = ("_loop", "_timer", "_work", "_work_before")
+    __slots__ = ("_loop", "_timer", "_work", "_previous_work")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], int]) -> None:
         self._loop = loop
         self._work = work
-        self._work_before = 0
+        self._previous_work = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -47,10 +47,10 @@ class IdleGarbageCollector:
     def check(self) -> bool:
         """Run a collection if one is due, and return True if it ran."""
         work = self._work()
-        idle = work - self._work_before < IDLE_DATAGRAMS_PER_CHECK
-        self._work_before = work
-        fresh = gc.get_count()[0]
-        due = fresh > COLLECT_OBJECTS_MAX or (idle and fresh > COLLECT_OBJECTS_MIN)
+        idle = work - self._previous_work < IDLE_DATAGRAMS_PER_CHECK
+        self._previous_work = work
+        new_objects = gc.get_count()[0]
+        due = new_objects > COLLECT_OBJECTS_MAX or (idle and new_objects > COLLECT_OBJECTS_MIN)
         if due:
             gc.collect()
         return due

@@ -25,8 +25,8 @@ class SystemResolver:
     def resolve(self, name: str, ip_version: str) -> Sequence[str]:
         """Return a host's numeric addresses in order of preference. Raises OSError if unknown."""
         family = _FAMILIES.get(ip_version, socket.AF_UNSPEC)
-        found = socket.getaddrinfo(name, None, family, socket.SOCK_DGRAM)
-        return [str(entry[4][0]) for entry in found]
+        results = socket.getaddrinfo(name, None, family, socket.SOCK_DGRAM)
+        return [str(entry[4][0]) for entry in results]
 
     def user(self, name: str) -> int | None:
         """Return the UID for a user name, or None if there is no such user."""
@@ -43,23 +43,23 @@ class SystemResolver:
             return None
 
 
-def name_user(number: int) -> str:
+def user_name(numeric_id: int) -> str:
     """Return the user name for a UID, or an empty string if there is none."""
     try:
-        return pwd.getpwuid(number).pw_name
+        return pwd.getpwuid(numeric_id).pw_name
     except (KeyError, OverflowError, OSError):
         return ""
 
 
-def name_group(number: int) -> str:
+def group_name(numeric_id: int) -> str:
     """Return the group name for a GID, or an empty string if there is none."""
     try:
-        return grp.getgrgid(number).gr_name
+        return grp.getgrgid(numeric_id).gr_name
     except (KeyError, OverflowError, OSError):
         return ""
 
 
-class ThisHost:
+class LocalHost:
     """The local host's name and addresses, and the node ID given on the command line, if any."""
 
     __slots__ = ("addresses", "names", "node_id")
@@ -85,7 +85,7 @@ def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
     Unreadable files are skipped. As in Corosync, if `config_file` is a symlink, the directory is
     looked up next to the link rather than its target.
     """
-    found = []
+    results = []
     try:
         names = sorted(Path(config_file).parent.joinpath("uidgid.d").iterdir())
     except OSError:
@@ -93,7 +93,7 @@ def read_uidgid_files(config_file: str) -> list[tuple[str, str]]:
     for path in names[:UIDGID_FILES_MAX]:
         try:
             if path.is_file():
-                found.append((str(path), path.read_text(errors="surrogateescape")))
+                results.append((str(path), path.read_text(errors="surrogateescape")))
         except OSError:
             continue
-    return found
+    return results

@@ -36,7 +36,7 @@ class Instance:
 
     directory: Path | None = None
     name: str = "unisonod"
-    own_pid_file: Path | None = None
+    pid_file_override: Path | None = None
     """A path to use instead of the default PID file."""
 
     def prepare(self) -> None:
@@ -51,8 +51,8 @@ class Instance:
     @property
     def pid_file(self) -> Path:
         """The path of the PID file."""
-        if self.own_pid_file is not None:
-            return self.own_pid_file
+        if self.pid_file_override is not None:
+            return self.pid_file_override
         if self.directory is not None:
             return self.directory / f"{self.name}.pid"
         return PID_FILES / f"{'corosync' if self.name == 'unisonod' else self.name}.pid"

@@ -13,7 +13,7 @@ LOG_TEXT_CHARACTERS_MAX: Final = 512
 """Maximum length of a log message. Longer ones are truncated, as in Corosync."""
 LOG_QUEUE_LINES_MAX: Final = 2_000
 """Maximum lines queued per target. Further lines are dropped, and their number is logged later."""
-LOG_ORDERS_MAX: Final = 64
+LOG_COMMANDS_MAX: Final = 64
 """Extra queue slots per target for commands such as reopening or reconfiguring."""
 LOG_FLUSH_SECONDS_MAX: Final = 1
 """Maximum time that a clean shutdown waits for queued lines to be written."""
@@ -33,11 +33,11 @@ BLACKBOX_FOR_LIBQB_BYTES_MAX: Final = 8 * MIB
 """Largest dump that is also converted to libqb's format, which takes ten times its size in RAM."""
 BLACKBOX_REQUEST_SECONDS_MIN: Final = 1
 """Minimum interval between dump requests."""
-BLACKBOX_DAMAGES_MAX: Final = 100
+BLACKBOX_DEFECTS_MAX: Final = 100
 """Maximum number of defects listed for a damaged dump. The rest are only counted."""
-BLACKBOX_LAST_WORDS_BYTES: Final = 32 * KIB
+FAULT_REPORT_BYTES: Final = 32 * KIB
 """Space after the ring buffer for faulthandler's report, which has at most 100 frames."""
-BLACKBOX_LAST_LINES_MAX: Final = 256
+FAULT_REPORT_LINES_MAX: Final = 256
 """Maximum number of lines read from a fault report."""
 LIBQB_DUMP_BYTES_MAX: Final = 256 * MIB
 """Maximum size of a libqb dump."""

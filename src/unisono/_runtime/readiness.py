@@ -12,7 +12,7 @@ from typing import Final
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
 
-STARTER_SECONDS_MAX: Final = 60.0
+READY_TIMEOUT_SECONDS: Final = 60.0
 """Time after which the invoking process is told that the daemon is running but not ready."""
 STATUS_STOPPED: Final = 1
 
@@ -31,21 +31,21 @@ class Readiness:
     """
 
     __slots__ = (
-        "_alive_timer",
+        "_keepalive_timer",
         "_flush",
-        "_goal",
-        "_is_told",
+        "_ready_state",
+        "_is_reported",
         "_loop",
         "_name",
         "_notifier",
-        "_patience_timer",
+        "_timeout_timer",
         "_pipe",
     )
 
     def __init__(
         self,
         name: str,
-        goal: str,
+        ready_state: str,
         pipe: ReadyPipe | None,
         notifier: Notifier,
         loop: asyncio.AbstractEventLoop,
@@ -53,20 +53,20 @@ class Readiness:
         flush: Callable[[], object],
     ) -> None:
         self._name = name
-        self._goal = goal
+        self._ready_state = ready_state
         self._pipe = pipe
         self._flush = flush
         self._notifier = notifier
         self._loop = loop
-        self._is_told = False
-        self._patience_timer: asyncio.TimerHandle | None = None
-        self._alive_timer: asyncio.TimerHandle | None = None
+        self._is_reported = False
+        self._timeout_timer: asyncio.TimerHandle | None = None
+        self._keepalive_timer: asyncio.TimerHandle | None = None
 
-    def follow(self, formed: "asyncio.Future[str]") -> None:
-        """Report readiness when `formed` resolves, and start sending watchdog keep-alives."""
-        formed.add_done_callback(self._on_formed)
-        self._patience_timer = self._loop.call_later(STARTER_SECONDS_MAX, self._on_patience)
-        self._live()
+    def watch(self, is_ready: "asyncio.Future[str]") -> None:
+        """Report readiness when `is_ready` resolves, and start sending watchdog keep-alives."""
+        is_ready.add_done_callback(self._on_ready)
+        self._timeout_timer = self._loop.call_later(READY_TIMEOUT_SECONDS, self._on_timeout)
+        self._send_keepalive()
 
     def stopping(self) -> None:
         """Notify the service manager that the daemon is shutting down."""
@@ -74,29 +74,29 @@ class Readiness:
 
     def close(self, status: int) -> None:
         """Stop the timers. If the invoking process is still waiting, make it fail with `status`."""
-        for timer in (self._patience_timer, self._alive_timer):
+        for timer in (self._timeout_timer, self._keepalive_timer):
             if timer is not None:
                 timer.cancel()
-        text = f"{self._name}: stopped before it was {self._goal}"
-        self._tell(status or STATUS_STOPPED, text)
+        text = f"{self._name}: stopped before it was {self._ready_state}"
+        self._report(status or STATUS_STOPPED, text)
 
-    def _on_formed(self, formed: "asyncio.Future[str]") -> None:
-        if not formed.cancelled():
-            self._notifier.ready(formed.result())
-            self._tell(0)
+    def _on_ready(self, is_ready: "asyncio.Future[str]") -> None:
+        if not is_ready.cancelled():
+            self._notifier.ready(is_ready.result())
+            self._report(0)
 
-    def _on_patience(self) -> None:
-        self._tell(0, f"{self._name}: running, but not yet {self._goal}; see its log")
+    def _on_timeout(self) -> None:
+        self._report(0, f"{self._name}: running, but not yet {self._ready_state}; see its log")
 
-    def _tell(self, status: int, text: str = "") -> None:
-        if self._pipe is not None and not self._is_told:
-            self._is_told = True
+    def _report(self, status: int, text: str = "") -> None:
+        if self._pipe is not None and not self._is_reported:
+            self._is_reported = True
             self._flush()
             self._pipe.report_status(status, text)
 
-    def _live(self) -> None:
+    def _send_keepalive(self) -> None:
         """Send a watchdog keep-alive, and schedule the next after half the watchdog interval."""
         seconds = self._notifier.watchdog_seconds
         if seconds is not None:
             self._notifier.alive()
-            self._alive_timer = self._loop.call_later(seconds / 2, self._live)
+            self._keepalive_timer = self._loop.call_later(seconds / 2, self._send_keepalive)

@@ -25,7 +25,7 @@ from unisono._engine.services import ServiceManager
 from unisono._linux.entropy import source as entropy
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._linux.wall_clock import clock as wall_clock
-from unisono._runtime.blocking_calls import at_once
+from unisono._runtime.blocking_calls import run_inline
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
@@ -555,7 +555,7 @@ class Cluster:
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
         context.run(wall_clock.set, wall_time)
-        context.run(at_once.set, True)
+        context.run(run_inline.set, True)
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)
         return context

@@ -4,7 +4,7 @@ from typing import Any
 
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.values import Ring
-from unisono._runtime.blocking_calls import at_once
+from unisono._runtime.blocking_calls import run_inline
 from unisono.ais._daemon.members import Members
 from unisono.ais._wire.clm import Track, TrackCluster
 from unisono.ais._wire.identity import ConnectionId
@@ -14,7 +14,7 @@ CLIENT = ConnectionId(1, 1, 1)
 
 
 async def test_rejoined_node_reports_its_new_boot_time() -> None:
-    at_once.set(True)
+    run_inline.set(True)
     notifications: list[Any] = []
     members = Members(1, dict, notifications.append)
     members.ask(CLIENT, encode_message(TrackCluster(Track.CHANGES_ONLY)))

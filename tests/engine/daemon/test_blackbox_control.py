@@ -202,7 +202,7 @@ async def test_events_are_counted_and_logged_with_blackbox_disabled(tmp_path):
         loop=asyncio.get_running_loop(),
     )
     counts, logged = dict.fromkeys(LogEvent, 0), []
-    handler = blackbox.shortcut(counts, {LogEvent.TOKEN_LOST}, logged.append)
+    handler = blackbox.fast_listener(counts, {LogEvent.TOKEN_LOST}, logged.append)
     log_events = [
         Log(LogEvent.TOKEN_VISITED),
         Log(LogEvent.TOKEN_LOST),

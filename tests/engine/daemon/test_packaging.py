@@ -16,13 +16,13 @@ from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
 from unisono._linux.listen_socket import parse_loopback
-from unisono._runtime.daemon import STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING
+from unisono._runtime.daemon import STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING
 from unisono.ais._daemon import main as aisd
 
 PACKAGING = Path(__file__).resolve().parents[3] / "packaging"
 SCRIPT = PACKAGING / "init" / "unisono"
 SECONDS_MAX = 40
-PERMANENT_FAILURE_STATUSES = {STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING}
+PERMANENT_FAILURE_STATUSES = {STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING}
 """Exit statuses for which a restart is pointless until the administrator intervenes."""
 
 

@@ -22,7 +22,7 @@ class Clock:
         return self.now
 
 
-class Kept(DaemonLog):
+class FileLog(DaemonLog):
     """A file log whose lines can be read back at any time."""
 
     path: Path
@@ -37,7 +37,7 @@ class Kept(DaemonLog):
         return (path or self.path).read_text().splitlines()
 
 
-class Receiver:
+class FakeSyslog:
     """A datagram socket that stands in for /dev/log."""
 
     def __init__(self, path: Path) -> None:
@@ -63,39 +63,41 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def keep() -> Iterator[Callable[[DaemonLog], DaemonLog]]:
+def close_after_test() -> Iterator[Callable[[DaemonLog], DaemonLog]]:
     """Provide a function that registers a log to be closed after the test."""
-    made: list[DaemonLog] = []
+    created: list[DaemonLog] = []
 
-    def note(log: DaemonLog) -> DaemonLog:
-        made.append(log)
+    def register(log: DaemonLog) -> DaemonLog:
+        created.append(log)
         return log
 
-    yield note
-    for log in made:
+    yield register
+    for log in created:
         log.close()
 
 
 @pytest.fixture
-def make(
-    tmp_path: Path, clock: Clock, keep: Callable[[DaemonLog], DaemonLog]
-) -> Callable[..., Kept]:
+def make_log(
+    tmp_path: Path, clock: Clock, close_after_test: Callable[[DaemonLog], DaemonLog]
+) -> Callable[..., FileLog]:
     """Provide a factory for logs, which write to a file by default."""
 
-    def factory(node_id: int = 0, **changes: object) -> Kept:
+    def factory(node_id: int = 0, **changes: object) -> FileLog:
         settings = replace(SILENT, to_logfile=True, logfile=str(tmp_path / "log"))
         settings = replace(settings, **changes)
-        log = Kept(settings, node_id=node_id, clock=clock, syslog_socket=str(tmp_path / "devlog"))
+        log = FileLog(
+            settings, node_id=node_id, clock=clock, syslog_socket=str(tmp_path / "devlog")
+        )
         log.path = Path(settings.logfile)
-        keep(log)
+        close_after_test(log)
         return log
 
     return factory
 
 
 @pytest.fixture
-def receiver(tmp_path: Path) -> Iterator[Receiver]:
+def syslog(tmp_path: Path) -> Iterator[FakeSyslog]:
     """Provide a fake syslog at the path that `make_log` uses."""
-    made = Receiver(tmp_path / "devlog")
-    yield made
-    made.stop()
+    created = FakeSyslog(tmp_path / "devlog")
+    yield created
+    created.stop()

@@ -1,6 +1,8 @@
 """A process that records 50,000 events per second until test_crash_dumper.py kills it.
 
-Usage: `python dying_daemon.py DIRECTORY COUNTER_FILE CELLS`. It prints its crash dumper's PID once both
+Usage: `python dying_daemon.py DIRECTORY COUNTER_FILE CELLS`.
+
+It prints its crash dumper's PID once both
 are running. The counter file always holds the last recorded number.
 """
 

@@ -36,7 +36,7 @@ def test_records_round_trip() -> None:
     recorder.on_log(LogEvent.TOKEN_LOST, 2**40, -7)
     dump = read(recorder)
     recorder.close()
-    assert [(each.event, each.a, each.b, each.text) for each in dump.records] == [
+    assert [(item.event, item.a, item.b, item.text) for item in dump.records] == [
         (201, 1, 2**64 - 1, ""),
         (200, 5, 6, "gather"),
         (0, 0, 0, "text"),
@@ -44,45 +44,45 @@ def test_records_round_trip() -> None:
     ]
     assert not dump.damage
     assert (dump.header.pid, dump.header.node_id) == (os.getpid(), 3)
-    times = [each.monotonic_ns for each in dump.records]
+    times = [item.monotonic_ns for item in dump.records]
     assert times == sorted(times)
 
 
 def test_fast_listener_counts_events_and_records_or_forwards_them() -> None:
     recorder = Blackbox(3, cells=CELLS)
-    counts, told = dict.fromkeys(LogEvent, 0), {LogEvent.TOKEN_LOST}
-    heard: list[Log] = []
-    listener = recorder.shortcut(counts, told, heard.append)
+    counts, logged = dict.fromkeys(LogEvent, 0), {LogEvent.TOKEN_LOST}
+    reported: list[Log] = []
+    listener = recorder.fast_listener(counts, logged, reported.append)
     assert recorder.open()
     listener(Log(LogEvent.TOKEN_VISITED, 1, 2))
     listener(Log(LogEvent.TOKEN_LOST))
     listener(Log(LogEvent.TOKEN_VISITED, 0, 0, "text"))
     listener(Log(LogEvent.TOKEN_VISITED, 2**40, -7))
     recorder.on_log(LogEvent.TOKEN_VISITED, 3)
-    told.clear()
+    logged.clear()
     for number in range(CELLS):
         listener(Log(LogEvent.TOKEN_LOST, number))
         recorder.on_log(LogEvent.TOKEN_RESTED, number)
     dump = read(recorder)
     recorder.close()
-    assert heard == [Log(LogEvent.TOKEN_LOST), Log(LogEvent.TOKEN_VISITED, 0, 0, "text")]
+    assert reported == [Log(LogEvent.TOKEN_LOST), Log(LogEvent.TOKEN_VISITED, 0, 0, "text")]
     assert counts[LogEvent.TOKEN_VISITED] == 3
     assert counts[LogEvent.TOKEN_LOST] == 1 + CELLS
     rounds = range(CELLS // 2, CELLS)
     both = [(event, n) for n in rounds for event in (LogEvent.TOKEN_LOST, LogEvent.TOKEN_RESTED)]
-    assert [(each.event, each.a) for each in dump.records] == both
+    assert [(item.event, item.a) for item in dump.records] == both
     assert not dump.damage
 
 
 def test_fast_listener_records_out_of_range_values() -> None:
     recorder = Blackbox(3, cells=CELLS)
-    listener = recorder.shortcut(dict.fromkeys(LogEvent, 0), (), lambda _entry: None)
+    listener = recorder.fast_listener(dict.fromkeys(LogEvent, 0), (), lambda _entry: None)
     listener(Log(LogEvent.TOKEN_VISITED))
     assert recorder.missed == 1
     assert recorder.open()
     listener(Log(LogEvent.TOKEN_VISITED, 2**40, -7))
     listener(Log(LogEvent.TOKEN_VISITED, 1, 2))
-    found = [(each.a, each.b) for each in read(recorder).records]
+    found = [(item.a, item.b) for item in read(recorder).records]
     recorder.close()
     assert found == [(2**40, -7), (1, 2)]
 
@@ -96,7 +96,7 @@ def test_events_are_formatted_with_log_text_and_omitted_fields() -> None:
     recorder.log(4, "main", "text", line=12, tag=8)
     entries = format_records(read(recorder))
     recorder.close()
-    assert [(each.priority, each.function, each.line, each.tag, each.text) for each in entries] == [
+    assert [(item.priority, item.function, item.line, item.tag, item.text) for item in entries] == [
         (7, "token_duplicate", 103, 1, "Dropped duplicate token from node 5 (b=77)"),
         (8, "token_rested", 211, 2, "a=1 b=2"),
         (8, "mark_60000", 60_000, 600, "a=1 b=2"),
@@ -111,7 +111,7 @@ def test_wrapped_ring_keeps_newest_records_in_order(text_bytes: int) -> None:
     for number in range(500):
         recorder.record(201, number, 0, chr(97 + number % 26) * text_bytes if number % 3 else "")
         if number % 50 == 49:
-            found = [each.a for each in read(recorder).records]
+            found = [item.a for item in read(recorder).records]
             assert found == list(range(number - len(found) + 1, number + 1))
             assert found
             assert not read(recorder).damage
@@ -147,18 +147,18 @@ def test_bb9_forked_child_does_not_write_to_parent_ring() -> None:
             os._exit(status)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     recorder.on_log(201, 2)
-    assert [each.a for each in read(recorder).records] == [1, 2]
+    assert [item.a for item in read(recorder).records] == [1, 2]
     recorder.close()
 
 
-CATCHING = """
+FAULT_HANDLER_PRELUDE = """
 import faulthandler, os, resource, signal
-from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
+from unisono._runtime.limits import FAULT_REPORT_BYTES
 from unisono._runtime.blackbox.recorder import Blackbox
 
-def last_words():
-    at = recorder.ring_bytes - BLACKBOX_LAST_WORDS_BYTES
-    return os.pread(recorder.descriptor, BLACKBOX_LAST_WORDS_BYTES, at).rstrip(bytes(1))
+def fault_report():
+    at = recorder.ring_bytes - FAULT_REPORT_BYTES
+    return os.pread(recorder.descriptor, FAULT_REPORT_BYTES, at).rstrip(bytes(1))
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 recorder = Blackbox(3, cells=64)
@@ -170,46 +170,46 @@ assert faulthandler.is_enabled()
 """
 
 
-def run_catching(source: str) -> subprocess.CompletedProcess[str]:
+def run_with_fault_handler(source: str) -> subprocess.CompletedProcess[str]:
     """Run `source` in a subprocess, because pytest owns this process's fault handler."""
     environment = {**os.environ, "PYTHONPATH": str(Path(module.__file__).parents[2])}
     environment.pop("PYTHONFAULTHANDLER", None)
-    command = [sys.executable, "-c", CATCHING + source]
+    command = [sys.executable, "-c", FAULT_HANDLER_PRELUDE + source]
     return subprocess.run(
         command, check=False, env=environment, stdout=subprocess.PIPE, text=True, timeout=30
     )
 
 
 def test_bb8_closing_recorder_disables_fault_handler() -> None:
-    ran = run_catching("""
+    result = run_with_fault_handler("""
 recorder.close()
 assert not faulthandler.is_enabled()
 assert recorder.open()
 assert not faulthandler.is_enabled()
 recorder.close()
 """)
-    assert ran.returncode == 0
+    assert result.returncode == 0
 
 
 def test_bb9_child_crash_leaves_no_fault_report_in_parent() -> None:
-    ran = run_catching("""
+    result = run_with_fault_handler("""
 child = os.fork()
 if child == 0:
     os.kill(os.getpid(), signal.SIGSEGV)
     os._exit(0)
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGSEGV
 assert faulthandler.is_enabled()
-assert last_words() == b""
+assert fault_report() == b""
 recorder.close()
 """)
-    assert ran.returncode == 0
+    assert result.returncode == 0
 
 
 def test_bb8_oversized_fault_report_does_not_prevent_exit() -> None:
     """The size seal rejects the write, which neither blocks nor overwrites a record."""
-    ran = run_catching("""
+    result = run_with_fault_handler("""
 os.lseek(recorder.descriptor, -8, os.SEEK_END)
-copy, ring_bytes = os.dup(recorder.descriptor), recorder.ring_bytes - BLACKBOX_LAST_WORDS_BYTES
+copy, ring_bytes = os.dup(recorder.descriptor), recorder.ring_bytes - FAULT_REPORT_BYTES
 before = os.pread(copy, ring_bytes, 0)
 alive, living = os.pipe()
 if os.fork() == 0:
@@ -217,29 +217,29 @@ if os.fork() == 0:
     os.read(alive, 1)
     is_same = os.pread(copy, ring_bytes, 0) == before
     size = os.fstat(copy).st_size - ring_bytes
-    os.write(1, b"same" if is_same and size == BLACKBOX_LAST_WORDS_BYTES else b"changed")
+    os.write(1, b"same" if is_same and size == FAULT_REPORT_BYTES else b"changed")
     os._exit(0)
 os.kill(os.getpid(), signal.SIGSEGV)
 """)
-    assert (ran.returncode, ran.stdout) == (-signal.SIGSEGV, "same")
+    assert (result.returncode, result.stdout) == (-signal.SIGSEGV, "same")
 
 
 def test_bb19_allocation_failure_is_reported_and_recoverable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    heard: list[Log] = []
-    recorder = Blackbox(3, cells=CELLS, announce=heard.append)
+    reported: list[Log] = []
+    recorder = Blackbox(3, cells=CELLS, report=reported.append)
     with monkeypatch.context() as patch:
         patch.setattr(os, "posix_fallocate", _refuse)
         assert not recorder.open()
-    assert heard == [Log(LogEvent.RECORDER_FAILED, 12, 0, "Cannot allocate memory")]
+    assert reported == [Log(LogEvent.RECORDER_FAILED, 12, 0, "Cannot allocate memory")]
     recorder.on_log(201, 1)
     recorder.record(201, 1, 0, "text")
     assert (recorder.missed, recorder.descriptor) == (2, -1)
     assert recorder.open()
-    assert heard[1:] == [Log(LogEvent.RECORDER_RESUMED, 2, 0, "")]
+    assert reported[1:] == [Log(LogEvent.RECORDER_RESUMED, 2, 0, "")]
     recorder.on_log(201, 3)
-    assert [each.a for each in read(recorder).records] == [3]
+    assert [item.a for item in read(recorder).records] == [3]
     recorder.close()
 
 
@@ -253,7 +253,7 @@ def test_bb19_reopened_recorder_starts_empty() -> None:
         assert recorder.open()
         assert recorder.open()
         recorder.on_log(201, number)
-        assert [each.a for each in read(recorder).records] == [number]
+        assert [item.a for item in read(recorder).records] == [number]
         recorder.close()
         recorder.close()
 
@@ -273,10 +273,10 @@ def test_all_pages_are_allocated_up_front() -> None:
     """A page that failed to allocate on first write would raise SIGBUS."""
     recorder = Blackbox(3, cells=4096)
     assert recorder.open()
-    about = os.fstat(recorder.descriptor)
+    info = os.fstat(recorder.descriptor)
     recorder.close()
-    assert about.st_blocks * 512 >= about.st_size >= 4096 * CELL_BYTES
-    assert about.st_size % mmap.PAGESIZE != 0
+    assert info.st_blocks * 512 >= info.st_size >= 4096 * CELL_BYTES
+    assert info.st_size % mmap.PAGESIZE != 0
 
 
 @pytest.mark.parametrize("cells", [0, TEXT_CELLS_MAX - 1, 1 << 40])

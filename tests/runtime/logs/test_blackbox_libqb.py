@@ -11,7 +11,7 @@ from unisono._base.errors import WireError
 from unisono._runtime.blackbox.wire.entry import Entry
 from unisono._runtime.blackbox.wire.libqb import MARKER, decode_libqb, encode_libqb, is_libqb
 from unisono._runtime.blackbox.wire.printf import render
-from unisono._runtime.limits import BLACKBOX_DAMAGES_MAX, LIBQB_MESSAGE_BYTES_MAX, PRINTF_WIDTH_MAX
+from unisono._runtime.limits import BLACKBOX_DEFECTS_MAX, LIBQB_MESSAGE_BYTES_MAX, PRINTF_WIDTH_MAX
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "blackbox"
 MUTATIONS = [10_000, pytest.param(100_000, marks=pytest.mark.slow)]
@@ -31,7 +31,7 @@ def printed(name: str) -> list[str]:
 
 
 def shown(entries: list[Entry]) -> list[str]:
-    return [f"{each.function}({each.line}):{each.tag}: {each.text}" for each in entries]
+    return [f"{item.function}({item.line}):{item.tag}: {item.text}" for item in entries]
 
 
 def shortened(data: bytes, first: int) -> bytes:
@@ -51,7 +51,7 @@ def test_bb15_decoded_dump_matches_qb_blackbox_output(name: str) -> None:
 
 def test_bb15_percent_sign_does_not_corrupt_rest_of_line() -> None:
     entries, damage = decode_libqb(dump("percent"))
-    assert [(each.priority, each.text) for each in entries[-4:]] == [
+    assert [(item.priority, item.text) for item in entries[-4:]] == [
         (5, "every 1237 ms (75% of all)"),
         (5, "75% left 25%, % % 7"),
         (0, "short %hd %hhd"),
@@ -110,7 +110,7 @@ def test_bb14_corrupt_chunk_is_skipped_and_reported() -> None:
     entries, damage = decode_libqb(bytes(data))
     wanted = printed("plain")
     assert shown(entries) == wanted[:1] + wanted[2:]
-    assert len(damage.words()) == 1
+    assert len(damage.lines()) == 1
 
 
 def test_bb14_damage_report_is_bounded() -> None:
@@ -120,30 +120,30 @@ def test_bb14_damage_report_is_bounded() -> None:
             data[at + 4 + 9 : at + 4 + 13] = b"\xff" * 4  # function name length
     entries, damage = decode_libqb(bytes(data))
     assert not entries
-    assert len(damage.words()) == BLACKBOX_DAMAGES_MAX + 1
-    assert damage.words()[-1] == f"and {500 - BLACKBOX_DAMAGES_MAX} more"
+    assert len(damage.lines()) == BLACKBOX_DEFECTS_MAX + 1
+    assert damage.lines()[-1] == f"and {500 - BLACKBOX_DEFECTS_MAX} more"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", MUTATIONS)
 def test_bb14_mutated_dump_raises_only_wire_error(count: int) -> None:
     """Most mutations skip the header, so that they reach the entry decoder."""
-    dice = random.Random(14)
+    rng = random.Random(14)
     whole = [shortened(dump(name), at) for name in ("plain", "percent") for at in (0, 3, 5)]
-    survived = told = 0
-    for turn in range(count):
-        data = bytearray(whole[turn % len(whole)])
-        start = 0 if turn % 10 == 0 else RING_AT
-        for _ in range(dice.randint(1, 3)):
-            data[dice.randrange(start, len(data))] = dice.choice((0, 1, 37, 42, 127, 255))
+    survived = reported = 0
+    for iteration in range(count):
+        data = bytearray(whole[iteration % len(whole)])
+        start = 0 if iteration % 10 == 0 else RING_AT
+        for _ in range(rng.randint(1, 3)):
+            data[rng.randrange(start, len(data))] = rng.choice((0, 1, 37, 42, 127, 255))
         try:
             _, damage = decode_libqb(bytes(data))
         except WireError:
             continue
         survived += 1
-        told += bool(damage)
+        reported += bool(damage)
     assert survived > count // 2
-    assert told > count // 20
+    assert reported > count // 20
 
 
 @in_one_test(

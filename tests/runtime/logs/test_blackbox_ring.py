@@ -9,10 +9,10 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
 from unisono._runtime.blackbox.wire.dump_file import (
-    ABOUT_BYTES,
     BLOCK_BYTES,
     CELL_BYTES,
     DIED,
+    PREAMBLE_BYTES,
     RING_HEADER_BYTES,
     encode_dump,
 )
@@ -29,15 +29,15 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_record,
 )
 from unisono._runtime.limits import (
-    BLACKBOX_LAST_LINES_MAX,
-    BLACKBOX_LAST_WORDS_BYTES,
     BLACKBOX_NAME_BYTES_MAX,
     BLACKBOX_TEXT_BYTES_MAX,
+    FAULT_REPORT_BYTES,
+    FAULT_REPORT_LINES_MAX,
 )
 
 CELLS = 160
 MUTATIONS = [10_000, pytest.param(100_000, marks=pytest.mark.slow)]
-BLOCKS = -(-(CELLS * CELL_BYTES + BLACKBOX_LAST_WORDS_BYTES) // BLOCK_BYTES)
+BLOCKS = -(-(CELLS * CELL_BYTES + FAULT_REPORT_BYTES) // BLOCK_BYTES)
 HEADER = RingHeader(CELLS, bytes(range(16)), 4711, 3, 123_456, 1_000, 10**18)
 
 
@@ -46,7 +46,7 @@ def event_cell(number: int, a: int = 1, b: int = 2) -> bytes:
 
 
 def ring(cells: bytes, words: bytes = b"") -> bytes:
-    whole = cells.ljust(CELLS * CELL_BYTES, b"\0") + words.ljust(BLACKBOX_LAST_WORDS_BYTES, b"\0")
+    whole = cells.ljust(CELLS * CELL_BYTES, b"\0") + words.ljust(FAULT_REPORT_BYTES, b"\0")
     return encode_header(HEADER) + whole
 
 
@@ -148,26 +148,26 @@ def test_bb14_corrupt_cell_is_reported_as_gap() -> None:
     cells[4 * CELL_BYTES] ^= 1
     dump = read(bytes(cells))
     assert numbers(dump) == [0, 1, 2, 3, 5, 6, 7, 8, 9]
-    assert dump.damage.words() == ["1 cells are missing before record 5"]
+    assert dump.damage.lines() == ["1 cells are missing before record 5"]
 
 
 def test_bb14_corrupt_block_does_not_affect_other_blocks() -> None:
     data = bytearray(encode_dump(ring(b"".join(map(event_cell, range(CELLS)))), DIED, 0, 0))
-    data[ABOUT_BYTES + RING_HEADER_BYTES + 17] ^= 1  # an event field in the first block
+    data[PREAMBLE_BYTES + RING_HEADER_BYTES + 17] ^= 1  # an event field in the first block
     dump = decode_dump(bytes(data))
     assert numbers(dump) == list(range(BLOCK_BYTES // CELL_BYTES, CELLS))
-    assert dump.damage.words() == [f"block 0 of {BLOCKS} is damaged"]
+    assert dump.damage.lines() == [f"block 0 of {BLOCKS} is damaged"]
 
 
 def test_bb14_truncated_dump_is_rejected_or_reported() -> None:
     data = encode_dump(ring(b"".join(map(event_cell, range(CELLS)))), DIED, 0, 0)
     in_content = range(0, len(data), 397)
     in_checksums = range(len(data) - 4 * BLOCKS - 1, len(data))
-    for length in (*range(ABOUT_BYTES + RING_HEADER_BYTES + 2), *in_content, *in_checksums):
+    for length in (*range(PREAMBLE_BYTES + RING_HEADER_BYTES + 2), *in_content, *in_checksums):
         try:
             dump = decode_dump(data[:length])
         except WireError:
-            assert length < ABOUT_BYTES + RING_HEADER_BYTES
+            assert length < PREAMBLE_BYTES + RING_HEADER_BYTES
         else:
             assert dump.damage
 
@@ -178,18 +178,21 @@ def test_bb14_every_mutation_is_detected(
     count: int,
 ) -> None:
     """A changed byte outside the padding raises WireError or is reported as damage."""
-    dice = random.Random(14)
+    rng = random.Random(14)
     text = encode_record(CELLS - 40, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 100))
     data = encode_dump(ring(b"".join(map(event_cell, range(CELLS - 40))) + text), DIED, 0, 0)
-    padding = {*range(36, ABOUT_BYTES), *range(ABOUT_BYTES + 76, ABOUT_BYTES + RING_HEADER_BYTES)}
+    padding = {
+        *range(36, PREAMBLE_BYTES),
+        *range(PREAMBLE_BYTES + 76, PREAMBLE_BYTES + RING_HEADER_BYTES),
+    }
     changed = bytearray(data)
     for _ in range(count):
-        at = dice.randrange(len(data))
-        changed[at] ^= dice.randint(1, 255)
+        at = rng.randrange(len(data))
+        changed[at] ^= rng.randint(1, 255)
         try:
             dump = decode_dump(bytes(changed))
         except WireError:
-            assert at < ABOUT_BYTES + RING_HEADER_BYTES
+            assert at < PREAMBLE_BYTES + RING_HEADER_BYTES
         else:
             assert dump.damage or at in padding
         changed[at] = data[at]
@@ -198,16 +201,16 @@ def test_bb14_every_mutation_is_detected(
 @pytest.mark.parametrize("count", [200, pytest.param(2_000, marks=pytest.mark.long)])
 def test_bb14_garbage_cells_with_valid_checksums_do_not_raise(count: int) -> None:
     """The crash dumper checksums whatever the crashed process left in memory."""
-    dice = random.Random(15)
+    rng = random.Random(15)
     whole = b"".join(map(event_cell, range(60))) + encode_record(
         60, 0, BlackboxRecord(0, 0, 201, 0, 0, text="x" * 300)
     )
     for _ in range(count):
         cells = bytearray(whole)
-        for _ in range(dice.randint(1, 10)):
-            cell = dice.randrange(len(whole) // CELL_BYTES) * CELL_BYTES
-            field = dice.choice((0, 8, 16, 24, 28, 30, 31, 32))
-            cells[cell + field] = dice.choice((0, 1, 2, 3, 127, 255))
+        for _ in range(rng.randint(1, 10)):
+            cell = rng.randrange(len(whole) // CELL_BYTES) * CELL_BYTES
+            field = rng.choice((0, 8, 16, 24, 28, 30, 31, 32))
+            cells[cell + field] = rng.choice((0, 1, 2, 3, 127, 255))
         dump = read(bytes(cells))
         assert all(0 <= number < 2**64 for number in numbers(dump))
 
@@ -216,7 +219,7 @@ def test_cell_kinds_are_nonzero() -> None:
     assert 0 not in {KIND_EVENT, KIND_TEXT, KIND_SKIP}
 
 
-WORDS = b"""Fatal Python error: %s
+FAULT_REPORT = b"""Fatal Python error: %s
 
 Stack (most recent call first):
   File "selectors.py", line 468 in select
@@ -236,9 +239,9 @@ Stack (most recent call first):
     ],
 )
 def test_bb8_fault_report_yields_lines_and_signal_name(text: str, signal: str) -> None:
-    dump = read(b"".join(map(event_cell, range(CELLS))), WORDS % text.encode())
+    dump = read(b"".join(map(event_cell, range(CELLS))), FAULT_REPORT % text.encode())
     assert dump.signal == signal
-    assert dump.last_words == [
+    assert dump.fault_report == [
         f"Fatal Python error: {text}",
         "Stack (most recent call first):",
         '  File "selectors.py", line 468 in select',
@@ -249,7 +252,7 @@ def test_bb8_fault_report_yields_lines_and_signal_name(text: str, signal: str) -
 
 def test_empty_fault_report_has_no_signal() -> None:
     dump = read(event_cell(0))
-    assert (dump.last_words, dump.signal) == ([], "")
+    assert (dump.fault_report, dump.signal) == ([], "")
 
 
 def test_fault_report_cannot_forge_a_cell() -> None:
@@ -259,17 +262,17 @@ def test_fault_report_cannot_forge_a_cell() -> None:
 
 
 def test_fault_report_line_count_is_bounded() -> None:
-    dump = read(event_cell(0), b"\xff\x1b\n" * (BLACKBOX_LAST_WORDS_BYTES // 3))
-    assert dump.last_words == ["\ufffd\x1b"] * BLACKBOX_LAST_LINES_MAX
+    dump = read(event_cell(0), b"\xff\x1b\n" * (FAULT_REPORT_BYTES // 3))
+    assert dump.fault_report == ["\ufffd\x1b"] * FAULT_REPORT_LINES_MAX
 
 
 def test_bb14_corrupt_fault_report_block_is_reported() -> None:
-    data = bytearray(encode_dump(ring(event_cell(0), b"." * BLACKBOX_LAST_WORDS_BYTES), DIED, 0, 0))
-    data[ABOUT_BYTES + RING_HEADER_BYTES + (BLOCKS - 1) * BLOCK_BYTES] ^= 1
+    data = bytearray(encode_dump(ring(event_cell(0), b"." * FAULT_REPORT_BYTES), DIED, 0, 0))
+    data[PREAMBLE_BYTES + RING_HEADER_BYTES + (BLOCKS - 1) * BLOCK_BYTES] ^= 1
     dump = decode_dump(bytes(data))
     assert numbers(dump) == [0]
-    assert dump.damage.words() == [f"block {BLOCKS - 1} of {BLOCKS} is damaged"]
-    assert sum(map(len, dump.last_words)) < BLACKBOX_LAST_WORDS_BYTES
+    assert dump.damage.lines() == [f"block {BLOCKS - 1} of {BLOCKS} is damaged"]
+    assert sum(map(len, dump.fault_report)) < FAULT_REPORT_BYTES
 
 
 def test_unsupported_fault_report_size_raises_wire_error() -> None:

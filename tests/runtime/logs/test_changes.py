@@ -27,8 +27,8 @@ def write(log, *texts, level=Level.NOTICE, subsystem="MAIN") -> None:
 # -- rotation --------------------------------------------------------------------------------------
 
 
-def test_reopen_creates_new_file_immediately(make, tmp_path):
-    log = make()
+def test_reopen_creates_new_file_immediately(make_log, tmp_path):
+    log = make_log()
     write(log, 1)
     assert log.flush(SECONDS_MAX)
     log.path.rename(tmp_path / "log.1")
@@ -38,8 +38,8 @@ def test_reopen_creates_new_file_immediately(make, tmp_path):
     assert (numbers(log.lines(tmp_path / "log.1")), numbers(log.lines())) == ([1], [2])
 
 
-def test_rotation_is_detected_without_reopen(make, tmp_path):
-    log = make()
+def test_rotation_is_detected_without_reopen(make_log, tmp_path):
+    log = make_log()
     write(log, 1)
     assert log.flush(SECONDS_MAX)
     log.path.rename(tmp_path / "log.1")
@@ -47,8 +47,8 @@ def test_rotation_is_detected_without_reopen(make, tmp_path):
     assert numbers(log.lines()) == [2]
 
 
-def test_repeated_rotation_writes_each_line_exactly_once(make, tmp_path):
-    log = make()
+def test_repeated_rotation_writes_each_line_exactly_once(make_log, tmp_path):
+    log = make_log()
     files = [log.path]
     for number in range(500):
         write(log, number)
@@ -61,8 +61,8 @@ def test_repeated_rotation_writes_each_line_exactly_once(make, tmp_path):
     assert sorted(numbers(found)) == list(range(500))
 
 
-def test_truncated_file_is_written_from_the_start(make):
-    log = make()
+def test_truncated_file_is_written_from_the_start(make_log):
+    log = make_log()
     write(log, 1)
     assert numbers(log.lines()) == [1]
     with log.path.open("r+") as stream:
@@ -72,9 +72,9 @@ def test_truncated_file_is_written_from_the_start(make):
     assert b"\0" not in log.path.read_bytes()
 
 
-def test_failed_reopen_keeps_old_file_and_warns_each_time(make, tmp_path):
+def test_failed_reopen_keeps_old_file_and_warns_each_time(make_log, tmp_path):
     (tmp_path / "d" / "e").mkdir(parents=True)
-    log = make(logfile=str(tmp_path / "d" / "e" / "log"))
+    log = make_log(logfile=str(tmp_path / "d" / "e" / "log"))
     write(log, "first")
     assert log.flush(SECONDS_MAX)
     shutil.move(tmp_path / "d", tmp_path / "old")
@@ -82,15 +82,15 @@ def test_failed_reopen_keeps_old_file_and_warns_each_time(make, tmp_path):
         log.reopen()
         assert log.flush(SECONDS_MAX)
     write(log, "second")
-    first, *said, second = log.lines(tmp_path / "old" / "e" / "log")
+    first, *warnings, second = log.lines(tmp_path / "old" / "e" / "log")
     assert first.endswith("first") and second.endswith("second")
-    assert len(said) == 2
+    assert len(warnings) == 2
     assert all(
         line.endswith(
             f"Log target {log.path} cannot be opened: No such file or directory; "
             "still writing to the previous file"
         )
-        for line in said
+        for line in warnings
     )
     (tmp_path / "d" / "e").mkdir(parents=True)
     write(log, "third")
@@ -100,8 +100,8 @@ def test_failed_reopen_keeps_old_file_and_warns_each_time(make, tmp_path):
 # -- reconfiguration -------------------------------------------------------------------------------
 
 
-def test_switching_files_preserves_all_lines_in_order(make, tmp_path):
-    log = make()
+def test_switching_files_preserves_all_lines_in_order(make_log, tmp_path):
+    log = make_log()
     write(log, *range(500))
     log.configure(to_file(tmp_path / "other"))
     write(log, *range(500, 1000))
@@ -109,25 +109,25 @@ def test_switching_files_preserves_all_lines_in_order(make, tmp_path):
     assert numbers(log.lines(tmp_path / "other")) == list(range(500, 1000))
 
 
-def test_unusable_new_file_keeps_old_file_and_warns(make, tmp_path):
-    log = make()
+def test_unusable_new_file_keeps_old_file_and_warns(make_log, tmp_path):
+    log = make_log()
     write(log, "one")
     log.configure(to_file("/no/such/directory/log"))
     assert log.flush(SECONDS_MAX)
     write(log, "two")
-    one, said, two = log.lines()
+    one, warnings, two = log.lines()
     assert one.endswith("one") and two.endswith("two")
-    assert "/no/such/directory/log cannot be opened: No such file or directory; still" in said
+    assert "/no/such/directory/log cannot be opened: No such file or directory; still" in warnings
     log.configure(to_file(log.path))
     write(log, "three")
     assert log.lines()[-1].endswith("three")
 
 
-def test_unusable_first_file_is_reported_and_opened_later(make, tmp_path, receiver):
-    log = make(to_logfile=False, to_syslog=True)
+def test_unusable_first_file_is_reported_and_opened_later(make_log, tmp_path, syslog):
+    log = make_log(to_logfile=False, to_syslog=True)
     path = tmp_path / "later" / "below" / "log"
     log.configure(to_file(path, to_syslog=True))
-    assert receiver.read().endswith(f"{path} cannot be opened: No such file or directory")
+    assert syslog.read().endswith(f"{path} cannot be opened: No such file or directory")
     write(log, "lost")
     assert log.flush(SECONDS_MAX)
     path.parent.mkdir(parents=True)
@@ -137,8 +137,8 @@ def test_unusable_first_file_is_reported_and_opened_later(make, tmp_path, receiv
     assert kept.endswith("kept")
 
 
-def test_level_change_takes_effect_immediately(make):
-    log = make()
+def test_level_change_takes_effect_immediately(make_log):
+    log = make_log()
     log.on_log(Log(LogEvent.STATE_ENTERED, text="silent"))
     log.configure(to_file(log.path, debug="on"))
     log.on_log(Log(LogEvent.STATE_ENTERED, text="told"))
@@ -149,20 +149,20 @@ def test_level_change_takes_effect_immediately(make):
     assert [line.split()[-1] for line in log.lines()] == ["told", "error"]
 
 
-def test_enabled_events_are_updated_in_place(make):
-    log = make()
-    told = log.told
-    assert LogEvent.STATE_ENTERED not in told and LogEvent.TOKEN_LOST in told
+def test_enabled_events_are_updated_in_place(make_log):
+    log = make_log()
+    enabled_events = log.enabled_events
+    assert LogEvent.STATE_ENTERED not in enabled_events and LogEvent.TOKEN_LOST in enabled_events
     log.configure(to_file(log.path, debug="on"))
-    assert LogEvent.STATE_ENTERED in told
+    assert LogEvent.STATE_ENTERED in enabled_events
     log.configure(to_file(log.path, logfile_priority="error"))
-    assert LogEvent.TOKEN_LOST not in told
+    assert LogEvent.TOKEN_LOST not in enabled_events
     log.close()
-    assert not told
+    assert not enabled_events
 
 
-def test_format_change_applies_only_to_later_lines(make):
-    log = make(timestamp="off")
+def test_format_change_applies_only_to_later_lines(make_log):
+    log = make_log(timestamp="off")
     write(log, "one")
     log.configure(to_file(log.path, format="json"))
     write(log, "two")
@@ -170,9 +170,9 @@ def test_format_change_applies_only_to_later_lines(make):
     assert first.endswith("[MAIN  ] one") and second.startswith('{"time": ')
 
 
-def test_subsystem_file_can_be_added_and_removed(make, tmp_path):
+def test_subsystem_file_can_be_added_and_removed(make_log, tmp_path):
     own = SubsystemLogging(False, False, True, str(tmp_path / "own"), subsystem="TOTEM")
-    log = make()
+    log = make_log()
     write(log, 1, subsystem="TOTEM")
     log.configure(to_file(log.path, subsystems=(own,)))
     write(log, 2, subsystem="TOTEM")
@@ -182,22 +182,22 @@ def test_subsystem_file_can_be_added_and_removed(make, tmp_path):
     assert numbers(log.lines()) == [1, 3]
 
 
-def test_only_configured_targets_receive_lines(make, receiver, capfd):
-    log = make(to_stderr=True)
+def test_only_configured_targets_receive_lines(make_log, syslog, capfd):
+    log = make_log(to_stderr=True)
     write(log, 1)
     log.configure(to_file(log.path, to_syslog=True, syslog_facility="local0"))
     write(log, 2)
     log.configure(to_file(log.path, to_stderr=True))
     write(log, 3)
     assert numbers(log.lines()) == [1, 2, 3]
-    assert receiver.read().startswith("<133>")
+    assert syslog.read().startswith("<133>")
     log.close()
     assert numbers(capfd.readouterr().err.splitlines()) == [1, 3]
 
 
-def test_switching_to_stderr_creates_no_stray_file(make, tmp_path, monkeypatch, capfd):
+def test_switching_to_stderr_creates_no_stray_file(make_log, tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
-    log = make()
+    log = make_log()
     write(log, 1)
     log.configure(replace(SILENT, to_stderr=True, to_syslog=True))
     write(log, 2)
@@ -206,10 +206,10 @@ def test_switching_to_stderr_creates_no_stray_file(make, tmp_path, monkeypatch, 
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 
-def test_repeated_reconfiguration_leaks_no_threads_or_lines(make, tmp_path):
+def test_repeated_reconfiguration_leaks_no_threads_or_lines(make_log, tmp_path):
     times = 50
     threads_before = threading.active_count()
-    log = make()
+    log = make_log()
     for number in range(times):
         write(log, number)
         log.configure(to_file(tmp_path / f"log{number % 3}", to_stderr=number % 2 == 0))

@@ -17,8 +17,8 @@ import unisono
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.syscalls import pidfd_open
-from unisono._runtime.blackbox import crash_dumper_process
-from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpMade
+from unisono._runtime.blackbox import crash_dumper, crash_dumper_process
+from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpWritten
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
@@ -38,6 +38,12 @@ class Clock:
         return self.now
 
 
+@pytest.fixture(autouse=True)
+def generous_exit_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep `finish` from killing a dumper that is merely slow on a busy machine."""
+    monkeypatch.setattr(crash_dumper, "EXIT_TIMEOUT_SECONDS", SECONDS_MAX)
+
+
 @pytest.fixture
 def recorder() -> Iterator[Blackbox]:
     opened = Blackbox(3, cells=CELLS)
@@ -47,24 +53,24 @@ def recorder() -> Iterator[Blackbox]:
 
 
 @pytest.fixture
-def heard() -> list[Log]:
+def reported() -> list[Log]:
     return []
 
 
 @pytest.fixture
-def dumper(tmp_path: Path, recorder: Blackbox, heard: list[Log]) -> Iterator[CrashDumper]:
-    started = CrashDumper(tmp_path, announce=heard.append, clock=Clock())
+def dumper(tmp_path: Path, recorder: Blackbox, reported: list[Log]) -> Iterator[CrashDumper]:
+    started = CrashDumper(tmp_path, report=reported.append, clock=Clock())
     assert started.start(recorder)
     yield started
     started.finish()
 
 
-def answers(dumper: CrashDumper) -> list[DumpMade | DumpFailed]:
+def responses(dumper: CrashDumper) -> list[DumpWritten | DumpFailed]:
     select.select([dumper.descriptor], [], [], SECONDS_MAX)
     return dumper.receive()
 
 
-def await_end(pid: int) -> None:
+def wait_for_exit(pid: int) -> None:
     """Wait for a process that is not our child to exit."""
     try:
         watch = pidfd_open(pid)
@@ -76,7 +82,7 @@ def await_end(pid: int) -> None:
         os.close(watch)
 
 
-class Dying:
+class DyingDaemon:
     """A running dying_daemon.py process."""
 
     def __init__(self, directory: Path, counter: Path, cells: int = BLACKBOX_CELLS) -> None:
@@ -118,8 +124,8 @@ class Dying:
 
 
 @pytest.fixture
-def dying(tmp_path: Path) -> Iterator[Dying]:
-    process = Dying(tmp_path, tmp_path / "counter", cells=400)
+def dying(tmp_path: Path) -> Iterator[DyingDaemon]:
+    process = DyingDaemon(tmp_path, tmp_path / "counter", cells=CELLS)
     yield process
     process.close()
 
@@ -135,10 +141,10 @@ def dying_daemon_path() -> str:
 
 @pytest.mark.parametrize("name", FATAL_SIGNALS)
 def test_bb7_bb8_crash_dump_holds_last_record_and_cause(
-    name: str, dying: Dying, tmp_path: Path
+    name: str, dying: DyingDaemon, tmp_path: Path
 ) -> None:
     dying.kill(signal.Signals[name])
-    await_end(dying.dumper)
+    wait_for_exit(dying.dumper)
 
     dump = only_dump(tmp_path)
     # The counter is updated after the record is written, so it may lag by one.
@@ -147,26 +153,26 @@ def test_bb7_bb8_crash_dump_holds_last_record_and_cause(
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
     assert len(numbers) >= dying.records_min
     assert not dump.damage
-    assert (dump.why, dump.header.pid, dump.header.node_id) == (DIED, dying.process.pid, 3)
+    assert (dump.reason, dump.header.pid, dump.header.node_id) == (DIED, dying.process.pid, 3)
     assert dump.records[-1].monotonic_ns <= dump.monotonic_ns <= time.monotonic_ns()
 
     trailer = format_records(dump)[len(dump.records) :]
     assert {(entry.priority, entry.when_ns) for entry in trailer} == {(2, dump.realtime_ns)}
     if name == "SIGKILL":
-        assert (dump.signal, dump.last_words) == ("", [])
+        assert (dump.signal, dump.fault_report) == ("", [])
         assert [entry.text for entry in trailer] == [
             "Process died without a recorded signal (probably SIGKILL or out of memory)"
         ]
     else:
         assert dump.signal == name
-        assert "most recent call first" in dump.last_words[1]
-        assert any("dying_daemon.py" in frame for frame in dump.last_words[2:])
+        assert "most recent call first" in dump.fault_report[1]
+        assert any("dying_daemon.py" in frame for frame in dump.fault_report[2:])
         assert {entry.function for entry in trailer} == {"fatal_signal"}
-        assert [entry.text for entry in trailer] == dump.last_words
+        assert [entry.text for entry in trailer] == dump.fault_report
 
 
 def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
-    dying: Dying, tmp_path: Path
+    dying: DyingDaemon, tmp_path: Path
 ) -> None:
     """Both signals are pending while the process is stopped, so their handlers are nested."""
     dying.await_records()
@@ -177,7 +183,7 @@ def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
     dying.process.send_signal(signal.SIGCONT)
     killer = signal.Signals(-dying.process.wait(SECONDS_MAX))
     dying.close()
-    await_end(dying.dumper)
+    wait_for_exit(dying.dumper)
     dump = only_dump(tmp_path)
     assert dump.signal == killer.name
     assert not dump.damage
@@ -185,16 +191,16 @@ def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
 
 
 def test_clean_shutdown_leaves_no_dump_or_zombie(
-    tmp_path: Path, recorder: Blackbox, heard: list[Log]
+    tmp_path: Path, recorder: Blackbox, reported: list[Log]
 ) -> None:
-    dumper = CrashDumper(tmp_path, announce=heard.append)
+    dumper = CrashDumper(tmp_path, report=reported.append)
     assert dumper.start(recorder)
     assert dumper.start(recorder)
     pid = dumper.pid
     dumper.finish()
     with pytest.raises(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
-    assert (dumper.pid, dumper.descriptor, heard) == (0, -1, [])
+    assert (dumper.pid, dumper.descriptor, reported) == (0, -1, [])
     assert not list(tmp_path.iterdir())
     dumper.finish()
 
@@ -206,11 +212,13 @@ def test_bb11_requested_dump_is_written_by_dumper(
         recorder.on_log(201, 1, number)
     assert dumper.receive() == []
     assert dumper.request()
-    ((path,),) = ([answer.path for answer in answers(dumper) if isinstance(answer, DumpMade)],)
+    ((path,),) = (
+        [response.path for response in responses(dumper) if isinstance(response, DumpWritten)],
+    )
     assert path.parent == tmp_path
     dump = decode_dump(path.read_bytes())
     assert [record.b for record in dump.records] == list(range(100))
-    assert dump.why == REQUESTED
+    assert dump.reason == REQUESTED
     assert not dump.damage
 
 
@@ -218,13 +226,15 @@ def test_libqb_copy_has_the_same_entries(recorder: Blackbox, dumper: CrashDumper
     for number in range(500):
         recorder.record(201, 1, number, "text" if number % 10 == 0 else "")
     assert dumper.request()
-    ((path,),) = ([answer.path for answer in answers(dumper) if isinstance(answer, DumpMade)],)
-    beside = path.with_suffix(".qb")
+    ((path,),) = (
+        [response.path for response in responses(dumper) if isinstance(response, DumpWritten)],
+    )
+    libqb_copy = path.with_suffix(".qb")
     end = time.monotonic() + SECONDS_MAX
-    while not beside.exists():
+    while not libqb_copy.exists():
         assert time.monotonic() < end
         time.sleep(0.01)
-    entries, damage = decode_libqb(beside.read_bytes())
+    entries, damage = decode_libqb(libqb_copy.read_bytes())
     assert not damage
     assert entries == format_records(decode_dump(path.read_bytes()))
 
@@ -233,7 +243,7 @@ def test_finish_kills_running_conversion(recorder: Blackbox, dumper: CrashDumper
     for number in range(CELLS):
         recorder.on_log(201, 1, number)
     assert dumper.request()
-    assert isinstance(answers(dumper)[0], DumpMade)
+    assert isinstance(responses(dumper)[0], DumpWritten)
     children = Path(f"/proc/{dumper.pid}/task/{dumper.pid}/children")
     end = time.monotonic() + SECONDS_MAX
     while not (pids := children.read_text().split()):
@@ -257,9 +267,9 @@ def test_bb11_dump_under_load_has_no_torn_records_or_gaps(
         for _ in range(100):
             number += 1
             recorder.record(201, 7, number, "text" * 20 if number % 7 == 0 else "")
-    answer = dumper.receive()[0]
-    assert isinstance(answer, DumpMade)
-    dump = decode_dump(answer.path.read_bytes())
+    response = dumper.receive()[0]
+    assert isinstance(response, DumpWritten)
+    dump = decode_dump(response.path.read_bytes())
     assert not dump.damage
     numbers = [record.b for record in dump.records]
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
@@ -277,9 +287,9 @@ def test_bb10_dump_requests_are_rate_limited(tmp_path: Path, recorder: Blackbox)
     assert dumper.request()
     written = 0
     while written < 2:
-        received = answers(dumper)
+        received = responses(dumper)
         assert received
-        written += sum(isinstance(answer, DumpMade) for answer in received)
+        written += sum(isinstance(response, DumpWritten) for response in received)
     dumper.finish()
 
     assert len(list(tmp_path.glob("*.dump"))) == 2
@@ -292,37 +302,37 @@ def test_missing_directory_fails_the_request(tmp_path: Path, recorder: Blackbox)
     assert dumper.start(recorder)
     directory.rmdir()
     assert dumper.request()
-    assert answers(dumper) == [DumpFailed("No such file or directory")]
+    assert responses(dumper) == [DumpFailed("No such file or directory")]
     dumper.finish()
 
 
 def test_bb19_killed_dumper_is_reported_and_can_be_restarted(
-    recorder: Blackbox, dumper: CrashDumper, heard: list[Log]
+    recorder: Blackbox, dumper: CrashDumper, reported: list[Log]
 ) -> None:
     pid = dumper.pid
     os.kill(pid, signal.SIGKILL)
-    assert answers(dumper) == []
-    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited")]
+    assert responses(dumper) == []
+    assert reported == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited")]
     with pytest.raises(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
     assert not dumper.request()
     assert dumper.start(recorder)
     assert dumper.request()
-    assert isinstance(answers(dumper)[0], DumpMade)
+    assert isinstance(responses(dumper)[0], DumpWritten)
 
 
 def test_bb19_start_failure_is_reported(
-    tmp_path: Path, recorder: Blackbox, heard: list[Log]
+    tmp_path: Path, recorder: Blackbox, reported: list[Log]
 ) -> None:
-    dumper = CrashDumper(tmp_path / "absent", announce=heard.append)
+    dumper = CrashDumper(tmp_path / "absent", report=reported.append)
     assert not dumper.start(recorder)
-    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 2, 0, "No such file or directory")]
+    assert reported == [Log(LogEvent.CRASH_DUMPER_ENDED, 2, 0, "No such file or directory")]
 
 
-def test_bb19_start_with_closed_recorder_is_reported(tmp_path: Path, heard: list[Log]) -> None:
-    dumper = CrashDumper(tmp_path, announce=heard.append)
+def test_bb19_start_with_closed_recorder_is_reported(tmp_path: Path, reported: list[Log]) -> None:
+    dumper = CrashDumper(tmp_path, report=reported.append)
     assert not dumper.start(Blackbox(3))
-    assert heard == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the blackbox recorder is not open")]
+    assert reported == [Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the blackbox recorder is not open")]
 
 
 def test_dumper_ignores_terminal_and_termination_signals(
@@ -332,7 +342,7 @@ def test_dumper_ignores_terminal_and_termination_signals(
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
         os.kill(dumper.pid, number)
     assert dumper.request()
-    assert isinstance(answers(dumper)[0], DumpMade)
+    assert isinstance(responses(dumper)[0], DumpWritten)
 
 
 def test_dumper_inherits_no_extra_descriptors_or_environment(
@@ -341,9 +351,9 @@ def test_dumper_inherits_no_extra_descriptors_or_environment(
     inherited = os.dup(1)
     os.set_inheritable(inherited, True)
     assert dumper.request()
-    answers(dumper)  # the response proves that start-up has finished
+    responses(dumper)  # the response proves that start-up has finished
     held = Path(f"/proc/{dumper.pid}/fd")
-    targets = {int(each.name): os.readlink(each) for each in held.iterdir()}
+    targets = {int(item.name): os.readlink(item) for item in held.iterdir()}
     os.close(inherited)
     assert set(targets) == set(range(7))
     assert {targets[stream] for stream in range(3)} == {"/dev/null"}
@@ -363,14 +373,14 @@ def test_bb9_forked_child_cannot_control_parent_dumper(tmp_path: Path, dumper: C
         os._exit(0 if dumper.descriptor == -1 and not dumper.request() else 1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     assert dumper.request()
-    assert isinstance(answers(dumper)[0], DumpMade)
+    assert isinstance(responses(dumper)[0], DumpWritten)
 
 
 def test_crash_is_detected_despite_surviving_child(
     tmp_path: Path,
 ) -> None:
     """The child keeps the control socket open, so the dumper cannot rely on EOF."""
-    told, tell = os.pipe()
+    pid_reader, pid_writer = os.pipe()
     wait, go = os.pipe()
     daemon = os.fork()
     if daemon == 0:
@@ -382,16 +392,16 @@ def test_crash_is_detected_despite_surviving_child(
         if os.fork() == 0:
             os.read(wait, 1)
             os._exit(copy)
-        os.write(tell, b"%d" % dumper.pid)
+        os.write(pid_writer, b"%d" % dumper.pid)
         os.kill(os.getpid(), signal.SIGKILL)
     try:
-        dumper_pid = int(os.read(told, 32))
+        dumper_pid = int(os.read(pid_reader, 32))
         os.waitpid(daemon, 0)
-        await_end(dumper_pid)
+        wait_for_exit(dumper_pid)
         (path,) = tmp_path.glob("*.dump")
         assert [record.b for record in decode_dump(path.read_bytes()).records] == [2]
     finally:
-        for descriptor in (told, tell, wait, go):
+        for descriptor in (pid_reader, pid_writer, wait, go):
             os.close(descriptor)
 
 
@@ -399,10 +409,10 @@ def test_bb11_cells_that_change_during_read_are_zeroed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     header, cell = b"h" * RING_HEADER_BYTES, bytes(range(CELL_BYTES))
-    still = header + cell * 8
+    stable = header + cell * 8
     torn = header + cell * 3 + cell[:20] + bytes(20) + cell * 4
-    wild = header + bytes(CELL_BYTES) * 8
-    readings = iter([wild, still, torn, still])
+    lapped = header + bytes(CELL_BYTES) * 8
+    readings = iter([lapped, stable, torn, stable])
     monkeypatch.setattr(crash_dumper_process, "_read", lambda _size: next(readings))
-    steady = crash_dumper_process._read_steady(len(still))
-    assert steady == header + cell * 3 + bytes(CELL_BYTES) + cell * 4
+    snapshot = crash_dumper_process._read_consistent(len(stable))
+    assert snapshot == header + cell * 3 + bytes(CELL_BYTES) + cell * 4

@@ -13,7 +13,7 @@ from unisono._runtime.blackbox.dump_directory import (
     list_dumps,
     prune_dumps,
     write_dump,
-    write_for_libqb,
+    write_libqb_copy,
 )
 from unisono._runtime.limits import BLACKBOX_DUMPS_MAX
 
@@ -40,7 +40,7 @@ def test_bb12_dump_is_complete_and_readable_only_by_owner(
         name = write_dump(directory, b"x" * 300_000)
     finally:
         os.umask(old)
-    assert [each.name for each in tmp_path.iterdir()] == [name]
+    assert [item.name for item in tmp_path.iterdir()] == [name]
     assert (tmp_path / name).read_bytes() == b"x" * 300_000
     assert stat.S_IMODE((tmp_path / name).stat().st_mode) == 0o600
 
@@ -51,7 +51,7 @@ def test_bb10_only_newest_dumps_are_kept(tmp_path: Path, directory: int) -> None
     for _ in range(100):
         names.append(write_dump(directory, b"dump"))
         prune_dumps(directory, names[-1])
-    assert sorted(each.name for each in tmp_path.iterdir()) == names[-BLACKBOX_DUMPS_MAX:]
+    assert sorted(item.name for item in tmp_path.iterdir()) == names[-BLACKBOX_DUMPS_MAX:]
 
 
 @pytest.mark.parametrize("space", [400, 50])
@@ -59,14 +59,14 @@ def test_bb10_full_disk_removes_only_as_many_dumps_as_needed(
     directory: int, monkeypatch: pytest.MonkeyPatch, space: int
 ) -> None:
     names = [write_dump(directory, b"x" * 100) for _ in range(4)]
-    real = dump_directory._fill
+    real = dump_directory._write_and_sync
 
     def fill(draft: int, data: bytes) -> None:
         if sum(size for _, size in list_dumps(directory)) + len(data) > space:
             raise OSError(errno.ENOSPC, "No space left on device")
         real(draft, data)
 
-    monkeypatch.setattr(dump_directory, "_fill", fill)
+    monkeypatch.setattr(dump_directory, "_write_and_sync", fill)
     if space == 400:
         names.append(write_dump(directory, b"x" * 100))
     else:
@@ -86,22 +86,22 @@ def test_bb10_libqb_copy_is_counted_and_pruned_with_its_dump(
     tmp_path: Path, directory: int
 ) -> None:
     names = [write_dump(directory, b"x" * 100) for _ in range(3)]
-    beside = [write_for_libqb(directory, name, b"y" * 50) for name in names]
-    assert [Path(name).stem for name in beside] == [Path(name).stem for name in names]
+    libqb_copy = [write_libqb_copy(directory, name, b"y" * 50) for name in names]
+    assert [Path(name).stem for name in libqb_copy] == [Path(name).stem for name in names]
     assert list_dumps(directory) == [(name, 150) for name in names]
     assert prune_dumps(directory, names[-1], bytes_max=250) == [names[1], names[0]]
     newest = tmp_path / "fdata"
-    assert str(newest.readlink()) == beside[2]
+    assert str(newest.readlink()) == libqb_copy[2]
     newest.unlink()
-    left = {each.name: stat.S_IMODE(each.stat().st_mode) for each in tmp_path.iterdir()}
-    assert left == {names[2]: 0o600, beside[2]: 0o600}
+    left = {item.name: stat.S_IMODE(item.stat().st_mode) for item in tmp_path.iterdir()}
+    assert left == {names[2]: 0o600, libqb_copy[2]: 0o600}
 
 
 def test_newest_dump_survives_clock_going_backwards(directory: int) -> None:
     newest = write_dump(directory, b"x")
-    later = "blackbox-29990101T000000.000000Z-0123456789abcdef.dump"
-    os.close(os.open(later, os.O_CREAT | os.O_WRONLY, dir_fd=directory))
-    assert prune_dumps(directory, newest, count_max=1) == [later]
+    future_name = "blackbox-29990101T000000.000000Z-0123456789abcdef.dump"
+    os.close(os.open(future_name, os.O_CREAT | os.O_WRONLY, dir_fd=directory))
+    assert prune_dumps(directory, newest, count_max=1) == [future_name]
     assert list_dumps(directory) == [(newest, 1)]
 
 
@@ -120,5 +120,5 @@ def test_bb4_unrelated_files_are_not_touched(tmp_path: Path, directory: int) -> 
     prune_dumps(directory, names[-1], count_max=1)
     assert not draft.exists()
     kept = {*old_style, mine, mine.replace("2000", "2001", 1), "target", names[-1]}
-    assert {each.name for each in tmp_path.iterdir()} == kept
+    assert {item.name for item in tmp_path.iterdir()} == kept
     assert target.read_text() == "precious"

@@ -19,7 +19,7 @@ from tests.support.cases import in_one_test
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._runtime.logs.formats import format_of_file, format_of_stream, format_of_syslog
+from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._runtime.logs.log_messages import Level
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "logs"
@@ -29,7 +29,7 @@ CAPTURED = re.compile(
     r"(?P<level>\w+) +\[(?P<subsystem>\w+) *\] "
     r"(?P<text>.*)"
 )
-PLACED = {
+LOCATION_PATTERNS = {
     (True, True): re.compile(r"(?P<file>\S+):(?P<function>\S+):(?P<line>\d+) (?P<text>.*)"),
     (True, False): re.compile(r"(?P<file>\S+):(?P<line>\d+) (?P<text>.*)"),
     (False, True): re.compile(r"(?P<function>\S+) (?P<text>.*)"),
@@ -59,27 +59,27 @@ def test_lines_match_corosync_output(name: str, line: str) -> None:
     settings = read(conf(more=f"logging {{\n{options}}}")).settings.logging
     found = CAPTURED.fullmatch(line)
     assert found
-    placed = PLACED[settings.fileline, settings.function_name].fullmatch(found["text"])
-    assert placed
-    parts = placed.groupdict()
+    located = LOCATION_PATTERNS[settings.fileline, settings.function_name].fullmatch(found["text"])
+    assert located
+    parts = located.groupdict()
     seconds = 0.0
     if found["time"]:
         seconds = time.mktime(time.strptime(f"2026 {found['time']}", "%Y %b %d %H:%M:%S"))
         seconds += (int(found["millis"] or 0) + 0.5) / 1000
-    place = {
+    location = {
         "filename": parts.get("file", ""),
         "funcName": parts.get("function", ""),
         "lineno": int(parts.get("line", 0)),
     }
     level = Level[found["level"].upper()]
-    told = record(seconds, level, found["subsystem"], parts["text"], **place)
+    log_record = record(seconds, level, found["subsystem"], parts["text"], **location)
     expected = line
-    render = format_of_stream(settings, 1)
+    formatter = stream_formatter(settings, 1)
     if found["pid"]:
-        render = format_of_file(settings, 1, "unisonod")
+        formatter = file_formatter(settings, 1, "unisonod")
         ours = f"[{os.getpid()}] {socket.gethostname()} unisonod "
         expected = line.replace(f"[{found['pid']}] {found['host']} corosync ", ours)
-    assert render.format(told) == expected
+    assert formatter.format(log_record) == expected
 
 
 def test_vectors_cover_all_format_options() -> None:
@@ -92,14 +92,14 @@ def test_vectors_cover_all_format_options() -> None:
 
 
 def test_syslog_line_has_pid_and_no_timestamp() -> None:
-    render = format_of_syslog(LoggingSettings(), "unisonod")
-    line = render.format(record(0, Level.ERROR, "TOTEM", "text"))
+    formatter = syslog_formatter(LoggingSettings(), "unisonod")
+    line = formatter.format(record(0, Level.ERROR, "TOTEM", "text"))
     assert line == f"unisonod[{os.getpid()}]:   [TOTEM ] text"
 
 
 def test_syslog_line_includes_source_location() -> None:
-    render = format_of_syslog(LoggingSettings(fileline=True, timestamp="on"), "unisonod")
-    line = render.format(record(0, Level.INFO, "MAIN", "text", filename="main.py", lineno=7))
+    formatter = syslog_formatter(LoggingSettings(fileline=True, timestamp="on"), "unisonod")
+    line = formatter.format(record(0, Level.INFO, "MAIN", "text", filename="main.py", lineno=7))
     assert line.endswith("]:   [MAIN  ] main.py:7 text")
 
 
@@ -108,10 +108,10 @@ def test_syslog_line_includes_source_location() -> None:
 
 def test_json_includes_event_name_and_fields() -> None:
     entry = Log(LogEvent.CLIENT_REFUSED, 13, 4, "uid 1000")
-    told = record(TIME_2026, Level.WARNING, "MAIN", "Denied: uid 1000", entry=entry)
+    log_record = record(TIME_2026, Level.WARNING, "MAIN", "Denied: uid 1000", entry=entry)
     settings = LoggingSettings(format="json")
-    for render in (format_of_stream(settings, 3), format_of_file(settings, 3, "unisonod")):
-        line = render.format(told)
+    for formatter in (stream_formatter(settings, 3), file_formatter(settings, 3, "unisonod")):
+        line = formatter.format(log_record)
         assert "\n" not in line
         fields = json.loads(line)
         assert datetime.fromisoformat(fields["time"]).timestamp() == TIME_2026
@@ -124,9 +124,9 @@ def test_json_includes_event_name_and_fields() -> None:
 
 def test_json_message_has_null_event_and_source_location() -> None:
     settings = LoggingSettings(format="json", fileline=True)
-    place = {"filename": "main.py", "funcName": "main", "lineno": 7}
-    told = record(TIME_2026, Level.INFO, "MAIN", "x", **place)
-    fields = json.loads(format_of_file(settings, 1, "unisonod").format(told))
+    location = {"filename": "main.py", "funcName": "main", "lineno": 7}
+    log_record = record(TIME_2026, Level.INFO, "MAIN", "x", **location)
+    fields = json.loads(file_formatter(settings, 1, "unisonod").format(log_record))
     assert (fields["event"], fields["a"], fields["b"]) == (None, None, None)
     assert (fields["file"], fields["function"], fields["line"]) == ("main.py", "main", 7)
 
@@ -139,7 +139,7 @@ HOSTILE = 'evil\nNov 21 fake\r\x1b[2J\x9b2J\x7f\0\u2028\u202e\ud800 "quoted\\" Ã
 @pytest.mark.parametrize("form", ["text", "json"])
 def test_control_characters_are_replaced(form: str) -> None:
     settings = LoggingSettings(format=form, timestamp="off")
-    line = format_of_stream(settings, 1).format(record(0, Level.ERROR, "MAIN", HOSTILE))
+    line = stream_formatter(settings, 1).format(record(0, Level.ERROR, "MAIN", HOSTILE))
     assert line.encode().decode().isprintable()
     expected = 'evil?Nov 21 fake??[2J?2J????? "quoted\\" Ã¼'
     if form == "json":
@@ -151,8 +151,8 @@ def test_control_characters_are_replaced(form: str) -> None:
 @hypothesis.settings(max_examples=25)
 @given(st.text(st.characters()))
 def test_any_text_formats_as_one_line(text: str) -> None:
-    told = record(0, Level.ERROR, "MAIN", text)
+    log_record = record(0, Level.ERROR, "MAIN", text)
     for settings in (LoggingSettings(), LoggingSettings(format="json")):
-        for render in (format_of_stream(settings, 1), format_of_file(settings, 1, "unisonod")):
-            assert len(render.format(told).splitlines()) == 1
-    assert len(format_of_syslog(LoggingSettings(), "unisonod").format(told).splitlines()) == 1
+        for formatter in (stream_formatter(settings, 1), file_formatter(settings, 1, "unisonod")):
+            assert len(formatter.format(log_record).splitlines()) == 1
+    assert len(syslog_formatter(LoggingSettings(), "unisonod").format(log_record).splitlines()) == 1

@@ -29,15 +29,15 @@ MISSING = re.compile(r"Lost (\d+) log lines")
 # -- files -----------------------------------------------------------------------------------------
 
 
-def test_full_disk_is_reported_to_other_targets(make, receiver):
-    log = make(logfile="/dev/full", to_syslog=True)
+def test_full_disk_is_reported_to_other_targets(make_log, syslog):
+    log = make_log(logfile="/dev/full", to_syslog=True)
     for _ in range(50):
         log.write(Level.NOTICE, "MAIN", "text")
-    told = [receiver.read() for _ in range(51)]
+    logged = [syslog.read() for _ in range(51)]
     assert log.flush(SECONDS_MAX)
     assert log.lost_lines()["/dev/full"] == 51  # includes the warning about itself
-    [trouble] = [line for line in told if not line.endswith("[MAIN  ] text")]
-    assert trouble.endswith("Log target /dev/full is losing lines: No space left on device")
+    [error_text] = [line for line in logged if not line.endswith("[MAIN  ] text")]
+    assert error_text.endswith("Log target /dev/full is losing lines: No space left on device")
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def test_unusable_log_file_raises_at_startup(path):
     assert caught.value.filename == path
 
 
-def test_full_disk_does_not_prevent_startup(make, receiver, monkeypatch):
+def test_full_disk_does_not_prevent_startup(make_log, syslog, monkeypatch):
     real = os.open
 
     def refuse(path, *rest, **more):
@@ -82,10 +82,10 @@ def test_full_disk_does_not_prevent_startup(make, receiver, monkeypatch):
         return real(path, *rest, **more)
 
     monkeypatch.setattr(os, "open", refuse)
-    log = make(to_syslog=True)
+    log = make_log(to_syslog=True)
     log.write(Level.NOTICE, "MAIN", "lost")
-    told = receiver.read() + receiver.read()
-    assert f"Log target {log.path} cannot be opened: No space left on device" in told
+    logged = syslog.read() + syslog.read()
+    assert f"Log target {log.path} cannot be opened: No space left on device" in logged
     assert log.flush(SECONDS_MAX)
     monkeypatch.undo()
     log.write(Level.NOTICE, "MAIN", "written")
@@ -100,8 +100,8 @@ def test_opening_fifo_without_reader_does_not_block(tmp_path):
         DaemonLog(LoggingSettings(to_logfile=True, logfile=str(tmp_path / "pipe")))
 
 
-def test_log_file_is_not_world_readable(make):
-    log = make()
+def test_log_file_is_not_world_readable(make_log):
+    log = make_log()
     before = os.umask(0)
     try:
         log.path.unlink()
@@ -140,9 +140,9 @@ def full_pipe() -> Iterator[int]:
 
 @pytest.mark.long
 def test_stalled_stderr_blocks_neither_caller_nor_file(
-    make,
+    make_log,
 ):
-    log = make(to_stderr=True)
+    log = make_log(to_stderr=True)
     log.flush_seconds = LOG_FLUSH_SECONDS_MAX
     with full_pipe():
         start = time.monotonic()
@@ -157,19 +157,19 @@ def test_stalled_stderr_blocks_neither_caller_nor_file(
     assert len(log.path.read_text().splitlines()) == LOG_QUEUE_LINES_MAX
 
 
-def test_logging_continues_after_stderr_breaks(make):
-    log = make(to_stderr=True)
+def test_logging_continues_after_stderr_breaks(make_log):
+    log = make_log(to_stderr=True)
     with full_pipe() as read_end, open(os.devnull) as null:
         os.dup2(null.fileno(), read_end)
         log.write(Level.NOTICE, "MAIN", "text")
         assert log.flush(SECONDS_MAX)
-    trouble, text = sorted(log.lines(), key=lambda line: line.endswith("text"))
+    error_text, text = sorted(log.lines(), key=lambda line: line.endswith("text"))
     assert text.endswith("text")
-    assert trouble.endswith("Log target standard error is losing lines: Broken pipe")
+    assert error_text.endswith("Log target standard error is losing lines: Broken pipe")
 
 
-def test_close_leaves_stderr_open(make):
-    log = make(to_stderr=True)
+def test_close_leaves_stderr_open(make_log):
+    log = make_log(to_stderr=True)
     log.write(Level.NOTICE, "MAIN", "text")
     log.close()
     assert fcntl.fcntl(2, fcntl.F_GETFD) >= 0
@@ -178,36 +178,36 @@ def test_close_leaves_stderr_open(make):
 # -- syslog ----------------------------------------------------------------------------------------
 
 
-def test_absent_syslog_is_ignored_silently(make):
-    log = make(to_syslog=True)
+def test_absent_syslog_is_ignored_silently(make_log):
+    log = make_log(to_syslog=True)
     log.write(Level.ERROR, "MAIN", "still here")
     assert [line.endswith("still here") for line in log.lines()] == [True]
     assert log.lost_lines()["syslog"] == 1
 
 
-def test_restarted_syslog_receives_lost_line_count(make, receiver):
-    log = make(to_syslog=True)
+def test_restarted_syslog_receives_lost_line_count(make_log, syslog):
+    log = make_log(to_syslog=True)
     log.write(Level.NOTICE, "TOTEM", "first")
-    assert receiver.read().endswith("first")
-    receiver.stop()
+    assert syslog.read().endswith("first")
+    syslog.stop()
     log.write(Level.NOTICE, "TOTEM", "missed")
     assert log.flush(SECONDS_MAX)
-    receiver.start()
+    syslog.start()
     log.write(Level.NOTICE, "TOTEM", "again")
-    assert MISSING.search(receiver.read())[1] == "1"
-    assert receiver.read().endswith("again")
+    assert MISSING.search(syslog.read())[1] == "1"
+    assert syslog.read().endswith("again")
 
 
-def test_stalled_syslog_does_not_block_and_losses_are_counted(make, receiver):
+def test_stalled_syslog_does_not_block_and_losses_are_counted(make_log, syslog):
     total = 2 * LOG_QUEUE_LINES_MAX
-    log = make(to_syslog=True, to_logfile=False)
+    log = make_log(to_syslog=True, to_logfile=False)
     start = time.monotonic()
     for number in range(total):
         log.write(Level.NOTICE, "TOTEM", f"line {number}")
     assert time.monotonic() - start < RING_SECONDS_MAX
     received = missing = 0
     while received + missing < total:
-        line = receiver.read()
+        line = syslog.read()
         found = MISSING.search(line)
         missing += int(found[1]) if found else 0
         received += not found
@@ -216,8 +216,8 @@ def test_stalled_syslog_does_not_block_and_losses_are_counted(make, receiver):
 
 
 @pytest.mark.long
-def test_close_does_not_wait_for_stalled_syslog(make, receiver):
-    log = make(to_syslog=True, to_logfile=False)
+def test_close_does_not_wait_for_stalled_syslog(make_log, syslog):
+    log = make_log(to_syslog=True, to_logfile=False)
     log.flush_seconds = LOG_FLUSH_SECONDS_MAX
     for number in range(LOG_QUEUE_LINES_MAX):
         log.write(Level.NOTICE, "TOTEM", f"line {number}")
@@ -229,12 +229,12 @@ def test_close_does_not_wait_for_stalled_syslog(make, receiver):
         assert time.monotonic() - start < SECONDS_MAX, "waits for each line that nobody reads"
 
 
-def test_syslog_line_has_priority_facility_and_ident(make, receiver):
-    log = make(to_syslog=True, debug="on", syslog_facility="local1")
+def test_syslog_line_has_priority_facility_and_ident(make_log, syslog):
+    log = make_log(to_syslog=True, debug="on", syslog_facility="local1")
     log.write(Level.NOTICE, "TOTEM", "text")
     log.write(Level.DEBUG, "TOTEM", "text")
-    assert re.fullmatch(r"<141>unisonod\[\d+\]:   \[TOTEM \] text", receiver.read())
-    assert receiver.read().startswith("<142>")
+    assert re.fullmatch(r"<141>unisonod\[\d+\]:   \[TOTEM \] text", syslog.read())
+    assert syslog.read().startswith("<142>")
 
 
 def test_default_syslog_socket_is_dev_log() -> None:

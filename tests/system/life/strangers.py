@@ -86,7 +86,7 @@ def dumped(place: Place) -> dict[str, object]:
     return {
         "status": ran.status,
         "pid": dump.header.pid,
-        "damage": dump.damage.words(),
+        "damage": dump.damage.lines(),
         "records": len(dump.records),
         "in order": times == sorted(times),
     }

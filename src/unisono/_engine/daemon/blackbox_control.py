@@ -17,7 +17,7 @@ from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpMade, DumpRendered
+from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpRendered, DumpWritten
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES
 from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX
@@ -68,8 +68,8 @@ class BlackboxControl:
         """Prepare a blackbox that dumps into `directory`. `on_log` may re-enter this object."""
         cells = min(max(settings.blackbox_bytes // CELL_BYTES, TEXT_CELLS_MAX), BLACKBOX_CELLS_MAX)
         self._is_enabled = settings.blackbox
-        self._recorder = Blackbox(node_id, cells=cells, announce=on_log)
-        self._dumper = CrashDumper(directory, announce=on_log)
+        self._recorder = Blackbox(node_id, cells=cells, report=on_log)
+        self._dumper = CrashDumper(directory, report=on_log)
         self._on_log = on_log
         self._report = report
         self._loop = loop
@@ -85,7 +85,7 @@ class BlackboxControl:
             self._recorder.catch_fatal_signals()
             self._start_dumper()
 
-    def shortcut(
+    def fast_listener(
         self,
         counts: dict[LogEvent, int],
         logged: Container[LogEvent],
@@ -96,7 +96,7 @@ class BlackboxControl:
         Events that carry text or are in `logged` are passed to `slow_path`, which must record them.
         """
         if self._is_enabled:
-            return self._recorder.shortcut(counts, logged, slow_path)
+            return self._recorder.fast_listener(counts, logged, slow_path)
 
         def count(entry: Log) -> None:
             counts[entry.event] += 1
@@ -156,7 +156,7 @@ class BlackboxControl:
                 self._answer(waiting, b"", CsError.OK)
                 continue
             requests, self._awaiting_dump = self._awaiting_dump, []
-            if isinstance(answer, DumpMade):
+            if isinstance(answer, DumpWritten):
                 self._on_log(Log(LogEvent.BLACKBOX_DUMPED, text=str(answer.path)))
                 body, error = os.fsencode(answer.path), CsError.OK
                 self._awaiting_conversion += [request for request in requests if request.for_libqb]

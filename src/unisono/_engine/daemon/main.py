@@ -33,9 +33,9 @@ from unisono._runtime.daemon import (
     EXIT_FATAL_ERROR,
     STATUS_TRY_AGAIN,
     Daemon,
-    Refused,
-    Running,
-    ask_for_priority,
+    RunningDaemon,
+    StartupError,
+    request_priority,
 )
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.log_messages import Level
@@ -95,7 +95,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"unisonod {VERSION}")
         return 0
     daemon = Daemon(
-        "unisonod", options.instance, in_front=options.foreground, goal="a member of a ring"
+        "unisonod",
+        options.instance,
+        foreground=options.foreground,
+        ready_state="a member of a ring",
     )
     return daemon.run(partial(_start, options))
 
@@ -107,10 +110,10 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.test:
         return _report_test(*read(), daemon.instance)
     loaded, path = daemon.read(read)
-    file = daemon.started_in / path
-    loaded = with_knet_key(with_absolute_paths(loaded, daemon.started_in), file)
+    file = daemon.start_directory / path
+    loaded = with_knet_key(with_absolute_paths(loaded, daemon.start_directory), file)
     reload = make_config_loader(
-        file, options.node_id, daemon.started_in, daemon.instance, as_corosync=options.corosync
+        file, options.node_id, daemon.start_directory, daemon.instance, as_corosync=options.corosync
     )
     files = file, reload
     settings = loaded.settings
@@ -123,7 +126,7 @@ def _report_test(loaded: LoadedConfig, file: str, instance: Instance) -> int:
     for warning in loaded.warnings:
         print(f"{warning} (warning)", file=sys.stderr)
     if errors := find_startup_errors(loaded.settings, instance, Path(file)):
-        raise Refused("\nunisonod: ".join(errors))
+        raise StartupError("\nunisonod: ".join(errors))
     print(f"{file}: configuration is valid\ntransport {_describe(loaded.settings.transport)}")
     return 0
 
@@ -133,12 +136,14 @@ def _describe(transport: TransportSettings) -> str:
     return f"{transport.kind}: {transport.reason}"
 
 
-async def _serve(loaded: LoadedConfig, files: Files, instance: Instance, running: Running) -> int:
+async def _serve(
+    loaded: LoadedConfig, files: Files, instance: Instance, running: RunningDaemon
+) -> int:
     """Run the node until it stops and return its exit status.
 
     Raises:
         ConfigError: If the sockets or keys cannot be opened.
-        Refused: If the ring sequence cannot be stored.
+        StartupError: If the ring sequence cannot be stored.
     """
     settings, log = loaded.settings, running.log
     if settings.transport.linked is not None and (error_text := disable_core_dumps()):
@@ -156,13 +161,13 @@ async def _serve(loaded: LoadedConfig, files: Files, instance: Instance, running
     try:
         node = Node(settings, instance, log, config_file=files[0], load=files[1])
     except RingIdFileError as error:
-        raise Refused(str(error), EXIT_RING_ID_FILE) from error
+        raise StartupError(str(error), EXIT_RING_ID_FILE) from error
     try:
-        with running.signals(node.stop, node.on_sighup):
+        with running.handle_signals(node.stop, node.on_sighup):
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
                 node.blackbox.open()  # the crash dumper must not inherit our priority
-                ask_for_priority(node.on_log, real_time=settings.sched_rr)
+                request_priority(node.on_log, real_time=settings.sched_rr)
                 node.start()
                 running.started(node.formed, node.work)
             return await node.stopped

@@ -123,11 +123,13 @@ class Node:
             loop=self._loop,
         )
         """The blackbox, which records once its `open` method has been called."""
-        handler = self.blackbox.shortcut(self.counters.counts, log.told, self._record_and_log)
+        handler = self.blackbox.fast_listener(
+            self.counters.counts, log.enabled_events, self._record_and_log
+        )
         self.on_log = handler if listener is None else _with_listener(listener, handler)
         """The handler that counts, records and logs each log event."""
         log.listener = self.blackbox.listener
-        log.later = self._loop.call_later
+        log.call_later = self._loop.call_later
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         """Resolves to the exit status when the node has stopped."""
         self.formed: asyncio.Future[str] = self._loop.create_future()
@@ -258,7 +260,7 @@ class Node:
 
     def _on_failure(self, error: BaseException) -> None:
         """Log an unexpected exception and stop without leaving the ring."""
-        self._log.failure("MAIN", error)
+        self._log.log_exception("MAIN", error)
         self.stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
 
     # -- runtime changes ---------------------------------------------------------------------------

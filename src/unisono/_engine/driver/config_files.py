@@ -18,7 +18,7 @@ from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import ConfigTexts, Settings, TransportSettings
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.start_checks import find_log_file_errors, find_startup_errors
-from unisono._runtime.host import SystemResolver, ThisHost, read_uidgid_files
+from unisono._runtime.host import LocalHost, SystemResolver, read_uidgid_files
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
 
@@ -47,7 +47,7 @@ def read_configuration(
     try:
         with Path(file).open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX)
-        host = ThisHost(node_id)
+        host = LocalHost(node_id)
     except OSError as error:
         raise ConfigErrors([f"unisonod: cannot read {file}: {error.strerror}"]) from error
     extra = read_uidgid_files(file)
@@ -121,7 +121,7 @@ def _apply_cmap_writes(
     return replace(loaded, settings=settings, warnings=warnings)
 
 
-class _RunningHost(SystemResolver, ThisHost):
+class _RunningHost(SystemResolver, LocalHost):
     """A resolver and host description that answer from the running settings."""
 
     def __init__(self, running: Settings) -> None:

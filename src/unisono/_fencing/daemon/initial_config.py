@@ -15,7 +15,7 @@ from unisono._fencing.daemon.config_file import DEFAULT_FILE
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
 from unisono._linux.atomic_file import write_atomically
 from unisono._linux.key_file import write_key_file
-from unisono._runtime.daemon import Refused
+from unisono._runtime.daemon import StartupError
 from unisono._runtime.errno_hints import errno_hint
 
 _LOCATION_KEYS: Final = {"libvirt": "uri", "qmp": "path", "null": "machines"}
@@ -64,23 +64,23 @@ def write_initial_config(options: argparse.Namespace) -> str:
 
     Raises:
         ConfigErrors: If the options do not yield a valid configuration.
-        Refused: If an option is missing, or the file exists or cannot be written.
+        StartupError: If an option is missing, or the file exists or cannot be written.
     """
     file, key_file = Path(options.config or DEFAULT_FILE), Path(options.key_file).absolute()
     if options.backend != "libvirt" and not options.uri:
-        raise Refused(f"--backend {options.backend} requires --uri")
+        raise StartupError(f"--backend {options.backend} requires --uri")
     text = _text(options, key_file)
     load(text, str(file))  # validate the options before writing anything
     try:
         if file.exists() and not options.replace:
-            raise Refused(f"{file} already exists; use --replace to overwrite it")
+            raise StartupError(f"{file} already exists; use --replace to overwrite it")
         has_key = key_file.exists()
         if not has_key:
             key_file.parent.mkdir(parents=True, exist_ok=True)
             write_key_file(key_file, os.urandom(KEY_BYTES_MAX), replace=False)
         write_atomically(file, text.encode(), mode=None)
     except OSError as error:
-        raise Refused(f"cannot write {error.filename}: {errno_hint(error)}") from error
+        raise StartupError(f"cannot write {error.filename}: {errno_hint(error)}") from error
     verb = "using" if has_key else "wrote"
     return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM"
 

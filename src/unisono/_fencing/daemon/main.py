@@ -23,7 +23,7 @@ from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.arguments import DaemonParser, exit_statuses
-from unisono._runtime.daemon import STATUS_TRY_AGAIN, Daemon, Refused, Running
+from unisono._runtime.daemon import STATUS_TRY_AGAIN, Daemon, RunningDaemon, StartupError
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.status_server import StatusServer
 
@@ -76,8 +76,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.list:
         print(f"listeners: {', '.join(LISTENERS)}\nbackends: {', '.join(BACKENDS)}")
         return 0
-    goal, in_front = "ready for requests", options.foreground
-    daemon = Daemon(NAME, options.instance, in_front=in_front, goal=goal, pid_file=options.pid_file)
+    ready_state, foreground = "ready for requests", options.foreground
+    daemon = Daemon(
+        NAME,
+        options.instance,
+        foreground=foreground,
+        ready_state=ready_state,
+        pid_file=options.pid_file,
+    )
     return daemon.run(partial(_start, options))
 
 
@@ -85,8 +91,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.write:
         print(write_initial_config(options))
         return 0
-    path = daemon.started_in / (options.config or DEFAULT_FILE)
-    read = partial(_read, path, daemon.started_in, options.debug)
+    path = daemon.start_directory / (options.config or DEFAULT_FILE)
+    read = partial(_read, path, daemon.start_directory, options.debug)
     configuration = read()
     if options.test:
         for warning in configuration.warnings:
@@ -94,8 +100,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         print(f"{path}: configuration is valid")
         return 0
     settings = configuration.settings
-    daemon.in_front = daemon.in_front or settings.foreground
-    state_dir = daemon.instance.directory or daemon.started_in / settings.state_dir
+    daemon.foreground = daemon.foreground or settings.foreground
+    state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir")
     serve = partial(_serve, configuration, read, state_dir, daemon.instance.directory)
     return daemon.serve(serve, settings.logging)
@@ -115,9 +121,9 @@ async def _serve(
     read: partial[Configuration],
     state_dir: Path,
     instance: Path | None,
-    running: Running,
+    running: RunningDaemon,
 ) -> int:
-    """Serve until stopped and return the exit status; start-up may raise ConfigError or Refused."""
+    """Serve until stopped and return the exit status. May raise ConfigError or StartupError."""
     log = running.log
     if refused := disable_core_dumps():
         log.write(
@@ -127,10 +133,10 @@ async def _serve(
     try:
         service = FencingService(configuration, state_dir, log, read, instance)
     except OSError as error:
-        raise Refused(f"cannot read the replay cache: {error}") from error
+        raise StartupError(f"cannot read the replay cache: {error}") from error
     status = None
     try:
-        with running.signals(service.stop, service.reload):
+        with running.handle_signals(service.stop, service.reload):
             service.start()
             status = _open_status(fenced_endpoint(instance), service, running)
             running.started(service.ready, service.work)
@@ -142,7 +148,7 @@ async def _serve(
 
 
 def _open_status(
-    endpoint: Endpoint, service: FencingService, running: Running
+    endpoint: Endpoint, service: FencingService, running: RunningDaemon
 ) -> StatusServer | None:
     """Start the status server, or log a warning and return None if that fails."""
     path = endpoint.path

@@ -315,7 +315,7 @@ class FencingService:
 
     def _on_failure(self, error: BaseException) -> None:
         """Log an unexpected exception from one task; the daemon keeps running."""
-        self._log.failure(SUBSYSTEM, error)
+        self._log.log_exception(SUBSYSTEM, error)
 
     def _warn(self, text: str) -> None:
         self._log.write(Level.WARNING, "MAIN", text)

@@ -22,22 +22,22 @@ from unisono._linux import forks
 from unisono._linux.spawn import reap_child, spawn_module
 from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox.crash_dumper_process import (
-    ANSWER_FAILED,
-    ANSWER_MADE,
-    ANSWER_RENDERED,
+    COMMAND_DUMP,
+    COMMAND_END,
     MESSAGE_BYTES_MAX,
-    ORDER_DUMP,
-    ORDER_END,
+    RESPONSE_FAILED,
+    RESPONSE_RENDERED,
+    RESPONSE_WRITTEN,
 )
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.limits import BLACKBOX_REQUEST_SECONDS_MIN
 
-PATIENCE_SECONDS: Final = 2.0
+EXIT_TIMEOUT_SECONDS: Final = 2.0
 """How long `finish` waits for the dumper, which may still be writing a requested dump."""
 
 
 @event
-class DumpMade:
+class DumpWritten:
     """A requested dump has been written to `path`."""
 
     path: Path
@@ -59,39 +59,37 @@ class CrashDumper:
     """A helper process that shares the blackbox memory and dumps it if the daemon dies."""
 
     __slots__ = (
-        "__weakref__", "_announce", "_clock", "_directory", "_orders", "_pid", "_requested",
+        "__weakref__", "_report", "_clock", "_directory", "_control", "_pid", "_last_request_time",
     )  # fmt: skip
 
     def __init__(
         self,
         directory: Path,
         *,
-        announce: Callable[[Log], None] = lambda _marked: None,
+        report: Callable[[Log], None] = lambda _entry: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Prepare to write dumps to `directory`. Failures are reported to `report`."""
         self._directory = directory
-        self._announce = announce
+        self._report = report
         self._clock = clock
-        self._orders: socket.socket | None = None
+        self._control: socket.socket | None = None
         self._pid = 0
-        self._requested = -float(BLACKBOX_REQUEST_SECONDS_MIN)
+        self._last_request_time = -float(BLACKBOX_REQUEST_SECONDS_MIN)
 
     def start(self, recorder: Blackbox) -> bool:
         """Start the dumper for an open recorder. On failure, report it and return False."""
-        if self._orders is not None:
+        if self._control is not None:
             return True
         if recorder.descriptor < 0:
-            self._announce(
+            self._report(
                 Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the blackbox recorder is not open")
             )
             return False
         try:
             self._spawn(recorder.descriptor)
         except OSError as error:
-            self._announce(
-                Log(LogEvent.CRASH_DUMPER_ENDED, error.errno or 0, 0, str(error.strerror))
-            )
+            self._report(Log(LogEvent.CRASH_DUMPER_ENDED, error.errno or 0, 0, str(error.strerror)))
             return False
         forks.watch(self)
         return True
@@ -101,32 +99,32 @@ class CrashDumper:
         try:
             directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-                with theirs:
+                parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+                with child_end:
                     try:
-                        given = (ring, theirs.fileno(), daemon, directory)
+                        descriptors = (ring, child_end.fileno(), daemon, directory)
                         self._pid = spawn_module(
-                            "unisono._runtime.blackbox.crash_dumper_process", given
+                            "unisono._runtime.blackbox.crash_dumper_process", descriptors
                         )
                     except BaseException:
-                        ours.close()
+                        parent_end.close()
                         raise
             finally:
                 os.close(directory)
         finally:
             os.close(daemon)
-        ours.setblocking(False)
-        self._orders = ours
+        parent_end.setblocking(False)
+        self._control = parent_end
 
     @property
     def descriptor(self) -> int:
         """A descriptor that is readable when `receive` has results, or -1 if not running."""
-        return -1 if self._orders is None else self._orders.fileno()
+        return -1 if self._control is None else self._control.fileno()
 
     @property
     def pid(self) -> int:
         """The dumper's process ID, or 0 if it is not running."""
-        return self._pid if self._orders is not None else 0
+        return self._pid if self._control is not None else 0
 
     def request(self) -> bool:
         """Request a dump, whose result arrives through `receive`.
@@ -134,47 +132,47 @@ class CrashDumper:
         Return False if the previous request was too recent or the dumper is unavailable.
         """
         now = self._clock()
-        if self._orders is None or now - self._requested < BLACKBOX_REQUEST_SECONDS_MIN:
+        if self._control is None or now - self._last_request_time < BLACKBOX_REQUEST_SECONDS_MIN:
             return False
         try:
-            self._orders.send(ORDER_DUMP)
+            self._control.send(COMMAND_DUMP)
         except OSError:  # the dumper is dead, or its socket buffer is full
             return False
-        self._requested = now
+        self._last_request_time = now
         return True
 
-    def receive(self) -> list[DumpMade | DumpRendered | DumpFailed]:
+    def receive(self) -> list[DumpWritten | DumpRendered | DumpFailed]:
         """Return the dumper's pending responses without blocking.
 
         If the dumper has exited, that is reported, and `start` may be called again.
         """
-        answers: list[DumpMade | DumpRendered | DumpFailed] = []
-        while self._orders is not None:
+        responses: list[DumpWritten | DumpRendered | DumpFailed] = []
+        while self._control is not None:
             try:
-                message = self._orders.recv(MESSAGE_BYTES_MAX).decode(errors="replace")
+                message = self._control.recv(MESSAGE_BYTES_MAX).decode(errors="replace")
             except BlockingIOError:
                 break
             except OSError:
                 message = ""
-            if message.startswith(ANSWER_MADE):
-                answers.append(DumpMade(self._directory / message.removeprefix(ANSWER_MADE)))
-            elif message.startswith(ANSWER_RENDERED):
-                answers.append(DumpRendered())
-            elif message:
-                answers.append(DumpFailed(message.removeprefix(ANSWER_FAILED)))
-            else:
-                self._bury()
-                self._announce(
-                    Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited")
+            if message.startswith(RESPONSE_WRITTEN):
+                responses.append(
+                    DumpWritten(self._directory / message.removeprefix(RESPONSE_WRITTEN))
                 )
-        return answers
+            elif message.startswith(RESPONSE_RENDERED):
+                responses.append(DumpRendered())
+            elif message:
+                responses.append(DumpFailed(message.removeprefix(RESPONSE_FAILED)))
+            else:
+                self._reap()
+                self._report(Log(LogEvent.CRASH_DUMPER_ENDED, 0, 0, "the crash dumper has exited"))
+        return responses
 
     def finish(self) -> None:
         """Tell the dumper to exit without writing a dump, and wait for it."""
-        if self._orders is not None:
+        if self._control is not None:
             with suppress(OSError):  # it has exited already, or will be killed on timeout
-                self._orders.send(ORDER_END)
-            self._bury()
+                self._control.send(COMMAND_END)
+            self._reap()
 
     def disown(self) -> None:
         """Disconnect a forked child from the crash dumper, which belongs to the parent."""
@@ -182,10 +180,10 @@ class CrashDumper:
 
     def close(self) -> None:
         """Close the control socket without stopping the dumper."""
-        orders, self._orders = self._orders, None
-        if orders is not None:
-            orders.close()
+        control, self._control = self._control, None
+        if control is not None:
+            control.close()
 
-    def _bury(self) -> None:
+    def _reap(self) -> None:
         self.close()
-        reap_child(self._pid, PATIENCE_SECONDS)
+        reap_child(self._pid, EXIT_TIMEOUT_SECONDS)

@@ -16,7 +16,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from unisono._runtime.blackbox.dump_directory import prune_dumps, write_dump, write_for_libqb
+from unisono._runtime.blackbox.dump_directory import prune_dumps, write_dump, write_libqb_copy
 from unisono._runtime.blackbox.wire.dump_file import (
     CELL_BYTES,
     DIED,
@@ -30,36 +30,36 @@ RING: Final = 3
 SOCKET: Final = 4
 DAEMON: Final = 5
 DIRECTORY: Final = 6
-_FIRST_FOREIGN: Final = 7
-ORDER_END: Final = b"end"
-ORDER_DUMP: Final = b"dump"
-ANSWER_MADE: Final = "made "
-ANSWER_FAILED: Final = "failed "
-ANSWER_RENDERED: Final = "rendered "
+_FIRST_UNUSED_FD: Final = 7
+COMMAND_END: Final = b"end"
+COMMAND_DUMP: Final = b"dump"
+RESPONSE_WRITTEN: Final = "made "
+RESPONSE_FAILED: Final = "failed "
+RESPONSE_RENDERED: Final = "rendered "
 """Sent once the conversion to libqb's format has finished or was skipped."""
 MESSAGE_BYTES_MAX: Final = 512
-READINGS_MAX: Final = 5
+READ_ATTEMPTS_MAX: Final = 5
 NICE: Final = 10
 NAME: Final = b"unisono-dumper"
 
 
 def main() -> None:
     """Serve requests until the daemon exits. The parent has already set up descriptors 3 to 6."""
-    os.closerange(_FIRST_FOREIGN, os.sysconf("SC_OPEN_MAX"))
-    _step_back()
+    os.closerange(_FIRST_UNUSED_FD, os.sysconf("SC_OPEN_MAX"))
+    _lower_priority()
     ring_bytes = os.fstat(RING).st_size
     os.set_blocking(SOCKET, False)
     renderer = Renderer()
     has_died = _serve(ring_bytes, renderer)
-    death = _clocks()  # read first, to be as close as possible to the time of death
+    death_time = _clocks()  # read first, to be as close as possible to the time of death
     renderer.stop()
     if has_died:
         with suppress(OSError):  # the daemon is dead, so the error cannot be reported
-            name, dump = _write(DIED, _read(ring_bytes), death)
+            name, dump = _write(DIED, _read(ring_bytes), death_time)
             render(name, dump)
 
 
-def _step_back() -> None:
+def _lower_priority() -> None:
     """Leave the working directory, drop to a low priority and set the process name."""
     with suppress(OSError):
         os.chdir("/")
@@ -88,7 +88,7 @@ class Renderer:
                 for descriptor in (RING, DAEMON):
                     os.close(descriptor)
                 render(name, dump)
-                _tell(ANSWER_RENDERED + name)
+                _respond(RESPONSE_RENDERED + name)
                 os._exit(0)
 
     def stop(self) -> None:
@@ -108,7 +108,7 @@ def render(name: str, dump: bytes) -> None:
         from unisono._runtime.blackbox.wire.dump import decode_dump
         from unisono._runtime.blackbox.wire.libqb import encode_libqb
 
-        write_for_libqb(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
+        write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
     except Exception:  # noqa: BLE001  best effort; the native dump already exists
         return
 
@@ -121,20 +121,20 @@ def _serve(ring_bytes: int, renderer: Renderer) -> bool:
     while True:
         ready = dict(poll.poll())
         # Check for commands first, since the daemon may have sent `end` just before exiting.
-        order = _order()
-        if order == ORDER_END:
+        command = _read_command()
+        if command == COMMAND_END:
             return False
-        if order == ORDER_DUMP:
-            _answer(ring_bytes, renderer)
+        if command == COMMAND_DUMP:
+            _handle_dump_request(ring_bytes, renderer)
         elif DAEMON in ready:
             return True
-        elif order == b"":  # the socket is closed but the daemon is alive: wait for its exit
+        elif command == b"":  # the socket is closed but the daemon is alive: wait for its exit
             poll.unregister(SOCKET)
             poll.poll()
             return True
 
 
-def _order() -> bytes | None:
+def _read_command() -> bytes | None:
     try:
         return os.read(SOCKET, MESSAGE_BYTES_MAX)
     except BlockingIOError:
@@ -143,18 +143,18 @@ def _order() -> bytes | None:
         return b""
 
 
-def _answer(ring_bytes: int, renderer: Renderer) -> None:
+def _handle_dump_request(ring_bytes: int, renderer: Renderer) -> None:
     try:
-        ring = _read_steady(ring_bytes)
+        ring = _read_consistent(ring_bytes)
         name, dump = _write(REQUESTED, ring, _clocks())
     except OSError as error:
-        _tell(ANSWER_FAILED + str(error.strerror))
+        _respond(RESPONSE_FAILED + str(error.strerror))
     else:
-        _tell(ANSWER_MADE + name)
+        _respond(RESPONSE_WRITTEN + name)
         renderer.start(name, dump)
 
 
-def _tell(text: str) -> None:
+def _respond(text: str) -> None:
     with suppress(OSError):
         os.write(SOCKET, text.encode()[:MESSAGE_BYTES_MAX])
 
@@ -163,8 +163,8 @@ def _clocks() -> tuple[int, int]:
     return time.monotonic_ns(), time.time_ns()
 
 
-def _write(why: int, ring: bytes, clocks: tuple[int, int]) -> tuple[str, bytes]:
-    dump = encode_dump(ring, why, *clocks)
+def _write(reason: int, ring: bytes, clocks: tuple[int, int]) -> tuple[str, bytes]:
+    dump = encode_dump(ring, reason, *clocks)
     name = write_dump(DIRECTORY, dump)
     prune_dumps(DIRECTORY, name)
     return name, dump
@@ -172,30 +172,30 @@ def _write(why: int, ring: bytes, clocks: tuple[int, int]) -> tuple[str, bytes]:
 
 def _read(ring_bytes: int) -> bytes:
     parts = []
-    at = 0
-    while at < ring_bytes:
-        part = os.pread(RING, ring_bytes - at, at)
+    offset = 0
+    while offset < ring_bytes:
+        part = os.pread(RING, ring_bytes - offset, offset)
         if not part:
             break
         parts.append(part)
-        at += len(part)
+        offset += len(part)
     return b"".join(parts)
 
 
-def _read_steady(ring_bytes: int) -> bytes:
+def _read_consistent(ring_bytes: int) -> bytes:
     """Return a consistent snapshot of the ring buffer while the daemon is writing to it.
 
     The buffer is read twice, and cells that differ are zeroed. A cell is written once per lap, so
     one that was torn in the first read is complete in the second. If many cells differ, the daemon
     may have lapped the reader, so the read is retried.
     """
-    few = (ring_bytes - RING_HEADER_BYTES) // CELL_BYTES // 4
-    steady = bytearray()
-    for _ in range(READINGS_MAX):
-        steady, again = bytearray(_read(ring_bytes)), _read(ring_bytes)
-        if _clear_changed(steady, again) <= few:
+    changed_max = (ring_bytes - RING_HEADER_BYTES) // CELL_BYTES // 4
+    snapshot = bytearray()
+    for _ in range(READ_ATTEMPTS_MAX):
+        snapshot, second_read = bytearray(_read(ring_bytes)), _read(ring_bytes)
+        if _clear_changed(snapshot, second_read) <= changed_max:
             break
-    return bytes(steady)
+    return bytes(snapshot)
 
 
 def _clear_changed(first: bytearray, second: bytes) -> int:
@@ -203,8 +203,8 @@ def _clear_changed(first: bytearray, second: bytes) -> int:
     if first == second:
         return 0
     changed = 0
-    for at in range(RING_HEADER_BYTES, len(first), CELL_BYTES):
-        if first[at : at + CELL_BYTES] != second[at : at + CELL_BYTES]:
-            first[at : at + CELL_BYTES] = bytes(CELL_BYTES)
+    for offset in range(RING_HEADER_BYTES, len(first), CELL_BYTES):
+        if first[offset : offset + CELL_BYTES] != second[offset : offset + CELL_BYTES]:
+            first[offset : offset + CELL_BYTES] = bytes(CELL_BYTES)
             changed += 1
     return changed

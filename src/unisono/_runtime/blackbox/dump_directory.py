@@ -18,12 +18,12 @@ from unisono._runtime.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
 
 MODE: Final = 0o600
 _NAME: Final = re.compile(r"blackbox-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}\.dump")
-_ENDING: Final = ".dump"
-_ENDING_FOR_LIBQB: Final = ".qb"
-_NEWEST: Final = "fdata"
-_DRAFT: Final = re.compile(r"\.blackbox-[0-9a-f]{32}\.draft")
+_SUFFIX: Final = ".dump"
+_LIBQB_SUFFIX: Final = ".qb"
+_NEWEST_LINK: Final = "fdata"
+_TEMPORARY_NAME: Final = re.compile(r"\.blackbox-[0-9a-f]{32}\.draft")
 _NANOS: Final = 1_000_000_000
-_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
+_DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 def write_dump(directory: int, data: bytes) -> str:
@@ -37,14 +37,14 @@ def write_dump(directory: int, data: bytes) -> str:
     """
     seconds, nanos = divmod(time.time_ns(), _NANOS)
     stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(seconds))
-    name = f"blackbox-{stamp}.{nanos // 1000:06d}Z-{os.urandom(8).hex()}{_ENDING}"
+    name = f"blackbox-{stamp}.{nanos // 1000:06d}Z-{os.urandom(8).hex()}{_SUFFIX}"
     freed = 0
     while True:
         try:
             _write(directory, name, data)
         except OSError as error:
             oldest, size = next(iter(list_dumps(directory)), ("", 0))
-            if error.errno not in _FULL or not oldest or freed >= len(data):
+            if error.errno not in _DISK_FULL_ERRNOS or not oldest or freed >= len(data):
                 raise
             _remove(directory, oldest)
             freed += size
@@ -52,12 +52,12 @@ def write_dump(directory: int, data: bytes) -> str:
             return name
 
 
-def write_for_libqb(directory: int, dump: str, data: bytes) -> str:
+def write_libqb_copy(directory: int, dump: str, data: bytes) -> str:
     """Write the libqb companion file of `dump` and return its name. Raises OSError on failure.
 
     The `fdata` symlink, which corosync-blackbox reads, is pointed at the new file.
     """
-    name = _beside(dump)
+    name = _libqb_name(dump)
     _write(directory, name, data)
     _link_newest(directory, name)
     return name
@@ -65,56 +65,56 @@ def write_for_libqb(directory: int, dump: str, data: bytes) -> str:
 
 def _link_newest(directory: int, name: str) -> None:
     with suppress(FileNotFoundError):
-        if not stat.S_ISLNK(os.stat(_NEWEST, dir_fd=directory, follow_symlinks=False).st_mode):
+        if not stat.S_ISLNK(os.stat(_NEWEST_LINK, dir_fd=directory, follow_symlinks=False).st_mode):
             return  # not our symlink
-    draft = _draft_name()
-    os.symlink(name, draft, dir_fd=directory)
-    os.rename(draft, _NEWEST, src_dir_fd=directory, dst_dir_fd=directory)
+    temporary = _temporary_name()
+    os.symlink(name, temporary, dir_fd=directory)
+    os.rename(temporary, _NEWEST_LINK, src_dir_fd=directory, dst_dir_fd=directory)
 
 
-def _draft_name() -> str:
+def _temporary_name() -> str:
     """Return a temporary file name that `prune_dumps` cleans up if the writer is killed."""
     return f".blackbox-{os.urandom(16).hex()}.draft"
 
 
-def _beside(dump: str) -> str:
-    return dump.removesuffix(_ENDING) + _ENDING_FOR_LIBQB
+def _libqb_name(dump: str) -> str:
+    return dump.removesuffix(_SUFFIX) + _LIBQB_SUFFIX
 
 
 def _write(directory: int, name: str, data: bytes) -> None:
     try:
-        draft = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
+        temporary = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
     except OSError:  # not every file system supports O_TMPFILE
         _write_named(directory, name, data)
     else:
         try:
-            _fill(draft, data)
-            source = f"/proc/self/fd/{draft}"
+            _write_and_sync(temporary, data)
+            source = f"/proc/self/fd/{temporary}"
             os.link(source, name, dst_dir_fd=directory, follow_symlinks=True)
         except OSError:  # /proc is not mounted
             _write_named(directory, name, data)
         finally:
-            os.close(draft)
+            os.close(temporary)
     os.fsync(directory)
 
 
 def _write_named(directory: int, name: str, data: bytes) -> None:
-    draft = _draft_name()
+    temporary = _temporary_name()
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = os.open(draft, flags, MODE, dir_fd=directory)
+    descriptor = os.open(temporary, flags, MODE, dir_fd=directory)
     try:
-        _fill(descriptor, data)
-        os.link(draft, name, src_dir_fd=directory, dst_dir_fd=directory)
+        _write_and_sync(descriptor, data)
+        os.link(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
     finally:
         os.close(descriptor)
-        os.unlink(draft, dir_fd=directory)
+        os.unlink(temporary, dir_fd=directory)
 
 
-def _fill(descriptor: int, data: bytes) -> None:
+def _write_and_sync(descriptor: int, data: bytes) -> None:
     os.fchmod(descriptor, MODE)
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(descriptor, rest) :]
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(descriptor, remaining) :]
     os.fsync(descriptor)
 
 
@@ -125,7 +125,7 @@ def list_dumps(directory: int) -> list[tuple[str, int]]:
     """
     sizes = ((name, _size(directory, name)) for name in os.listdir(directory))
     return sorted(
-        (name, size + (_size(directory, _beside(name)) or 0))
+        (name, size + (_size(directory, _libqb_name(name)) or 0))
         for name, size in sizes
         if size is not None and _NAME.fullmatch(name)
     )
@@ -134,16 +134,16 @@ def list_dumps(directory: int) -> list[tuple[str, int]]:
 def _size(directory: int, name: str) -> int | None:
     """Return the size of a regular file, or None if it is missing or not a regular file."""
     with suppress(FileNotFoundError):
-        about = os.stat(name, dir_fd=directory, follow_symlinks=False)
-        if stat.S_ISREG(about.st_mode):
-            return about.st_size
+        info = os.stat(name, dir_fd=directory, follow_symlinks=False)
+        if stat.S_ISREG(info.st_mode):
+            return info.st_size
     return None
 
 
 def _remove(directory: int, name: str) -> None:
-    for each in (_beside(name), name):
+    for file_name in (_libqb_name(name), name):
         with suppress(FileNotFoundError):
-            os.unlink(each, dir_fd=directory)
+            os.unlink(file_name, dir_fd=directory)
 
 
 def prune_dumps(
@@ -167,7 +167,7 @@ def prune_dumps(
         _remove(directory, name)
         removed.append(name)
     for name in os.listdir(directory):
-        if _DRAFT.fullmatch(name):  # only one dumper writes here, so this file is orphaned
+        if _TEMPORARY_NAME.fullmatch(name):  # only one dumper writes here, so this file is orphaned
             with suppress(FileNotFoundError):
                 os.unlink(name, dir_fd=directory)
     return removed

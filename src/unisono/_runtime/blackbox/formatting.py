@@ -10,15 +10,17 @@ from unisono._base.log_events import LogEvent
 from unisono._runtime.blackbox.wire.dump import Dump
 from unisono._runtime.blackbox.wire.dump_file import DIED
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
-from unisono._runtime.blackbox.wire.ring import PRIORITY_OF_EVENT, BlackboxRecord
+from unisono._runtime.blackbox.wire.ring import EVENT_PRIORITY, BlackboxRecord
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
 
 TRACE: Final = 8
 CRIT: Final = 2
 FATAL_SIGNAL: Final = "fatal_signal"
 ENDED: Final = "ended"
-WITHOUT_A_WORD: Final = "Process died without a recorded signal (probably SIGKILL or out of memory)"
-_BLOCK: Final = 100
+NO_SIGNAL_MESSAGE: Final = (
+    "Process died without a recorded signal (probably SIGKILL or out of memory)"
+)
+_EVENTS_PER_TAG: Final = 100
 _PRIORITY_OF_LEVEL: Final = {
     Level.CRIT: 2,
     Level.ERROR: 3,
@@ -33,18 +35,18 @@ _EVENTS: Final = {int(event): event for event in LogEvent}
 def format_records(dump: Dump) -> list[Entry]:
     """Return an entry for each record, oldest first, followed by the cause of any crash."""
     entries = [_entry(record, dump.when_ns(record)) for record in dump.records]
-    return entries + _end(dump) if dump.why == DIED else entries
+    return entries + _crash_entries(dump) if dump.reason == DIED else entries
 
 
-def _end(dump: Dump) -> list[Entry]:
+def _crash_entries(dump: Dump) -> list[Entry]:
     """Return entries describing the crash, timestamped when the dumper detected it."""
-    if not dump.last_words:
-        return [Entry(dump.realtime_ns, CRIT, ENDED, 0, 0, WITHOUT_A_WORD)]
-    return [Entry(dump.realtime_ns, CRIT, FATAL_SIGNAL, 0, 0, words) for words in dump.last_words]
+    if not dump.fault_report:
+        return [Entry(dump.realtime_ns, CRIT, ENDED, 0, 0, NO_SIGNAL_MESSAGE)]
+    return [Entry(dump.realtime_ns, CRIT, FATAL_SIGNAL, 0, 0, items) for items in dump.fault_report]
 
 
 def _entry(record: BlackboxRecord, when_ns: int) -> Entry:
-    if record.priority != PRIORITY_OF_EVENT:
+    if record.priority != EVENT_PRIORITY:
         priority = min(record.priority, len(PRIORITIES) - 1)
         return Entry(when_ns, priority, record.function, record.line, record.tag, record.text)
     number = record.event
@@ -53,14 +55,16 @@ def _entry(record: BlackboxRecord, when_ns: int) -> Entry:
     line = None if event is None else LOG_MESSAGES.get(event)
     if line is None:
         text = f"a={record.a} b={record.b}{' ' if record.text else ''}{record.text}"
-        return Entry(when_ns, TRACE, name, number, number // _BLOCK, text)
-    text = line.text.format(a=record.a, b=record.b, text=record.text) + _unsaid(record, line.text)
+        return Entry(when_ns, TRACE, name, number, number // _EVENTS_PER_TAG, text)
+    text = line.text.format(a=record.a, b=record.b, text=record.text) + _omitted_fields(
+        record, line.text
+    )
     priority = _PRIORITY_OF_LEVEL.get(line.level, TRACE)
-    return Entry(when_ns, priority, name, number, number // _BLOCK, text)
+    return Entry(when_ns, priority, name, number, number // _EVENTS_PER_TAG, text)
 
 
-def _unsaid(record: BlackboxRecord, template: str) -> str:
+def _omitted_fields(record: BlackboxRecord, template: str) -> str:
     """Format the non-empty fields that `template` omits, since they may help with debugging."""
     parts = (("a", record.a), ("b", record.b), ("text", record.text))
-    words = [f"{name}={value}" for name, value in parts if value and f"{{{name}" not in template]
-    return f" ({' '.join(words)})" if words else ""
+    items = [f"{name}={value}" for name, value in parts if value and f"{{{name}" not in template]
+    return f" ({' '.join(items)})" if items else ""

@@ -34,10 +34,10 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
-from unisono._runtime.limits import BLACKBOX_CELLS, BLACKBOX_LAST_WORDS_BYTES
+from unisono._runtime.limits import BLACKBOX_CELLS, FAULT_REPORT_BYTES
 
 Listener: TypeAlias = Callable[[Log], None]
-_NOWHERE: Final = memoryview(bytearray())
+_CLOSED_BUFFER: Final = memoryview(bytearray())
 """An empty buffer that makes every write fail while the recorder is closed."""
 
 
@@ -53,74 +53,76 @@ class _RingWriter(NamedTuple):
     """Closures that share the ring buffer's write position."""
 
     on_log: BlackboxWriter
-    shortcut: Callable[[dict[LogEvent, int], Container[LogEvent], Callable[[Log], None]], Listener]
-    use: Callable[[memoryview], None]
+    fast_listener: Callable[
+        [dict[LogEvent, int], Container[LogEvent], Callable[[Log], None]], Listener
+    ]
+    reset: Callable[[memoryview], None]
     """Switches to a new buffer and restarts at its first cell."""
-    where: Callable[[], tuple[int, int]]
+    position: Callable[[], tuple[int, int]]
     """Returns the offset and sequence number of the next cell."""
-    move: Callable[[int, int], None]
+    seek: Callable[[int, int], None]
     """Sets the offset and sequence number of the next cell, wrapping at the end of the buffer."""
 
 
-def _make_pen(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
+def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
     """Create a ring writer that falls back to `write` for events that do not fit in one cell.
 
     The closures and the duplicated lines are deliberate. Attribute lookups and an extra call would
     make each event 50% slower, and the daemon records one on every token visit.
     """
-    pack, now, refused = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
+    pack, now, pack_error = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
     last = end - CELL_BYTES
-    view, at, number = _NOWHERE, HEADER_BYTES, 0
+    view, offset, number = _CLOSED_BUFFER, HEADER_BYTES, 0
 
     def on_log(event: int, a: int = 0, b: int = 0, /) -> None:
-        nonlocal at, number
+        nonlocal offset, number
         try:
-            pack(view, at, number, now(), b, a, event, EVENT_CELL, number)
-        except refused:  # the recorder is closed, or a value is out of range
+            pack(view, offset, number, now(), b, a, event, EVENT_CELL, number)
+        except pack_error:  # the recorder is closed, or a value is out of range
             write(BlackboxRecord(0, 0, event, a, b))
             return
         number += 1
-        at = at + CELL_BYTES if at < last else HEADER_BYTES
+        offset = offset + CELL_BYTES if offset < last else HEADER_BYTES
 
-    def shortcut(
-        counts: dict[LogEvent, int], told: Container[LogEvent], tell: Callable[[Log], None]
+    def fast_listener(
+        counts: dict[LogEvent, int], logged: Container[LogEvent], slow_path: Callable[[Log], None]
     ) -> Listener:
         def listener(entry: Log) -> None:
-            nonlocal at, number
-            kind = entry.event
-            counts[kind] += 1
-            if entry.text or kind in told:
-                tell(entry)
+            nonlocal offset, number
+            event_id = entry.event
+            counts[event_id] += 1
+            if entry.text or event_id in logged:
+                slow_path(entry)
                 return
             try:
-                pack(view, at, number, now(), entry.b, entry.a, kind, EVENT_CELL, number)
-            except refused:
-                write(BlackboxRecord(0, 0, kind, entry.a, entry.b))
+                pack(view, offset, number, now(), entry.b, entry.a, event_id, EVENT_CELL, number)
+            except pack_error:
+                write(BlackboxRecord(0, 0, event_id, entry.a, entry.b))
                 return
             number += 1
-            at = at + CELL_BYTES if at < last else HEADER_BYTES
+            offset = offset + CELL_BYTES if offset < last else HEADER_BYTES
 
         return listener
 
-    def use(fresh: memoryview) -> None:
-        nonlocal view, at, number
-        view, at, number = fresh, HEADER_BYTES, 0
+    def reset(buffer: memoryview) -> None:
+        nonlocal view, offset, number
+        view, offset, number = buffer, HEADER_BYTES, 0
 
-    def where() -> tuple[int, int]:
-        return at, number
+    def position() -> tuple[int, int]:
+        return offset, number
 
-    def move(to: int, next_client_id: int) -> None:
-        nonlocal at, number
-        at, number = HEADER_BYTES if to == end else to, next_client_id
+    def seek(next_offset: int, next_number: int) -> None:
+        nonlocal offset, number
+        offset, number = HEADER_BYTES if next_offset == end else next_offset, next_number
 
-    return _RingWriter(on_log, shortcut, use, where, move)
+    return _RingWriter(on_log, fast_listener, reset, position, seek)
 
 
 class Blackbox:
     """A ring buffer in sealed memory. It is closed until `open`, and in forked children."""
 
     __slots__ = (
-        "__weakref__", "_announce", "_catches", "_cells", "_end", "_memory", "_node_id", "_pen",
+        "__weakref__", "_report", "_owns_fault_handler", "_cells", "_end", "_memory", "_node_id", "_writer",
         "missed", "on_log",
     )  # fmt: skip
 
@@ -129,7 +131,7 @@ class Blackbox:
         node_id: int,
         *,
         cells: int = BLACKBOX_CELLS,
-        announce: Callable[[Log], None] = lambda _marked: None,
+        report: Callable[[Log], None] = lambda _entry: None,
     ) -> None:
         """Create a closed recorder. `report` is called when recording fails or resumes."""
         if not TEXT_CELLS_MAX <= cells <= BLACKBOX_CELLS_MAX:
@@ -140,12 +142,12 @@ class Blackbox:
         self._node_id = node_id
         self._cells = cells
         self._end = HEADER_BYTES + cells * CELL_BYTES
-        self._announce = announce
+        self._report = report
         self._memory: SealedMemory | None = None
-        self._pen = _make_pen(self._end, self._write)
-        self.on_log = self._pen.on_log
+        self._writer = _make_ring_writer(self._end, self._write)
+        self.on_log = self._writer.on_log
         """The fast path for recording an event that has two integer fields and no text."""
-        self._catches = False
+        self._owns_fault_handler = False
         self.missed = 0
         """The number of records dropped because the recorder was closed."""
 
@@ -159,14 +161,14 @@ class Blackbox:
         try:
             memory = SealedMemory("unisono-blackbox", self.ring_bytes)
         except OSError as error:
-            self._announce(Log(LogEvent.RECORDER_FAILED, error.errno or 0, 0, str(error.strerror)))
+            self._report(Log(LogEvent.RECORDER_FAILED, error.errno or 0, 0, str(error.strerror)))
             return False
         memory.view[:HEADER_BYTES] = encode_header(self._header())
         self._memory = memory
-        self._pen.use(memory.view)
+        self._writer.reset(memory.view)
         forks.watch(self)  # parent and child would overwrite each other's records
         if self.missed:
-            self._announce(Log(LogEvent.RECORDER_RESUMED, self.missed, 0, ""))
+            self._report(Log(LogEvent.RECORDER_RESUMED, self.missed, 0, ""))
         return True
 
     def catch_fatal_signals(self) -> None:
@@ -180,7 +182,7 @@ class Blackbox:
         # The size is sealed, so an oversized report fails to write instead of blocking.
         os.lseek(self._memory.descriptor, self._end, os.SEEK_SET)
         faulthandler.enable(self._memory.descriptor, all_threads=False)
-        self._catches = True
+        self._owns_fault_handler = True
 
     def disown(self) -> None:
         """Stop recording in a forked child, which shares the memory with its parent."""
@@ -188,10 +190,10 @@ class Blackbox:
 
     def close(self) -> None:
         """Stop recording. The crash dumper keeps its own reference to the memory."""
-        if self._catches:  # before the descriptor number can be reused
+        if self._owns_fault_handler:  # before the descriptor number can be reused
             faulthandler.disable()
-            self._catches = False
-        self._pen.use(_NOWHERE)
+            self._owns_fault_handler = False
+        self._writer.reset(_CLOSED_BUFFER)
         memory, self._memory = self._memory, None
         if memory is not None:
             memory.close()
@@ -204,16 +206,19 @@ class Blackbox:
     @property
     def ring_bytes(self) -> int:
         """The total size of the header, the cells and the fault report area."""
-        return self._end + BLACKBOX_LAST_WORDS_BYTES
+        return self._end + FAULT_REPORT_BYTES
 
-    def shortcut(
-        self, counts: dict[LogEvent, int], told: Container[LogEvent], tell: Callable[[Log], None]
+    def fast_listener(
+        self,
+        counts: dict[LogEvent, int],
+        logged: Container[LogEvent],
+        slow_path: Callable[[Log], None],
     ) -> Listener:
         """Return a listener that counts and records an event in a single call.
 
         Events that have text or are in `logged` are counted and then passed to `slow_path`.
         """
-        return self._pen.shortcut(counts, told, tell)
+        return self._writer.fast_listener(counts, logged, slow_path)
 
     def record(self, event: int, a: int = 0, b: int = 0, text: str = "") -> None:
         """Record a log event. One with text takes several cells and is slower."""
@@ -231,25 +236,25 @@ class Blackbox:
             self.missed += 1
             return
         now = time.monotonic_ns()
-        at, number = self._pen.where()
+        offset, number = self._writer.position()
         data = encode_record(number, now, record)
-        if at + len(data) > self._end:
-            at, number = self._skip_to_start(at, number, now)
+        if offset + len(data) > self._end:
+            offset, number = self._skip_to_start(offset, number, now)
             data = encode_record(number, now, record)
         view = self._memory.view
         # Write the first cell last, so that it is only valid once the whole record is there.
-        view[at : at + CELL_BYTES] = _EMPTY_CELL
-        view[at + CELL_BYTES : at + len(data)] = data[CELL_BYTES:]
-        view[at : at + CELL_BYTES] = data[:CELL_BYTES]
-        self._pen.move(at + len(data), number + len(data) // CELL_BYTES)
+        view[offset : offset + CELL_BYTES] = _EMPTY_CELL
+        view[offset + CELL_BYTES : offset + len(data)] = data[CELL_BYTES:]
+        view[offset : offset + CELL_BYTES] = data[:CELL_BYTES]
+        self._writer.seek(offset + len(data), number + len(data) // CELL_BYTES)
 
-    def _skip_to_start(self, at: int, number: int, now: int) -> tuple[int, int]:
+    def _skip_to_start(self, offset: int, number: int, now: int) -> tuple[int, int]:
         """Mark the rest of the buffer as skipped, and return the next offset and number."""
         assert self._memory is not None
-        left = (self._end - at) // CELL_BYTES
-        fields = (number, now, 0, 0, 0, KIND_SKIP, left, number)
-        CELL_LAYOUT.pack_into(self._memory.view, at, *fields)
-        return HEADER_BYTES, number + left
+        remaining = (self._end - offset) // CELL_BYTES
+        fields = (number, now, 0, 0, 0, KIND_SKIP, remaining, number)
+        CELL_LAYOUT.pack_into(self._memory.view, offset, *fields)
+        return HEADER_BYTES, number + remaining
 
     def _header(self) -> RingHeader:
         pid = os.getpid()

@@ -19,16 +19,16 @@ from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
-from unisono._runtime.logs.formats import format_of_file, format_of_stream, format_of_syslog
+from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level, LogMessage
 from unisono._runtime.logs.rate_limit import RateLimit
 from unisono._runtime.logs.routes import STANDARD_ERROR, SYSLOG, is_file, routes
-from unisono._runtime.logs.targets import LogFile, StandardError, Syslog, Target, ToTarget
+from unisono._runtime.logs.targets import LogFile, StandardError, Syslog, Target, TargetHandler
 
 SYSLOG_SOCKET: Final = "/dev/log"
 FRAMES_MAX: Final = 20
-_NEVER: Final = max(Level) + 1
-_DISK_TROUBLE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
+_DISABLED_LEVEL: Final = max(Level) + 1
+_DISK_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
 
 
 def failure_text(error: BaseException) -> str:
@@ -62,16 +62,18 @@ class DaemonLog:
         """
         self._loggers = {"": self._new_logger({})}
         """The logger for each subsystem. The key "" holds the default."""
-        self.told: dict[LogEvent, tuple[LogMessage, Logger]] = {}
+        self.enabled_events: dict[LogEvent, tuple[LogMessage, Logger]] = {}
         """The events that at least one target accepts. The dict is updated in place, so callers can
         keep a reference to it and skip `on_log` for other events.
         """
         self.listener: Callable[[Level, str, str], None] = lambda _level, _subsystem, _text: None
         """Called for every `write`, regardless of level. It is not called for log events."""
-        self.later: Callable[[float, Callable[[], None]], object] = lambda _seconds, _what: None
+        self.call_later: Callable[[float, Callable[[], None]], object] = (
+            lambda _seconds, _callback: None
+        )
         """Schedules a callback in the logging thread after a delay in seconds."""
         try:
-            self._configure(settings, is_start=True)
+            self._configure(settings, at_startup=True)
         except OSError:
             self.close()
             raise
@@ -82,10 +84,10 @@ class DaemonLog:
         logger = self._logger(subsystem)
         if level >= logger.level:
             file, line, function, _ = logger.findCaller(stacklevel=stacklevel + 1)
-            cut = text[:LOG_TEXT_CHARACTERS_MAX]
-            logger.handle(LogRecord(subsystem, level, file, line, cut, (), None, function))
+            truncated = text[:LOG_TEXT_CHARACTERS_MAX]
+            logger.handle(LogRecord(subsystem, level, file, line, truncated, (), None, function))
 
-    def failure(self, subsystem: str, error: BaseException) -> None:
+    def log_exception(self, subsystem: str, error: BaseException) -> None:
         """Log an unexpected exception and its traceback, one line per frame."""
         self.write(
             Level.CRIT, subsystem, f"{type(error).__name__}: {failure_text(error)}", stacklevel=2
@@ -96,33 +98,33 @@ class DaemonLog:
 
     def on_log(self, entry: Log) -> None:
         """Log an event, unless it is disabled or rate-limited."""
-        found = self.told.get(entry.event)
-        if found is None:
+        enabled = self.enabled_events.get(entry.event)
+        if enabled is None:
             return
-        untold = self._rate_limit.admit(entry)
-        if untold is not None:
-            self._write_event(entry, untold, *found)
+        suppressed = self._rate_limit.admit(entry)
+        if suppressed is not None:
+            self._write_event(entry, suppressed, *enabled)
         elif (seconds := self._rate_limit.wait_seconds(entry)) is not None:
-            self.later(seconds, self.settle)
+            self.call_later(seconds, self.flush_suppressed)
 
-    def settle(self, *, at_end: bool = False) -> None:
+    def flush_suppressed(self, *, force: bool = False) -> None:
         """Log the last suppressed event of each expired window, or of all windows if `force`."""
-        for entry, untold in self._rate_limit.overdue(at_end=at_end):
-            if (found := self.told.get(entry.event)) is not None:
-                self._write_event(entry, untold, *found)
+        for entry, suppressed in self._rate_limit.overdue(force=force):
+            if (enabled := self.enabled_events.get(entry.event)) is not None:
+                self._write_event(entry, suppressed, *enabled)
 
-    def _write_event(self, entry: Log, untold: int, line: LogMessage, logger: Logger) -> None:
+    def _write_event(self, entry: Log, suppressed: int, line: LogMessage, logger: Logger) -> None:
         """Log an event. The suppressed count gets its own line to keep the event searchable."""
-        if untold:
-            text = f"Suppressed {untold} messages similar to the next one"
+        if suppressed:
+            text = f"Suppressed {suppressed} messages similar to the next one"
             self.write(line.level, line.subsystem, text)
         text = line.text.format(a=entry.a, b=entry.b, text=entry.text)[:LOG_TEXT_CHARACTERS_MAX]
         # Use the event number as the line number, because it is stable across versions.
-        place = ("log_events.py", int(entry.event))
+        location = ("log_events.py", int(entry.event))
         name = entry.event.name.lower()
         logger.handle(
             logger.makeRecord(
-                line.subsystem, line.level, *place, text, (), None, name, {"entry": entry}
+                line.subsystem, line.level, *location, text, (), None, name, {"entry": entry}
             )
         )
 
@@ -130,7 +132,7 @@ class DaemonLog:
 
     def configure(self, settings: LoggingSettings) -> None:
         """Apply new settings. If a new file cannot be opened, the previous one stays in use."""
-        self._configure(settings, is_start=False)
+        self._configure(settings, at_startup=False)
         self.reopen()
 
     def reopen(self) -> None:
@@ -140,9 +142,9 @@ class DaemonLog:
 
     def flush(self, seconds: float = LOG_FLUSH_SECONDS_MAX) -> bool:
         """Wait up to `seconds` for all queued lines to be written. Return False on timeout."""
-        end = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         targets = [*self._targets.values(), *self._unused.values()]
-        return all(target.is_idle_within(end - time.monotonic()) for target in targets)
+        return all(target.wait_idle(deadline - time.monotonic()) for target in targets)
 
     def lost_lines(self) -> dict[str, int]:
         """Return the number of dropped lines for each target."""
@@ -150,12 +152,12 @@ class DaemonLog:
 
     def close(self) -> None:
         """Flush for up to LOG_FLUSH_SECONDS_MAX, then close all targets except standard error."""
-        self.settle(at_end=True)
+        self.flush_suppressed(force=True)
         self._loggers = {"": self._new_logger({})}
-        self.told.clear()
+        self.enabled_events.clear()
         targets = [*self._targets.values(), *self._unused.values()]
         for target in targets:
-            target.end()
+            target.shutdown()
         if self.flush():
             for target in targets:
                 target.stop()
@@ -163,26 +165,30 @@ class DaemonLog:
             atexit.unregister(logging.shutdown)  # it would block on the hung target
         self._targets, self._unused = {}, {}
 
-    def _configure(self, settings: LoggingSettings, *, is_start: bool) -> None:
-        wanted = routes(settings)
-        names = dict.fromkeys(name for route in wanted.values() for name in route)
+    def _configure(self, settings: LoggingSettings, *, at_startup: bool) -> None:
+        subsystem_routes = routes(settings)
+        names = dict.fromkeys(name for route in subsystem_routes.values() for name in route)
         unused = [name for name in self._targets if name not in names]
         self._unused = {name: self._targets.pop(name) for name in unused} | self._unused
         for name in names:
             if name not in self._targets:
                 self._targets[name] = self._take_unused(name) or Target(
-                    name, self._handler(name, is_start=is_start), self._tell_trouble
+                    name,
+                    self._create_handler(name, at_startup=at_startup),
+                    self._report_target_error,
                 )
             target = self._targets[name]
-            target.order(partial(self._adapt, target.handler, name, settings))
-        self._loggers = {owner: self._new_logger(route) for owner, route in wanted.items()}
+            target.submit(partial(self._configure_handler, target.handler, name, settings))
+        self._loggers = {
+            subsystem: self._new_logger(route) for subsystem, route in subsystem_routes.items()
+        }
         for target in self._unused.values():
-            target.order(target.handler.close)
-        self.told.clear()
+            target.submit(target.handler.close)
+        self.enabled_events.clear()
         for event, line in LOG_MESSAGES.items():
             logger = self._logger(line.subsystem)
             if line.level >= logger.level:
-                self.told[event] = (line, logger)
+                self.enabled_events[event] = (line, logger)
 
     def _take_unused(self, name: str) -> Target | None:
         """Remove and return an unused target to reuse for `name`, or None.
@@ -191,13 +197,13 @@ class DaemonLog:
         file cannot be opened.
         """
         others = filter(is_file, self._unused) if is_file(name) else ()
-        for before in (name, *others):
-            if target := self._unused.pop(before, None):
+        for candidate in (name, *others):
+            if target := self._unused.pop(candidate, None):
                 target.name = name
                 return target
         return None
 
-    def _handler(self, name: str, *, is_start: bool) -> logging.Handler:
+    def _create_handler(self, name: str, *, at_startup: bool) -> logging.Handler:
         """Create the handler for a target.
 
         After start-up, files are opened lazily in the target's thread, because opening may be slow.
@@ -208,34 +214,36 @@ class DaemonLog:
         if name == SYSLOG:
             return Syslog(self._syslog_socket)
         try:
-            return LogFile(name, delay=not is_start)
+            return LogFile(name, delay=not at_startup)
         except OSError as error:
-            if error.errno not in _DISK_TROUBLE:
+            if error.errno not in _DISK_ERRNOS:
                 raise
             return LogFile(name, delay=True)
 
-    def _adapt(self, handler: logging.Handler, name: str, settings: LoggingSettings) -> None:
+    def _configure_handler(
+        self, handler: logging.Handler, name: str, settings: LoggingSettings
+    ) -> None:
         """Apply `settings` to a handler. This runs in the target's thread, after earlier lines."""
         if isinstance(handler, Syslog):
             handler.facility = Syslog.facility_names[settings.syslog_facility]
-            handler.setFormatter(format_of_syslog(settings, self._name))
+            handler.setFormatter(syslog_formatter(settings, self._name))
         elif isinstance(handler, LogFile):
             handler.baseFilename = name
-            handler.setFormatter(format_of_file(settings, self._node_id, self._name))
+            handler.setFormatter(file_formatter(settings, self._node_id, self._name))
         else:
-            handler.setFormatter(format_of_stream(settings, self._node_id))
+            handler.setFormatter(stream_formatter(settings, self._node_id))
 
     def _new_logger(self, route: dict[str, Level]) -> Logger:
-        least = min(route.values(), default=_NEVER)
-        logger = Logger("", least)  # noqa: LOG001  one process may host several nodes
+        min_level = min(route.values(), default=_DISABLED_LEVEL)
+        logger = Logger("", min_level)  # noqa: LOG001  one process may host several nodes
         for name, level in route.items():
-            logger.addHandler(ToTarget(self._targets[name], level))
+            logger.addHandler(TargetHandler(self._targets[name], level))
         return logger
 
     def _logger(self, subsystem: str) -> Logger:
         return self._loggers.get(subsystem) or self._loggers[""]
 
-    def _tell_trouble(self, text: str) -> None:
+    def _report_target_error(self, text: str) -> None:
         """Log a target's error to all targets. This runs in the failing target's thread."""
         logger = self._logger("MAIN")
         if logger.level <= Level.WARNING:

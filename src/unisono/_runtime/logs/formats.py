@@ -15,64 +15,64 @@ from unisono._runtime.logs.log_messages import Level
 
 LEVEL_NAMES: Final[dict[int, str]] = {level: level.name.lower() for level in Level}
 _LINE_BREAKS: Final = (0x2028, 0x2029)
-_DIRECTIONS: Final = (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))
+_BIDI_CONTROLS: Final = (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional control characters, which could make a line display misleading text."""
 _UNPRINTABLE: Final = dict.fromkeys(
-    (*range(32), *range(127, 160), *_LINE_BREAKS, *_DIRECTIONS, *range(0xD800, 0xE000)), "?"
+    (*range(32), *range(127, 160), *_LINE_BREAKS, *_BIDI_CONTROLS, *range(0xD800, 0xE000)), "?"
 )
-_TIMES: Final = {"off": "", "on": "%(asctime)s ", "hires": "%(asctime)s.%(msecs)03d "}
+_TIME_FORMATS: Final = {"off": "", "on": "%(asctime)s ", "hires": "%(asctime)s.%(msecs)03d "}
 
 
-def format_of_stream(settings: LoggingSettings, node_id: int) -> Formatter:
+def stream_formatter(settings: LoggingSettings, node_id: int) -> Formatter:
     """Return the formatter for standard error."""
     if settings.format == "json":
-        return _Json(settings, node_id)
-    return _Text(f"{_TIMES[settings.timestamp]}%(levelname)-7s ", settings)
+        return _JsonFormatter(settings, node_id)
+    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}%(levelname)-7s ", settings)
 
 
-def format_of_file(settings: LoggingSettings, node_id: int, daemon: str) -> Formatter:
+def file_formatter(settings: LoggingSettings, node_id: int, daemon: str) -> Formatter:
     """Return the formatter for log files, whose lines include the PID, host and daemon name."""
     if settings.format == "json":
-        return _Json(settings, node_id)
+        return _JsonFormatter(settings, node_id)
     origin = f"[%(process)d] {socket.gethostname().replace('%', '%%')} {daemon} "
-    return _Text(f"{_TIMES[settings.timestamp]}{origin}%(levelname)-7s ", settings)
+    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}{origin}%(levelname)-7s ", settings)
 
 
-def format_of_syslog(settings: LoggingSettings, daemon: str) -> Formatter:
+def syslog_formatter(settings: LoggingSettings, daemon: str) -> Formatter:
     """Return the formatter for syslog, which adds the time and host name itself."""
-    return _Text(f"{daemon}[%(process)d]:   ", settings)
+    return _TextFormatter(f"{daemon}[%(process)d]:   ", settings)
 
 
-class _Text(Formatter):
+class _TextFormatter(Formatter):
     """Formats lines like `Nov 21 01:23:31.114 notice  [TOTEM ] text`, with a custom prefix."""
 
-    def __init__(self, head: str, settings: LoggingSettings) -> None:
+    def __init__(self, prefix: str, settings: LoggingSettings) -> None:
         shown = {
             "%(filename)s": settings.fileline,
             "%(funcName)s": settings.function_name,
             "%(lineno)d": settings.fileline,
         }
-        place = ":".join(field for field, is_shown in shown.items() if is_shown)
-        body = f"{place} %(message)s" if place else "%(message)s"
-        super().__init__(f"{head}[%(name)-6.6s] {body}", "%b %d %H:%M:%S")
+        location = ":".join(field for field, is_shown in shown.items() if is_shown)
+        body = f"{location} %(message)s" if location else "%(message)s"
+        super().__init__(f"{prefix}[%(name)-6.6s] {body}", "%b %d %H:%M:%S")
 
     def format(self, record: LogRecord) -> str:
         record.levelname = LEVEL_NAMES[record.levelno]
         return super().format(record).translate(_UNPRINTABLE)
 
 
-class _Json(Formatter):
+class _JsonFormatter(Formatter):
     def __init__(self, settings: LoggingSettings, node_id: int) -> None:
         super().__init__()
         self._node_id = node_id
-        self._is_placed = settings.fileline or settings.function_name
+        self._has_location = settings.fileline or settings.function_name
 
     def format(self, record: LogRecord) -> str:
         entry = getattr(record, "entry", None)
         seconds, microseconds = divmod(round(record.created * 1e6), 1_000_000)
-        day_and_time = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
         fields: dict[str, object] = {
-            "time": f"{day_and_time}.{microseconds:06}+00:00",
+            "time": f"{timestamp}.{microseconds:06}+00:00",
             "level": LEVEL_NAMES[record.levelno],
             "subsystem": record.name,
             "event": entry.event.name.lower() if entry else None,
@@ -82,7 +82,7 @@ class _Json(Formatter):
             "pid": record.process,
             "node": self._node_id,
         }
-        if self._is_placed:
+        if self._has_location:
             fields |= {
                 "file": record.filename, "function": record.funcName, "line": record.lineno,
             }  # fmt: skip

@@ -31,7 +31,7 @@ class LogMessage(NamedTuple):
     level: Level
     subsystem: str
     text: str
-    is_each: bool = False
+    per_subject: bool = False
     """Whether each link, node or setting is rate-limited separately. Use this only for subjects
     named in the configuration, never for values that an unauthenticated peer controls.
     """
@@ -205,11 +205,11 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING, "CFG", "Config reload requested by node {a} was aborted; nothing was changed"
     ),
     LogEvent.CONFIGURATION_REFUSED: LogMessage(
-        _ERROR, "CFG", "Unable to reload the configuration: {text}", is_each=True
+        _ERROR, "CFG", "Unable to reload the configuration: {text}", per_subject=True
     ),
-    LogEvent.SETTING_CHANGED: LogMessage(_NOTICE, "CFG", "{text}", is_each=True),
+    LogEvent.SETTING_CHANGED: LogMessage(_NOTICE, "CFG", "{text}", per_subject=True),
     LogEvent.SETTING_KEPT: LogMessage(
-        _WARNING, "CFG", "Change requires a restart: {text}", is_each=True
+        _WARNING, "CFG", "Change requires a restart: {text}", per_subject=True
     ),
     LogEvent.LOGS_REOPENED: LogMessage(_NOTICE, "MAIN", "Reopened log files"),
     LogEvent.RELOAD_ENDED: LogMessage(_NOTICE, "CFG", "Config reload: {text}"),
@@ -250,7 +250,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.VIEW_INSTALLED: LogMessage(_NOTICE, "TOTEM", "{text}"),
     LogEvent.MEMBERS_AGREED: LogMessage(_NOTICE, "QUORUM", "{text}"),
     LogEvent.RING_SEQ_UNREADABLE: LogMessage(_WARNING, "MAIN", "{text}"),
-    LogEvent.CONFIG_WARNING: LogMessage(_WARNING, "MAIN", "{text}", is_each=True),
+    LogEvent.CONFIG_WARNING: LogMessage(_WARNING, "MAIN", "{text}", per_subject=True),
     LogEvent.TOKEN_VISITED: LogMessage(_TRACE, "TOTEM", "Token received: sequence {a}, {b} sent"),
     LogEvent.TOKEN_USED: LogMessage(_TRACE, "TOTEM", "Held token used: sequence {a}, {b} sent"),
     LogEvent.JOIN_HEARD: LogMessage(
@@ -258,18 +258,20 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.FLOW_LIMITED: LogMessage(_TRACE, "TOTEM", "Flow control: {a} sent, {b} queued"),
     LogEvent.MEMBER_SILENT: LogMessage(
-        _WARNING, "TOTEM", "Node {a} is unreachable, forming new configuration", is_each=True
+        _WARNING, "TOTEM", "Node {a} is unreachable, forming new configuration", per_subject=True
     ),
     LogEvent.INVALID_DIGEST: LogMessage(_WARNING, "TOTEM", "{text}"),
     LogEvent.SESSION_OLD: LogMessage(
         _WARNING,
         "TOTEM",
         "Session renewal with node {a} is overdue: the node is not responding",
-        is_each=True,
+        per_subject=True,
     ),
     LogEvent.NODE_ID_TWICE: LogMessage(_ERROR, "TOTEM", "Node ID {a} is used by two hosts"),
-    LogEvent.LINK_UP: LogMessage(_NOTICE, "TOTEM", "Link {b} to node {a} is up", is_each=True),
-    LogEvent.LINK_DOWN: LogMessage(_WARNING, "TOTEM", "Link {b} to node {a} is down", is_each=True),
+    LogEvent.LINK_UP: LogMessage(_NOTICE, "TOTEM", "Link {b} to node {a} is up", per_subject=True),
+    LogEvent.LINK_DOWN: LogMessage(
+        _WARNING, "TOTEM", "Link {b} to node {a} is down", per_subject=True
+    ),
     LogEvent.PEER_GONE: LogMessage(
         _DEBUG,
         "TOTEM",
@@ -298,15 +300,15 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         "TOTEM",
         "No response from node {a}: its daemon is not running, or this node is missing from its "
         "nodelist",
-        is_each=True,
+        per_subject=True,
     ),
     LogEvent.LINK_NOT_OPENED: LogMessage(_WARNING, "TOTEM", "Cannot open link {a} yet: {text}"),
     LogEvent.ADDRESS_CHANGED: LogMessage(
-        _NOTICE, "TOTEM", "Node {a} on link {b}: {text}", is_each=True
+        _NOTICE, "TOTEM", "Node {a} on link {b}: {text}", per_subject=True
     ),
     LogEvent.NODE_ABSENT: LogMessage(_WARNING, "TOTEM", "{text}"),
     LogEvent.NAME_UNRESOLVED: LogMessage(
-        _WARNING, "TOTEM", "Node {a} on link {b}: {text}", is_each=True
+        _WARNING, "TOTEM", "Node {a} on link {b}: {text}", per_subject=True
     ),
     LogEvent.FENCING_REQUEST_DROPPED: LogMessage(_WARNING, "FENCE", "{text}"),
     LogEvent.HYPERVISOR_TOLD: LogMessage(_NOTICE, "FENCE", "{text}"),

@@ -16,17 +16,19 @@ from unisono._base.ring_interface import Log
 from unisono._runtime.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX
 from unisono._runtime.logs.log_messages import LOG_MESSAGES
 
-_EACH: Final = frozenset(event for event, line in LOG_MESSAGES.items() if line.is_each)
+_PER_SUBJECT_EVENTS: Final = frozenset(
+    event for event, line in LOG_MESSAGES.items() if line.per_subject
+)
 
 
 class _Window:
     """The rate-limiting state of one event or subject."""
 
-    __slots__ = ("last", "suppressed", "told", "until")
+    __slots__ = ("last", "suppressed", "logged", "expires_at")
 
     def __init__(self) -> None:
-        self.until = 0.0
-        self.told = 0
+        self.expires_at = 0.0
+        self.logged = 0
         self.suppressed = 0
         self.last: Log | None = None
         """The most recent suppressed event."""
@@ -47,14 +49,14 @@ class RateLimit:
         """Return None to suppress `entry`, or else the number suppressed since the last line."""
         now = self._clock()
         window = self._window(entry, now)
-        if now >= window.until:
-            window.until = now + LOG_WINDOW_SECONDS
-            window.told = 0
-        if window.told >= LOG_LINES_PER_EVENT:
+        if now >= window.expires_at:
+            window.expires_at = now + LOG_WINDOW_SECONDS
+            window.logged = 0
+        if window.logged >= LOG_LINES_PER_EVENT:
             window.suppressed += 1
             window.last = entry
             return None
-        window.told += 1
+        window.logged += 1
         suppressed, window.suppressed = window.suppressed, 0
         return suppressed
 
@@ -62,34 +64,38 @@ class RateLimit:
         """Return the time until the window ends if `entry` was its first suppressed event."""
         now = self._clock()
         window = self._window(entry, now)
-        return max(0.0, window.until - now) if window.suppressed == 1 else None
+        return max(0.0, window.expires_at - now) if window.suppressed == 1 else None
 
-    def overdue(self, *, at_end: bool = False) -> Iterator[tuple[Log, int]]:
+    def overdue(self, *, force: bool = False) -> Iterator[tuple[Log, int]]:
         """Yield each expired window's last suppressed event and the number suppressed before it.
 
         With `force`, windows that have not expired are included.
         """
         now = self._clock()
         for window in (*self._windows.values(), *self._subjects.values()):
-            if window.last is not None and window.suppressed and (at_end or now >= window.until):
-                before, window.suppressed = window.suppressed - 1, 0
-                window.until = now + LOG_WINDOW_SECONDS
-                window.told = 1
-                yield window.last, before
+            if (
+                window.last is not None
+                and window.suppressed
+                and (force or now >= window.expires_at)
+            ):
+                earlier, window.suppressed = window.suppressed - 1, 0
+                window.expires_at = now + LOG_WINDOW_SECONDS
+                window.logged = 1
+                yield window.last, earlier
 
     def _window(self, entry: Log, now: float) -> _Window:
-        if entry.event in _EACH:
+        if entry.event in _PER_SUBJECT_EVENTS:
             subject = entry.event, entry.a, entry.b, entry.text
             if len(self._subjects) >= LOG_SUBJECTS_MAX and subject not in self._subjects:
-                self._forget(now)
+                self._prune_subjects(now)
             if subject in self._subjects or len(self._subjects) < LOG_SUBJECTS_MAX:
                 return self._subjects.setdefault(subject, _Window())
         return self._windows.setdefault(entry.event, _Window())
 
-    def _forget(self, now: float) -> None:
+    def _prune_subjects(self, now: float) -> None:
         """Discard expired per-subject windows that have no suppressed events."""
         self._subjects = {
             subject: window
             for subject, window in self._subjects.items()
-            if window.suppressed or now < window.until
+            if window.suppressed or now < window.expires_at
         }

@@ -18,8 +18,8 @@ _DEBUG_LEVELS: Final = {"on": Level.DEBUG, "trace": Level.TRACE}
 
 def routes(settings: LoggingSettings) -> dict[str, dict[str, Level]]:
     """Return each subsystem's targets and their minimum levels. The key "" is the default."""
-    own = {one.subsystem: _route(one) for one in settings.subsystems}
-    return {"": _route(settings), **own}
+    by_subsystem = {section.subsystem: _route(section) for section in settings.subsystems}
+    return {"": _route(settings), **by_subsystem}
 
 
 def log_files(settings: LoggingSettings) -> list[str]:

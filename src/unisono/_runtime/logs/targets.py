@@ -20,7 +20,7 @@ from socket import SOCK_DGRAM
 from typing import Any, Final
 
 from unisono._base.limits import LOG_WINDOW_SECONDS
-from unisono._runtime.limits import LOG_ORDERS_MAX, LOG_QUEUE_LINES_MAX
+from unisono._runtime.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.formats import LEVEL_NAMES
 from unisono._runtime.logs.log_messages import Level
 
@@ -46,18 +46,18 @@ class LineStream:
     def write(self, line: str) -> None:
         """Write a complete line, first terminating any partial one. Raises OSError on failure."""
         data = memoryview(b"\n" * self._is_torn + line.encode())
-        left = data
+        remaining = data
         try:
-            while left:
+            while remaining:
                 try:
-                    left = left[os.write(self._descriptor, left) :]
+                    remaining = remaining[os.write(self._descriptor, remaining) :]
                 except BlockingIOError:
                     poll = select.poll()
                     poll.register(self._descriptor, select.POLLOUT)
                     poll.poll()
         finally:
-            if len(left) < len(data):
-                self._is_torn = bool(left)
+            if len(remaining) < len(data):
+                self._is_torn = bool(remaining)
 
     def fileno(self) -> int:
         return self._descriptor
@@ -71,23 +71,23 @@ class LineStream:
             os.close(self._descriptor)
 
 
-class _Raising(logging.Handler):
+class _RaisingHandler(logging.Handler):
     """A handler mixin that propagates errors to `Target` instead of printing them."""
 
     def handleError(self, record: LogRecord) -> None:  # noqa: N802  overrides logging.Handler
         raise  # noqa: PLE0704  called from an except block
 
 
-class StandardError(_Raising, logging.StreamHandler[LineStream]):
+class StandardError(_RaisingHandler, logging.StreamHandler[LineStream]):
     """A handler that writes to file descriptor 2, following any redirection."""
 
     def __init__(self) -> None:
         # If stderr was closed at start-up, descriptor 2 may now belong to an unrelated file.
-        is_there = sys.__stderr__ is not None
-        super().__init__(LineStream(2 if is_there else os.open(os.devnull, os.O_WRONLY)))
+        has_stderr = sys.__stderr__ is not None
+        super().__init__(LineStream(2 if has_stderr else os.open(os.devnull, os.O_WRONLY)))
 
 
-class LogFile(_Raising, logging.FileHandler):
+class LogFile(_RaisingHandler, logging.FileHandler):
     """A file handler that detects rotation by checking the path before each line.
 
     Unlike `WatchedFileHandler`, it keeps the old file open until the new one has been opened.
@@ -105,14 +105,14 @@ class LogFile(_Raising, logging.FileHandler):
 
     def reopen(self) -> None:
         """Reopen the file if it was rotated. On OSError the previous file stays in use."""
-        before = self.stream
-        if before is None or not is_at(before.fileno(), self.baseFilename):
+        previous = self.stream
+        if previous is None or not is_same_file(previous.fileno(), self.baseFilename):
             self.stream = self._open()
-            if before is not None:
-                before.close()
+            if previous is not None:
+                previous.close()
 
 
-def is_at(descriptor: int, path: str) -> bool:
+def is_same_file(descriptor: int, path: str) -> bool:
     """Return True if `descriptor` and `path` refer to the same file."""
     try:
         return os.path.samestat(os.fstat(descriptor), Path(path).stat())
@@ -120,7 +120,7 @@ def is_at(descriptor: int, path: str) -> bool:
         return False
 
 
-class Syslog(_Raising, SysLogHandler):
+class Syslog(_RaisingHandler, SysLogHandler):
     """A handler for the local syslog socket that reconnects after syslog restarts."""
 
     append_nul = False
@@ -133,13 +133,13 @@ class Syslog(_Raising, SysLogHandler):
         super().__init__(path, socktype=SOCK_DGRAM)
 
 
-class _Lines(Queue[Any]):
+class _RecordQueue(Queue[Any]):
     """A bounded queue that counts dropped records and remembers where they were dropped."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.refused = 0
-        self.refused_before = 0
+        self.dropped = 0
+        self.dropped_before = 0
         """The value of `dropped` when the most recently dequeued item was enqueued."""
 
     def put_nowait(self, item: LogRecord | None) -> None:
@@ -147,30 +147,32 @@ class _Lines(Queue[Any]):
             self.put(item)
         else:
             with self.mutex:
-                self.refused += 1
+                self.dropped += 1
 
     def _put(self, item: object) -> None:
-        self.queue.append((self.refused, item))
+        self.queue.append((self.dropped, item))
 
     def _get(self) -> object:
-        self.refused_before, item = self.queue.popleft()
+        self.dropped_before, item = self.queue.popleft()
         return item
 
 
 class Target(QueueListener):
     """A log destination: a queue of records, and a thread that passes them to a handler."""
 
-    def __init__(self, name: str, handler: logging.Handler, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self, name: str, handler: logging.Handler, on_error: Callable[[str], None]
+    ) -> None:
         """Create an idle target. `on_error` is called from its thread with error messages."""
-        self.lines = _Lines()
+        self.lines = _RecordQueue()
         super().__init__(self.lines, handler)
         self.name = name
         self.handler = handler
-        self._tell = tell
+        self._on_error = on_error
         self._failed = 0
-        self._told = 0
+        self._reported = 0
         """The number of lost lines that have already been reported."""
-        self._trouble = ""
+        self._last_error = ""
         self._quiet_until = 0.0
 
     def start(self) -> None:
@@ -184,25 +186,25 @@ class Target(QueueListener):
     @property
     def lost_lines(self) -> int:
         """The number of lines lost to a full queue or a write error."""
-        return self._failed + self.lines.refused
+        return self._failed + self.lines.dropped
 
-    def order(self, what: Callable[[], object]) -> None:
+    def submit(self, command: Callable[[], object]) -> None:
         """Queue a command to run in the writer thread. It is dropped if the queue is full."""
-        if self.lines.qsize() < LOG_QUEUE_LINES_MAX + LOG_ORDERS_MAX:
-            self.lines.put(what)
+        if self.lines.qsize() < LOG_QUEUE_LINES_MAX + LOG_COMMANDS_MAX:
+            self.lines.put(command)
             self.start()
 
     def reopen(self) -> None:
         """Queue a check for rotation, which reports an error if the file cannot be opened."""
-        self.order(self._look)
+        self.submit(self._reopen_and_report)
 
-    def is_idle_within(self, seconds: float) -> bool:
+    def wait_idle(self, seconds: float) -> bool:
         """Wait up to `seconds` for the queue to drain. Return False on timeout."""
         done = self.lines.all_tasks_done
         with done:
             return done.wait_for(lambda: not self.lines.unfinished_tasks, max(0.0, seconds))
 
-    def end(self) -> None:
+    def shutdown(self) -> None:
         """Ask the thread to close the handler and exit after the queued lines, without waiting."""
         self.lines.put(self.handler.close)
         self.enqueue_sentinel()
@@ -212,66 +214,66 @@ class Target(QueueListener):
 
     def handle(self, record: LogRecord | Callable[[], object]) -> None:
         """Report any lost lines, then write a record or run a command."""
-        is_whole = self._fill_gap()
+        gap_reported = self._report_gap()
         if not isinstance(record, LogRecord):
             record()
-        elif not (is_whole and self._write(record)):
+        elif not (gap_reported and self._write(record)):
             self._failed += 1
             return
         if self.lines.empty():  # report a trailing gap even if no further line arrives
-            self.lines.refused_before = self.lines.refused
-            self._fill_gap()
+            self.lines.dropped_before = self.lines.dropped
+            self._report_gap()
 
-    def _fill_gap(self) -> bool:
-        lost = self._failed + self.lines.refused_before
-        missing = lost - self._told
+    def _report_gap(self) -> bool:
+        lost = self._failed + self.lines.dropped_before
+        missing = lost - self._reported
         if missing:
             text = f"Lost {missing} log lines here: the queue was full or a write failed"
             if not self._write(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None)):
                 return False
-            self._told = lost
+            self._reported = lost
         return True
 
     def _write(self, record: LogRecord) -> bool:
-        trouble = self._reopened()
+        problem = self._try_reopen()
         try:
             self.handler.emit(record)
         except Exception as error:  # noqa: BLE001  the writer thread must survive
             if not (isinstance(self.handler, Syslog) and isinstance(error, FileNotFoundError)):
                 # A missing syslog socket is not an error, since the other targets still work.
                 reason = getattr(error, "strerror", None) or repr(error)
-                trouble = trouble or f"is losing lines: {reason}"
-            self._note(trouble)
+                problem = problem or f"is losing lines: {reason}"
+            self._report_error(problem)
             return False
-        self._note(trouble)
+        self._report_error(problem)
         return True
 
-    def _look(self) -> None:
-        if trouble := self._reopened():  # an explicit reopen always reports failure
-            self._trouble = trouble
-            self._tell(f"Log target {self.name} {trouble}")
+    def _reopen_and_report(self) -> None:
+        if problem := self._try_reopen():  # an explicit reopen always reports failure
+            self._last_error = problem
+            self._on_error(f"Log target {self.name} {problem}")
 
-    def _reopened(self) -> str:
+    def _try_reopen(self) -> str:
         """Reopen the file if it was rotated. Return an error message, or "" on success."""
         if isinstance(self.handler, LogFile):
             try:
                 self.handler.reopen()
             except OSError as error:
-                kept = "; still writing to the previous file" if self.handler.stream else ""
-                return f"cannot be opened: {error.strerror}{kept}"
+                fallback = "; still writing to the previous file" if self.handler.stream else ""
+                return f"cannot be opened: {error.strerror}{fallback}"
         return ""
 
-    def _note(self, trouble: str) -> None:
+    def _report_error(self, problem: str) -> None:
         """Report an error when it first occurs, at most once per LOG_WINDOW_SECONDS."""
-        if trouble != self._trouble:
-            self._trouble = trouble
+        if problem != self._last_error:
+            self._last_error = problem
             now = time.monotonic()
-            if trouble and now >= self._quiet_until:
+            if problem and now >= self._quiet_until:
                 self._quiet_until = now + LOG_WINDOW_SECONDS
-                self._tell(f"Log target {self.name} {trouble}")
+                self._on_error(f"Log target {self.name} {problem}")
 
 
-class ToTarget(QueueHandler):
+class TargetHandler(QueueHandler):
     """A handler that queues unformatted records for a target's thread."""
 
     def __init__(self, target: Target, level: int) -> None:

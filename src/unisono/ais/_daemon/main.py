@@ -21,12 +21,12 @@ from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.daemon import (
     EXIT_FATAL_ERROR,
-    STATUS_BAD,
+    STATUS_FAILURE,
     STATUS_NO_STATE_DIR,
     STATUS_TRY_AGAIN,
     Daemon,
-    Refused,
-    Running,
+    RunningDaemon,
+    StartupError,
 )
 from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.log_messages import Level
@@ -38,7 +38,7 @@ NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(
     NAME,
     {
-        STATUS_BAD: "invalid arguments or configuration, or an unauthenticated ring",
+        STATUS_FAILURE: "invalid arguments or configuration, or an unauthenticated ring",
         STATUS_NO_STATE_DIR: "the socket directory does not exist",
         EXIT_FATAL_ERROR: "internal error; see the log",
         STATUS_TRY_AGAIN: "the ring daemon rejected the connection; a later start may succeed",
@@ -74,14 +74,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     pid_file = options.pid_file or (None if options.instance else f"/run/{NAME}/pid")
     daemon = Daemon(
-        NAME, options.instance, in_front=options.foreground, goal="open", pid_file=pid_file
+        NAME, options.instance, foreground=options.foreground, ready_state="open", pid_file=pid_file
     )
     return daemon.run(partial(_start, options))
 
 
 def _start(options: argparse.Namespace, daemon: Daemon) -> int:
-    path = daemon.started_in / (options.config or DEFAULT_FILE)
-    read = partial(read_configuration, path, daemon.started_in)
+    path = daemon.start_directory / (options.config or DEFAULT_FILE)
+    read = partial(read_configuration, path, daemon.start_directory)
     configuration = read()
     if options.test:
         for warning in configuration.warnings:
@@ -95,7 +95,9 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     return daemon.serve(serve, configuration.settings.logging)
 
 
-async def _serve(configuration: Configuration, read: Read, socket: Path, running: Running) -> int:
+async def _serve(
+    configuration: Configuration, read: Read, socket: Path, running: RunningDaemon
+) -> int:
     """Serve clients until stopped by a signal, and return the exit status."""
     log = running.log
     if refused := disable_core_dumps():
@@ -111,7 +113,7 @@ async def _serve(configuration: Configuration, read: Read, socket: Path, running
     process = _Process(service, running, read)
     status = None
     try:
-        with running.signals(process.stop, process.hang_up):
+        with running.handle_signals(process.stop, process.hang_up):
             try:
                 status = StatusServer(socket.with_name("ais-status.sock"), service.status)
             except (OSError, ListenError) as error:
@@ -130,7 +132,7 @@ async def _serve(configuration: Configuration, read: Read, socket: Path, running
 class _Process:
     """The signal handlers and lifetime of a running service."""
 
-    def __init__(self, service: AisService, running: Running, read: Read) -> None:
+    def __init__(self, service: AisService, running: RunningDaemon, read: Read) -> None:
         self._service = service
         self._log = running.log
         self._read = read
@@ -142,7 +144,7 @@ class _Process:
         """Serve until `stop` is called and return the exit status.
 
         Raises:
-            Refused: If the service fails because of its configuration or the ring daemon.
+            StartupError: If the service fails because of its configuration or the ring daemon.
         """
         serve_task = asyncio.create_task(self._service.serve())
         try:
@@ -152,10 +154,10 @@ class _Process:
             return await self._stopped
         except (UnisonoError, OSError) as error:
             self._log.write(Level.CRIT, "MAIN", f"Stopping: {error}")
-            status = STATUS_BAD if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
-            raise Refused(str(error), status) from error
+            status = STATUS_FAILURE if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
+            raise StartupError(str(error), status) from error
         except Exception as error:  # noqa: BLE001  # logged and turned into an exit status
-            self._log.failure("MAIN", error)
+            self._log.log_exception("MAIN", error)
             return EXIT_FATAL_ERROR
         finally:
             for task in (serve_task, *self._reloads):

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import UnisonoError
 from unisono._runtime.blocking_calls import BlockingCalls
-from unisono._runtime.host import name_group, name_user
+from unisono._runtime.host import group_name, user_name
 from unisono.ais._wire.identity import Principal
 
 LOOKUPS_MAX: Final = 4
@@ -32,7 +32,7 @@ class Names(NamedTuple):
         return principal._replace(user=user, group=group, group_names=groups)
 
 
-HOST_NAMES: Final = Names(name_user, name_group)
+HOST_NAMES: Final = Names(user_name, group_name)
 
 
 class UserNames:

@@ -12,12 +12,12 @@ from zlib import crc32
 
 MAGIC: Final = b"UNIDMP\r\n"
 VERSION: Final = 1
-ABOUT_LAYOUT: Final = Struct("<8sIIqqI")
+PREAMBLE_LAYOUT: Final = Struct("<8sIIqqI")
 """Magic, version, reason, monotonic and real time (ns), and a CRC32 of the preceding fields. The
 times are those of the dump request, or of the moment when the crash was detected.
 """
-assert ABOUT_LAYOUT.size == 36
-ABOUT_BYTES: Final = 40
+assert PREAMBLE_LAYOUT.size == 36
+PREAMBLE_BYTES: Final = 40
 RING_HEADER_BYTES: Final = 80
 """Size of the ring buffer's header, padded so that the cells start at a multiple of 8."""
 CELL_BYTES: Final = 40
@@ -31,14 +31,14 @@ REQUESTED: Final = 2
 """Dump reason: the dump was requested while the process was running."""
 
 
-def encode_dump(ring: bytes, why: int, monotonic_ns: int, realtime_ns: int) -> bytes:
+def encode_dump(ring: bytes, reason: int, monotonic_ns: int, realtime_ns: int) -> bytes:
     """Return a dump file for the raw contents of a ring buffer, without validating them."""
-    about = ABOUT_LAYOUT.pack(MAGIC, VERSION, why, monotonic_ns, realtime_ns, 0)
-    about = about[: -CRC_LAYOUT.size]
-    page = (about + CRC_LAYOUT.pack(crc32(about))).ljust(ABOUT_BYTES, b"\0")
+    fields = PREAMBLE_LAYOUT.pack(MAGIC, VERSION, reason, monotonic_ns, realtime_ns, 0)
+    fields = fields[: -CRC_LAYOUT.size]
+    preamble = (fields + CRC_LAYOUT.pack(crc32(fields))).ljust(PREAMBLE_BYTES, b"\0")
     view = memoryview(ring)
-    sums = (
-        CRC_LAYOUT.pack(crc32(view[at : at + BLOCK_BYTES]))
-        for at in range(RING_HEADER_BYTES, len(ring), BLOCK_BYTES)
+    checksums = (
+        CRC_LAYOUT.pack(crc32(view[offset : offset + BLOCK_BYTES]))
+        for offset in range(RING_HEADER_BYTES, len(ring), BLOCK_BYTES)
     )
-    return b"".join((page, ring, *sums))
+    return b"".join((preamble, ring, *checksums))

@@ -6,7 +6,7 @@ Entries mirror struct qb_log_callsite in libqb's include/qb/qblog.h.
 from typing import Final
 
 from unisono._base.event import event
-from unisono._runtime.limits import BLACKBOX_DAMAGES_MAX
+from unisono._runtime.limits import BLACKBOX_DEFECTS_MAX
 
 PRIORITIES: Final = (
     "emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace",
@@ -26,26 +26,26 @@ class Entry:
     text: str
 
 
-class Damage:
+class DamageReport:
     """The defects found in a dump. The first few are described and the rest only counted."""
 
-    __slots__ = ("faults", "untold")
+    __slots__ = ("defects", "omitted")
 
     def __init__(self) -> None:
-        self.faults: list[str] = []
-        self.untold = 0
+        self.defects: list[str] = []
+        self.omitted = 0
 
-    def note(self, fault: str) -> None:
+    def add(self, defect: str) -> None:
         """Record a defect."""
-        if len(self.faults) < BLACKBOX_DAMAGES_MAX:
-            self.faults.append(fault)
+        if len(self.defects) < BLACKBOX_DEFECTS_MAX:
+            self.defects.append(defect)
         else:
-            self.untold += 1
+            self.omitted += 1
 
     def __bool__(self) -> bool:
-        return bool(self.faults)
+        return bool(self.defects)
 
-    def words(self) -> list[str]:
+    def lines(self) -> list[str]:
         """Return one line per defect, followed by the number of omitted ones, if any."""
-        more = [f"and {self.untold} more"] if self.untold else []
-        return [*self.faults, *more]
+        more = [f"and {self.omitted} more"] if self.omitted else []
+        return [*self.defects, *more]

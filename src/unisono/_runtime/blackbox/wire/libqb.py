@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._runtime.blackbox.wire.entry import PRIORITIES, Damage, Entry
+from unisono._runtime.blackbox.wire.entry import PRIORITIES, DamageReport, Entry
 from unisono._runtime.blackbox.wire.printf import render
 from unisono._runtime.limits import (
     LIBQB_DUMP_BYTES_MAX,
@@ -52,33 +52,33 @@ def is_libqb(data: bytes) -> bool:
         return True
     if len(data) < HEADER_LAYOUT.size:
         return False
-    *fields, total = HEADER_LAYOUT.unpack_from(data)
-    return bool(fields[0] and fields[3] == _RING_VERSION and sum(fields) & _MASK == total)
+    *fields, checksum = HEADER_LAYOUT.unpack_from(data)
+    return bool(fields[0] and fields[3] == _RING_VERSION and sum(fields) & _MASK == checksum)
 
 
-def decode_libqb(data: bytes) -> tuple[list[Entry], Damage]:
+def decode_libqb(data: bytes) -> tuple[list[Entry], DamageReport]:
     """Return a dump's entries, oldest first, and its defects. Raises WireError if unreadable."""
     if len(data) > LIBQB_DUMP_BYTES_MAX:
         raise WireError(f"dump is too large: {len(data)} bytes (maximum {LIBQB_DUMP_BYTES_MAX})")
-    damage = Damage()
+    damage = DamageReport()
     entries = []
     has_marker = data.startswith(MARKER)
-    for chunk in _chunks(_unread(data, len(MARKER) if has_marker else 0), damage):
+    for chunk in _chunks(_ring_contents(data, len(MARKER) if has_marker else 0), damage):
         try:
             entries.append(_decode_entry(chunk, TIMESPEC_LAYOUT if has_marker else TIME_LAYOUT))
-        except WireError as fault:
-            damage.note(f"entry {len(entries)}: {fault}")
+        except WireError as defect:
+            damage.add(f"entry {len(entries)}: {defect}")
     return entries, damage
 
 
-def _unread(data: bytes, start: int) -> bytes:
+def _ring_contents(data: bytes, start: int) -> bytes:
     """Return the ring buffer's contents from the read index to the write index."""
     if len(data) < start + HEADER_LAYOUT.size:
         raise WireError(
             f"truncated dump header: expected {start + HEADER_LAYOUT.size} bytes, got {len(data)}"
         )
-    words, write, read, version, total = HEADER_LAYOUT.unpack_from(data, start)
-    if version != _RING_VERSION or (words + write + read + version) & _MASK != total:
+    words, write, read, version, checksum = HEADER_LAYOUT.unpack_from(data, start)
+    if version != _RING_VERSION or (words + write + read + version) & _MASK != checksum:
         raise WireError("the dump header is damaged (wrong version or checksum)")
     if not (write < words and read < words):
         raise WireError(
@@ -92,59 +92,62 @@ def _unread(data: bytes, start: int) -> bytes:
     return ring[read * _WORD :] + ring[: write * _WORD]
 
 
-def _chunks(unread: bytes, damage: Damage) -> Iterator[bytes]:
-    at, end = 0, len(unread)
-    while at < end:
-        if length := _chunk_bytes(unread, at):
-            yield unread[at + CHUNK_LAYOUT.size : at + CHUNK_LAYOUT.size + length]
-            at += _padded(CHUNK_LAYOUT.size + length)
+def _chunks(contents: bytes, damage: DamageReport) -> Iterator[bytes]:
+    offset, end = 0, len(contents)
+    while offset < end:
+        if length := _chunk_bytes(contents, offset):
+            yield contents[offset + CHUNK_LAYOUT.size : offset + CHUNK_LAYOUT.size + length]
+            offset += _padded(CHUNK_LAYOUT.size + length)
             continue
-        damage.note(f"no entry begins at byte {at} of {end}")
-        at = _next_chunk(unread, at + _WORD)
+        damage.add(f"no entry begins at byte {offset} of {end}")
+        offset = _next_chunk(contents, offset + _WORD)
 
 
-def _chunk_bytes(unread: bytes, at: int) -> int:
+def _chunk_bytes(contents: bytes, offset: int) -> int:
     """Return the length of the chunk at `offset`, or 0 if no valid chunk starts there."""
-    if at + CHUNK_LAYOUT.size > len(unread) or unread[at + _WORD : at + 2 * _WORD] != _MAGIC:
+    if (
+        offset + CHUNK_LAYOUT.size > len(contents)
+        or contents[offset + _WORD : offset + 2 * _WORD] != _MAGIC
+    ):
         return 0
-    length = int(LENGTH_LAYOUT.unpack_from(unread, at)[0])
-    fits = at + CHUNK_LAYOUT.size + length <= len(unread)
+    length = int(LENGTH_LAYOUT.unpack_from(contents, offset)[0])
+    fits = offset + CHUNK_LAYOUT.size + length <= len(contents)
     return length if length <= LIBQB_ENTRY_BYTES_MAX and fits else 0
 
 
-def _next_chunk(unread: bytes, at: int) -> int:
+def _next_chunk(contents: bytes, offset: int) -> int:
     """Return the offset of the first valid chunk at or after `offset`, or the data's length."""
-    while (found := unread.find(_MAGIC, at + _WORD)) >= 0:
+    while (found := contents.find(_MAGIC, offset + _WORD)) >= 0:
         start = found - _WORD
-        if start % _WORD == 0 and _chunk_bytes(unread, start):
+        if start % _WORD == 0 and _chunk_bytes(contents, start):
             return start
-        at = found - _WORD + 1
-    return len(unread)
+        offset = found - _WORD + 1
+    return len(contents)
 
 
-def _decode_entry(chunk: bytes, when_layout: Struct) -> Entry:
+def _decode_entry(chunk: bytes, time_layout: Struct) -> Entry:
     if len(chunk) < ENTRY_LAYOUT.size:
         raise WireError(
             f"truncated entry: expected at least {ENTRY_LAYOUT.size} bytes, got {len(chunk)}"
         )
     line, tag, priority, name_bytes = ENTRY_LAYOUT.unpack_from(chunk)
-    when_at = ENTRY_LAYOUT.size + name_bytes
-    text_at = when_at + when_layout.size + LENGTH_LAYOUT.size
-    if text_at > len(chunk):
+    time_offset = ENTRY_LAYOUT.size + name_bytes
+    text_offset = time_offset + time_layout.size + LENGTH_LAYOUT.size
+    if text_offset > len(chunk):
         raise WireError(f"function name of {name_bytes} bytes overruns the {len(chunk)}-byte entry")
-    seconds, *nanos = when_layout.unpack_from(chunk, when_at)
+    seconds, *nanos = time_layout.unpack_from(chunk, time_offset)
     if not (0 <= seconds < _SECONDS_MAX and all(0 <= part < _NANOS for part in nanos)):
         raise WireError(f"timestamp is out of range: {seconds} s and {sum(nanos)} ns")
-    (text_bytes,) = LENGTH_LAYOUT.unpack_from(chunk, text_at - LENGTH_LAYOUT.size)
-    if text_at + text_bytes > len(chunk):
+    (text_bytes,) = LENGTH_LAYOUT.unpack_from(chunk, text_offset - LENGTH_LAYOUT.size)
+    if text_offset + text_bytes > len(chunk):
         raise WireError(f"message of {text_bytes} bytes overruns the {len(chunk)}-byte entry")
-    template, end, raw = chunk[text_at : text_at + text_bytes].partition(b"\0")
+    template, end, raw = chunk[text_offset : text_offset + text_bytes].partition(b"\0")
     if not end:
         raise WireError("format string is not NUL-terminated")
     return Entry(
         when_ns=seconds * _NANOS + sum(nanos),
         priority=min(priority, len(PRIORITIES) - 1),
-        function=_text(chunk[ENTRY_LAYOUT.size : when_at].partition(b"\0")[0]),
+        function=_text(chunk[ENTRY_LAYOUT.size : time_offset].partition(b"\0")[0]),
         line=line,
         tag=tag,
         text=render(_text(template), raw),
@@ -157,24 +160,24 @@ def _text(raw: bytes) -> str:
 
 def encode_libqb(entries: Iterable[Entry]) -> bytes:
     """Encode entries as a version 2 dump, truncating text that qb-blackbox would reject."""
-    unread = b"".join(map(_encode_entry, entries))
+    contents = b"".join(map(_encode_entry, entries))
     # Leave one word free, because equal indexes denote an empty ring.
-    ring_bytes = -(-(len(unread) + _RING_MARGIN_BYTES) // _PAGE) * _PAGE
+    ring_bytes = -(-(len(contents) + _RING_MARGIN_BYTES) // _PAGE) * _PAGE
     if ring_bytes > LIBQB_DUMP_BYTES_MAX:
         raise WireError(
-            f"entries are too large for a dump: {len(unread)} bytes (maximum "
+            f"entries are too large for a dump: {len(contents)} bytes (maximum "
             f"{LIBQB_DUMP_BYTES_MAX})"
         )
-    fields = (ring_bytes // _WORD, len(unread) // _WORD, 0, _RING_VERSION)
+    fields = (ring_bytes // _WORD, len(contents) // _WORD, 0, _RING_VERSION)
     header = HEADER_LAYOUT.pack(*fields, sum(fields) & _MASK)
-    return MARKER + header + unread + bytes(ring_bytes - len(unread))
+    return MARKER + header + contents + bytes(ring_bytes - len(contents))
 
 
 def _encode_entry(entry: Entry) -> bytes:
-    function = _cut(entry.function, _NAME_BYTES_MAX) + b"\0"
+    function = _truncate(entry.function, _NAME_BYTES_MAX) + b"\0"
     # Pass the text as an argument to "%s", so that percent signs in it are not interpreted.
     space = LIBQB_MESSAGE_BYTES_MAX - len(_TEXT_FORMAT) - 1
-    message = _TEXT_FORMAT + _cut(entry.text, space) + b"\0"
+    message = _TEXT_FORMAT + _truncate(entry.text, space) + b"\0"
     body = b"".join(
         (
             ENTRY_LAYOUT.pack(entry.line, entry.tag, entry.priority, len(function)),
@@ -188,7 +191,7 @@ def _encode_entry(entry: Entry) -> bytes:
     return chunk + bytes(_padded(len(chunk)) - len(chunk))
 
 
-def _cut(text: str, bytes_max: int) -> bytes:
+def _truncate(text: str, bytes_max: int) -> bytes:
     raw = text.replace("\0", "?").encode(errors="replace")
     return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
 

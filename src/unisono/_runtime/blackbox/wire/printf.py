@@ -35,51 +35,51 @@ Value: TypeAlias = int | float | str | bytes
 """A stored argument. Integers are unsigned, and a single character is `bytes`."""
 
 
-class Unsaid(Exception):
+class MissingArgument(Exception):
     """libqb stored no usable argument for a conversion."""
 
 
-def _stored(template: str, raw: bytes) -> Iterator[Value]:
+def _stored_arguments(template: str, raw: bytes) -> Iterator[Value]:
     """Yield the arguments in the order that libqb stored them. Raises WireError if truncated."""
-    at = place = 0
-    while found := _STORED.search(template, place):
-        shape, kind = found["shape"], found["kind"]
-        place = found.end()
-        for _ in range(shape.count("*")):
-            yield _number(_INT, raw, at)
-            at += _INT.size
+    offset = position = 0
+    while match := _STORED.search(template, position):
+        spec, kind = match["shape"], match["kind"]
+        position = match.end()
+        for _ in range(spec.count("*")):
+            yield _unpack_number(_INT, raw, offset)
+            offset += _INT.size
         if kind == "%":
-            place -= 1  # libqb bug: the second percent sign is scanned again
-            at += 1
+            position -= 1  # libqb bug: the second percent sign is scanned again
+            offset += 1
         elif kind == "s":
-            end = raw.find(b"\0", at)
+            end = raw.find(b"\0", offset)
             if end < 0:
                 raise WireError("string argument is not NUL-terminated")
-            yield raw[at:end].decode(errors="replace")
-            at = end + 1
+            yield raw[offset:end].decode(errors="replace")
+            offset = end + 1
         elif kind == "c":
-            yield raw[at : at + 1]
-            at += 1
+            yield raw[offset : offset + 1]
+            offset += 1
         else:
-            layout = _layout(shape, kind)
-            yield _number(layout, raw, at)
-            at += layout.size
-    if at > len(raw):
-        raise WireError(f"truncated arguments: the format needs {at} bytes, got {len(raw)}")
+            layout = _layout(spec, kind)
+            yield _unpack_number(layout, raw, offset)
+            offset += layout.size
+    if offset > len(raw):
+        raise WireError(f"truncated arguments: the format needs {offset} bytes, got {len(raw)}")
 
 
-def _layout(shape: str, kind: str) -> Struct:
+def _layout(spec: str, kind: str) -> Struct:
     if kind in "eEfFgGaA":
         return _DOUBLE
-    return _LONG if kind == "p" or _LONG_SIZES.intersection(shape) else _INT
+    return _LONG if kind == "p" or _LONG_SIZES.intersection(spec) else _INT
 
 
-def _number(layout: Struct, raw: bytes, at: int) -> Value:
+def _unpack_number(layout: Struct, raw: bytes, offset: int) -> Value:
     try:
-        (value,) = layout.unpack_from(raw, at)
+        (value,) = layout.unpack_from(raw, offset)
     except StructError:
         raise WireError(
-            f"truncated arguments: the format needs at least {at + layout.size} bytes, got "
+            f"truncated arguments: the format needs at least {offset + layout.size} bytes, got "
             f"{len(raw)}"
         )
     return float(value) if layout is _DOUBLE else int(value)
@@ -90,44 +90,44 @@ def render(template: str, raw: bytes) -> str:
 
     Conversions for which libqb stored no usable argument are left unchanged.
     """
-    values = iter(list(_stored(template, raw)))
+    values = iter(list(_stored_arguments(template, raw)))
 
-    def convert(found: re.Match[str]) -> str:
+    def convert(match: re.Match[str]) -> str:
         try:
-            return _convert(found, values)
-        except Unsaid:
-            return found.group()
+            return _convert(match, values)
+        except MissingArgument:
+            return match.group()
 
     return _CONVERSION.sub(convert, template)
 
 
-def _convert(found: re.Match[str], values: Iterator[Value]) -> str:
-    size, kind = found["size"] or "", found["kind"]
+def _convert(match: re.Match[str], values: Iterator[Value]) -> str:
+    size, kind = match["size"] or "", match["kind"]
     if kind == "%":
         return "%"
-    take = _KINDS.get(kind)
-    if take is None or size in {"h", "hh", "L", "q"}:
-        raise Unsaid
-    width = _measure(found["width"], values)
-    precision = _measure(found["precision"], values)
-    flags = found["flags"].replace("'", "")
+    formatter = _FORMATTERS.get(kind)
+    if formatter is None or size in {"h", "hh", "L", "q"}:
+        raise MissingArgument
+    width = _parse_width(match["width"], values)
+    precision = _parse_width(match["precision"], values)
+    flags = match["flags"].replace("'", "")
     if width is not None and width < 0:  # in printf(3), a negative width implies the - flag
         flags, width = flags + "-", -width
     if precision is not None and precision < 0:
         precision = None
     value = next(values, None)
     if value is None:
-        raise Unsaid
-    shape = flags + ("" if width is None else str(width))
-    return take(value, shape, precision, kind, _LONG_BITS if size else _INT_BITS)
+        raise MissingArgument
+    spec = flags + ("" if width is None else str(width))
+    return formatter(value, spec, precision, kind, _LONG_BITS if size else _INT_BITS)
 
 
-def _measure(text: str | None, values: Iterator[Value]) -> int | None:
+def _parse_width(text: str | None, values: Iterator[Value]) -> int | None:
     """Parse a width or precision and clamp it. `*` consumes the next argument."""
     if text is None:
         return None
     if text == "*":
-        value = _signed(_whole(next(values, None)), _INT_BITS)
+        value = _signed(_as_int(next(values, None)), _INT_BITS)
     elif len(text) > _DIGITS_OF_WIDTH_MAX:
         value = PRINTF_WIDTH_MAX
     else:
@@ -135,9 +135,9 @@ def _measure(text: str | None, values: Iterator[Value]) -> int | None:
     return max(-PRINTF_WIDTH_MAX, min(value, PRINTF_WIDTH_MAX))
 
 
-def _whole(value: Value | None) -> int:
+def _as_int(value: Value | None) -> int:
     if not isinstance(value, int):
-        raise Unsaid
+        raise MissingArgument
     return value
 
 
@@ -145,56 +145,62 @@ def _signed(value: int, bits: int) -> int:
     return value - (1 << bits) if value >> (bits - 1) & 1 else value
 
 
-def _integer(given: Value, shape: str, precision: int | None, kind: str, bits: int) -> str:
-    value = _whole(given) & ((1 << bits) - 1)
+def _format_integer(argument: Value, spec: str, precision: int | None, kind: str, bits: int) -> str:
+    value = _as_int(argument) & ((1 << bits) - 1)
     if kind in "diu":
         value, kind = (value if kind == "u" else _signed(value, bits)), "d"
-    if "#" in shape and (kind == "o" or value == 0):
-        return _alternate(shape.replace("#", ""), value, kind)
-    return ("%" + shape + _point(precision) + kind) % value
+    if "#" in spec and (kind == "o" or value == 0):
+        return _format_alternate(spec.replace("#", ""), value, kind)
+    return ("%" + spec + _precision_spec(precision) + kind) % value
 
 
-def _alternate(shape: str, value: int, kind: str) -> str:
+def _format_alternate(spec: str, value: int, kind: str) -> str:
     """Apply C's `#` flag where Python differs: octal has the prefix 0, and zero has no prefix."""
     digits = "0" if value == 0 else "0" + format(value, kind)
-    return ("%" + shape.replace("0", "", 1) + "s") % digits
+    return ("%" + spec.replace("0", "", 1) + "s") % digits
 
 
-def _real(given: Value, shape: str, precision: int | None, kind: str, _bits: int) -> str:
-    if not isinstance(given, float):
-        raise Unsaid
+def _format_float(argument: Value, spec: str, precision: int | None, kind: str, _bits: int) -> str:
+    if not isinstance(argument, float):
+        raise MissingArgument
     if kind in "aA":
-        text = re.sub(r"\.?0*p", "p", given.hex())
-        return ("%" + shape.strip("#0+ ") + "s") % (text.upper() if kind == "A" else text)
-    return ("%" + shape + _point(precision) + kind) % given
+        text = re.sub(r"\.?0*p", "p", argument.hex())
+        return ("%" + spec.strip("#0+ ") + "s") % (text.upper() if kind == "A" else text)
+    return ("%" + spec + _precision_spec(precision) + kind) % argument
 
 
-def _string(given: Value, shape: str, precision: int | None, _kind: str, _bits: int) -> str:
-    if not isinstance(given, str):
-        raise Unsaid
-    return ("%" + shape + _point(precision) + "s") % given
+def _format_string(
+    argument: Value, spec: str, precision: int | None, _kind: str, _bits: int
+) -> str:
+    if not isinstance(argument, str):
+        raise MissingArgument
+    return ("%" + spec + _precision_spec(precision) + "s") % argument
 
 
-def _character(given: Value, shape: str, _precision: int | None, _kind: str, _bits: int) -> str:
-    if not isinstance(given, bytes):
-        raise Unsaid
-    return ("%" + shape + "s") % given.decode("latin-1")
+def _format_character(
+    argument: Value, spec: str, _precision: int | None, _kind: str, _bits: int
+) -> str:
+    if not isinstance(argument, bytes):
+        raise MissingArgument
+    return ("%" + spec + "s") % argument.decode("latin-1")
 
 
-def _pointer(given: Value, shape: str, _precision: int | None, _kind: str, _bits: int) -> str:
-    value = _whole(given)
-    return ("%" + shape.replace("#", "") + "s") % (f"{value:#x}" if value else "(nil)")
+def _format_pointer(
+    argument: Value, spec: str, _precision: int | None, _kind: str, _bits: int
+) -> str:
+    value = _as_int(argument)
+    return ("%" + spec.replace("#", "") + "s") % (f"{value:#x}" if value else "(nil)")
 
 
-def _point(precision: int | None) -> str:
+def _precision_spec(precision: int | None) -> str:
     return "" if precision is None else f".{precision}"
 
 
-_Take = Callable[[Value, str, int | None, str, int], str]
-_KINDS: Final[dict[str, _Take]] = {
-    **dict.fromkeys("diouxX", _integer),
-    **dict.fromkeys("eEfFgGaA", _real),
-    "s": _string,
-    "c": _character,
-    "p": _pointer,
+_Formatter = Callable[[Value, str, int | None, str, int], str]
+_FORMATTERS: Final[dict[str, _Formatter]] = {
+    **dict.fromkeys("diouxX", _format_integer),
+    **dict.fromkeys("eEfFgGaA", _format_float),
+    "s": _format_string,
+    "c": _format_character,
+    "p": _format_pointer,
 }

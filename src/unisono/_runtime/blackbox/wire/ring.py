@@ -13,11 +13,11 @@ from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, RING_HEADER_BYTES
-from unisono._runtime.blackbox.wire.entry import Damage
+from unisono._runtime.blackbox.wire.entry import DamageReport
 from unisono._runtime.limits import (
-    BLACKBOX_LAST_WORDS_BYTES,
     BLACKBOX_NAME_BYTES_MAX,
     BLACKBOX_TEXT_BYTES_MAX,
+    FAULT_REPORT_BYTES,
 )
 
 MAGIC: Final = b"UNIFLT\r\n"
@@ -36,11 +36,11 @@ CELL_LAYOUT: Final = Struct("<QQQIHBBQ")
 EVENT_LAYOUT: Final = Struct("<QQQIHHQ")
 """CELL_LAYOUT with kind and cell count merged into EVENT_CELL, to pack one argument fewer."""
 EVENT_CELL: Final = KIND_EVENT | 1 << 8
-PIECE_LAYOUT: Final = Struct("<Q32s")
+CONTINUATION_LAYOUT: Final = Struct("<Q32s")
 """A continuation cell: its sequence number with CONTINUED set, and a chunk of the body. Text never
 occupies the start of a cell, so it cannot be crafted to look like a record.
 """
-PIECE_BYTES: Final = 32
+CHUNK_BYTES: Final = 32
 CONTINUED: Final = 1 << 63
 HEADER_LAYOUT: Final = Struct("<8sIIII16sIIQqqI")
 """Magic, version, cell count, cell size, fault report size, boot ID, PID, node ID, process start
@@ -50,7 +50,7 @@ RECORD_LAYOUT: Final = Struct("<16s16sIIBB")
 """The fields a and b (signed, 128 bits), line, tag, priority and length of the function name. The
 name and the text follow.
 """
-assert CELL_LAYOUT.size == EVENT_LAYOUT.size == PIECE_LAYOUT.size == CELL_BYTES
+assert CELL_LAYOUT.size == EVENT_LAYOUT.size == CONTINUATION_LAYOUT.size == CELL_BYTES
 assert HEADER_LAYOUT.size == 76
 assert RECORD_LAYOUT.size == 42
 
@@ -59,11 +59,11 @@ _CRC: Final = Struct("<I")
 _WIDE_BYTES: Final = 16
 _WIDE_MAX: Final = (1 << 127) - 1
 TEXT_CELLS_MAX: Final = 1 + -(
-    -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // PIECE_BYTES
+    -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // CHUNK_BYTES
 )
 """The number of cells that the largest record occupies."""
 assert TEXT_CELLS_MAX < 256
-PRIORITY_OF_EVENT: Final = 255
+EVENT_PRIORITY: Final = 255
 """The priority value that marks a record as a log event, whose level comes from LOG_MESSAGES."""
 
 
@@ -89,7 +89,7 @@ class BlackboxRecord:
     event: int
     a: int
     b: int
-    priority: int = PRIORITY_OF_EVENT
+    priority: int = EVENT_PRIORITY
     function: str = ""
     line: int = 0
     tag: int = 0
@@ -99,7 +99,7 @@ class BlackboxRecord:
 def encode_header(header: RingHeader) -> bytes:
     """Encode the ring buffer header, padded to HEADER_BYTES."""
     fields = (
-        MAGIC, VERSION, header.cells, CELL_BYTES, BLACKBOX_LAST_WORDS_BYTES,
+        MAGIC, VERSION, header.cells, CELL_BYTES, FAULT_REPORT_BYTES,
         header.boot_id, header.pid, header.node_id,
         header.start_ticks, header.monotonic_ns, header.realtime_ns,
     )  # fmt: skip
@@ -111,7 +111,7 @@ def decode_header(data: bytes) -> RingHeader:
     """Decode the ring buffer header. Raises WireError if it is damaged or unsupported."""
     if len(data) < HEADER_BYTES or not data.startswith(MAGIC):
         raise WireError("not a blackbox ring: the header is missing or has the wrong magic bytes")
-    _, version, cells, cell_bytes, words_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
+    _, version, cells, cell_bytes, report_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
     if crc32(data[: HEADER_LAYOUT.size - _CRC.size]) != crc:
         raise WireError("the ring header is damaged (checksum mismatch)")
     if (version, cell_bytes) != (VERSION, CELL_BYTES):
@@ -119,10 +119,9 @@ def decode_header(data: bytes) -> RingHeader:
             f"unsupported ring version {version} with {cell_bytes}-byte cells: expected "
             f"version {VERSION} with {CELL_BYTES}-byte cells"
         )
-    if words_bytes != BLACKBOX_LAST_WORDS_BYTES:
+    if report_bytes != FAULT_REPORT_BYTES:
         raise WireError(
-            f"unsupported fault report size {words_bytes}: expected "
-            f"{BLACKBOX_LAST_WORDS_BYTES} bytes"
+            f"unsupported fault report size {report_bytes}: expected {FAULT_REPORT_BYTES} bytes"
         )
     if not TEXT_CELLS_MAX <= cells <= BLACKBOX_CELLS_MAX:
         raise WireError(
@@ -133,41 +132,43 @@ def decode_header(data: bytes) -> RingHeader:
 
 def encode_record(number: int, monotonic_ns: int, record: BlackboxRecord) -> bytes:
     """Encode a multi-cell record that starts at cell `number`, truncating oversized text."""
-    function = _cut(record.function, BLACKBOX_NAME_BYTES_MAX)
+    function = _truncate(record.function, BLACKBOX_NAME_BYTES_MAX)
     body = (
         RECORD_LAYOUT.pack(
-            _wide(record.a),
-            _wide(record.b),
+            _encode_int128(record.a),
+            _encode_int128(record.b),
             record.line & 0xFFFFFFFF,
             record.tag & 0xFFFFFFFF,
             record.priority & 0xFF,
             len(function),
         )
         + function
-        + _cut(record.text, BLACKBOX_TEXT_BYTES_MAX)
+        + _truncate(record.text, BLACKBOX_TEXT_BYTES_MAX)
     )
-    cells = 1 + -(-len(body) // PIECE_BYTES)
+    cells = 1 + -(-len(body) // CHUNK_BYTES)
     crc = _record_crc(number, monotonic_ns, record.event, body)
     head = CELL_LAYOUT.pack(
         number, monotonic_ns, crc, len(body), record.event, KIND_TEXT, cells, number
     )
-    pieces = (
-        PIECE_LAYOUT.pack(CONTINUED | number + 1 + at // PIECE_BYTES, body[at : at + PIECE_BYTES])
-        for at in range(0, len(body), PIECE_BYTES)
+    continuations = (
+        CONTINUATION_LAYOUT.pack(
+            CONTINUED | number + 1 + offset // CHUNK_BYTES, body[offset : offset + CHUNK_BYTES]
+        )
+        for offset in range(0, len(body), CHUNK_BYTES)
     )
-    return head + b"".join(pieces)
+    return head + b"".join(continuations)
 
 
 def _record_crc(number: int, monotonic_ns: int, event: int, body: bytes) -> int:
     return crc32(body, crc32(b"%d %d %d" % (number, monotonic_ns, event)))
 
 
-def _wide(value: int) -> bytes:
+def _encode_int128(value: int) -> bytes:
     bounded = max(-_WIDE_MAX, min(value, _WIDE_MAX))
     return bounded.to_bytes(_WIDE_BYTES, "little", signed=True)
 
 
-def _cut(text: str, bytes_max: int) -> bytes:
+def _truncate(text: str, bytes_max: int) -> bytes:
     raw = text.encode(errors="replace")
     return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
 
@@ -175,12 +176,14 @@ def _cut(text: str, bytes_max: int) -> bytes:
 _Cell = tuple[int, int, int, int, int, int, int, int]
 
 
-def decode_cells(cells: bytes, count: int, damage: Damage) -> list[BlackboxRecord]:
+def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[BlackboxRecord]:
     """Return the valid records in a ring of `count` cells, oldest first. Gaps go to `damage`."""
     valid: list[_Cell] = [
         cell
-        for place, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
-        if cell[0] == cell[7] < CONTINUED and cell[0] % count == place and _is_whole(cell, count)
+        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
+        if cell[0] == cell[7] < CONTINUED
+        and cell[0] % count == index
+        and _is_well_formed(cell, count)
     ]
     valid.sort()
     if not valid:
@@ -196,14 +199,14 @@ def decode_cells(cells: bytes, count: int, damage: Damage) -> list[BlackboxRecor
         if record is None and cell[5] != KIND_SKIP:
             continue
         if expected is not None and number > expected:
-            damage.note(f"{number - expected} cells are missing before record {number}")
+            damage.add(f"{number - expected} cells are missing before record {number}")
         expected = number + length
         if record is not None:
             records.append(record)
     return records
 
 
-def _is_whole(cell: _Cell, count: int) -> bool:
+def _is_well_formed(cell: _Cell, count: int) -> bool:
     kind, length = cell[5], cell[6]
     if not 1 <= length <= count - cell[0] % count:
         return False
@@ -211,20 +214,22 @@ def _is_whole(cell: _Cell, count: int) -> bool:
 
 
 def _decode_record(cell: _Cell, cells: bytes, count: int) -> BlackboxRecord | None:
-    number, when, b, a, event, kind, length, _ = cell
+    number, monotonic_ns, b, a, event, kind, length, _ = cell
     if kind == KIND_EVENT:
-        return BlackboxRecord(number, when, event, a, b)
-    if kind != KIND_TEXT or not RECORD_LAYOUT.size <= a <= (length - 1) * PIECE_BYTES:
+        return BlackboxRecord(number, monotonic_ns, event, a, b)
+    if kind != KIND_TEXT or not RECORD_LAYOUT.size <= a <= (length - 1) * CHUNK_BYTES:
         return None
     first = number % count + 1
     starts = range(first * CELL_BYTES, (first + length - 1) * CELL_BYTES, CELL_BYTES)
-    body = b"".join(cells[at + CELL_BYTES - PIECE_BYTES : at + CELL_BYTES] for at in starts)[:a]
-    if len(body) != a or _record_crc(number, when, event, body) != b:
+    body = b"".join(
+        cells[offset + CELL_BYTES - CHUNK_BYTES : offset + CELL_BYTES] for offset in starts
+    )[:a]
+    if len(body) != a or _record_crc(number, monotonic_ns, event, body) != b:
         return None
     wide_a, wide_b, line, tag, priority, name_bytes = RECORD_LAYOUT.unpack_from(body)
     name_end = RECORD_LAYOUT.size + name_bytes
     return BlackboxRecord(
-        number, when, event,
+        number, monotonic_ns, event,
         int.from_bytes(wide_a, "little", signed=True),
         int.from_bytes(wide_b, "little", signed=True),
         priority,

@@ -6,9 +6,9 @@ Corosync only logs the signal number (corosync_segv_handler in exec/main.c).
 
 from typing import Final
 
-from unisono._runtime.limits import BLACKBOX_LAST_LINES_MAX
+from unisono._runtime.limits import FAULT_REPORT_LINES_MAX
 
-_HEAD: Final = "Fatal Python error: "
+_PREFIX: Final = "Fatal Python error: "
 _SIGNALS: Final = {
     "Segmentation fault": "SIGSEGV",
     "Bus error": "SIGBUS",
@@ -19,13 +19,13 @@ _SIGNALS: Final = {
 }
 
 
-def decode_last_words(area: bytes) -> list[str]:
+def decode_fault_report(area: bytes) -> list[str]:
     """Return the non-blank lines of the fault report, up to a fixed maximum."""
     text = area.partition(b"\0")[0].decode("ascii", errors="replace")
-    return [line for line in text.split("\n") if line.strip()][:BLACKBOX_LAST_LINES_MAX]
+    return [line for line in text.split("\n") if line.strip()][:FAULT_REPORT_LINES_MAX]
 
 
 def fatal_signal(lines: list[str]) -> str:
     """Return the name of the signal in a fault report, or "" if it is not recognised."""
     first = lines[0] if lines else ""
-    return _SIGNALS.get(first.removeprefix(_HEAD), "") if first.startswith(_HEAD) else ""
+    return _SIGNALS.get(first.removeprefix(_PREFIX), "") if first.startswith(_PREFIX) else ""
