@@ -152,9 +152,8 @@ origin() { { pwd && sed '/^\[tool\.ruff/,$d' pyproject.toml && cat constraints/d
 
 is_current() { [ "$(cat "$venv/.unisono-$1" 2>/dev/null)" = "$(origin)" ]; }
 
-environment() { # $1: run or dev, the rest: what to install for it
+environment() { # $1: run or dev
   local kind=$1
-  shift
   if is_current "$kind" || { [ "$kind" = run ] && is_current dev; }; then
     return
   fi
@@ -175,7 +174,9 @@ environment() { # $1: run or dev, the rest: what to install for it
   say "installing Python packages into $venv"
   # Build tools are pinned like everything else, hence no isolated builds.
   pip_install --upgrade pip hatchling editables setuptools wheel
-  pip_install --no-build-isolation "$@"
+  pip_install --no-build-isolation -e .
+  # On a new Python, some of these have no wheel yet and bring their own build requirements.
+  if [ "$kind" = dev ]; then pip_install --group dev; fi
   origin >"$venv/.unisono-$kind"
 }
 
@@ -192,8 +193,7 @@ libvirt() { # into an environment that is there; where it cannot be built its te
 what=${1:?run, dev, daemons, libvirt or browser}
 case $what in
   run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
-  run) environment run -e . ;;
-  dev) environment dev -e . --group dev ;;
+  run | dev) environment "$what" ;;
   daemons) install_packages "${daemons[@]}" ;;
   libvirt) libvirt ;;
   browser) install_packages chromium ;;
