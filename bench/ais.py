@@ -1,12 +1,12 @@
-"""Benchmark: the AIS services beside etcd and NATS JetStream, three nodes each, by turns.
+"""Compare the AIS services with etcd and NATS JetStream on three nodes.
 
-Interface:   `python -m bench.ais`, as root; a table on stdout, and one JSON line per run appended
-             to results.jsonl.
-Invariants:  all servers stand at once in the same three network namespaces, with their default
-             settings; requests have 100 bytes of data; each node has as many clients of `ais_load`,
-             with as many requests on their way. etcd and JetStream write to this machine's disk;
-             the AIS services keep what they have in the memories of three nodes.
-See:         bench/README.md for what a row means.
+Run `python -m bench.ais` as root. It prints a table and appends one JSON line per run to
+results.jsonl. See bench/README.md for the meaning of each row.
+
+All servers run side by side in the same three network namespaces with their default settings, and
+are measured alternately. Every system gets the same number of `ais_load` clients, the same number
+of requests in flight and 100-byte payloads. etcd and JetStream write to the local disk, whereas the
+AIS services keep their data in memory on three nodes.
 """
 
 import argparse
@@ -24,14 +24,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from bench.idle import as_installed
-from bench.processes import busy_seconds, processor_seconds
-from bench.ring import RESULTS, circumstances, form, output
+from bench.idle import cached_bytecode
+from bench.processes import busy_seconds, cpu_seconds
+from bench.ring import RESULTS, first_output_line, form, run_metadata
 from tests.interop.lab import Lab
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PROGRAMS: Final = ROOT / ".venv" / "programs"
-"""Debian's packages are unpacked here, and not installed: no service is started."""
+"""Directory into which Debian packages are unpacked. Installing them would start their services."""
 LOAD: Final = Path(__file__).with_name("ais_load.py")
 AISD: Final = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION: Final = "ais {\n    key_file: /run/ais.key\n}\n"
@@ -40,27 +40,27 @@ ROWS: Final = {
     "events": ("nats", 2.0),
     "locks": ("etcd", 2.0),
 }
-"""What is measured beside whom, and how many times as many of ours there are to be."""
+"""For each workload, the system to compare with and the target throughput ratio."""
 WAIT_SECONDS_MAX: Final = 60
-Figures = dict[str, Any]
+Metrics = dict[str, Any]
 
 
 def find_program(package: str, program: str) -> str:
-    """A program of a Debian package, which is fetched if it is missing."""
-    if found := shutil.which(program):
-        return found
-    where = PROGRAMS / package
-    if not where.exists():
-        where.mkdir(parents=True)
+    """Return the path of `program`, downloading and unpacking its Debian package if necessary."""
+    if installed := shutil.which(program):
+        return installed
+    directory = PROGRAMS / package
+    if not directory.exists():
+        directory.mkdir(parents=True)
         fetch = ["apt-get", "download", "-q", package]
-        subprocess.run(fetch, cwd=where, check=True, stdout=subprocess.DEVNULL)
-        (archive,) = where.glob("*.deb")
-        subprocess.run(["dpkg-deb", "-x", archive, where], check=True)
-    return str(next(path for path in where.glob(f"usr/*bin/{program}")))
+        subprocess.run(fetch, cwd=directory, check=True, stdout=subprocess.DEVNULL)
+        (archive,) = directory.glob("*.deb")
+        subprocess.run(["dpkg-deb", "-x", archive, directory], check=True)
+    return str(next(path for path in directory.glob(f"usr/*bin/{program}")))
 
 
 class Servers:
-    """All that are measured, each on three nodes."""
+    """The server processes of all systems under test, three per system."""
 
     def __init__(self, lab: Lab, data: Path) -> None:
         self.lab = lab
@@ -74,20 +74,20 @@ class Servers:
             self._path(node, "/run/aisd.conf").write_text(CONFIGURATION)
             self._path(node, "/run/ais").mkdir()
 
-    def _path(self, node: int, inside: str) -> Path:
-        return self.lab.network.host(node).path(inside)
+    def _path(self, node: int, path: str) -> Path:
+        return self.lab.network.host(node).path(path)
 
     def start(self, name: str, node: int, *argv: str) -> None:
-        """One server."""
+        """Start one server process of system `name` on `node`."""
         with self._path(node, f"/run/{name}.log").open("wb") as log:
             command = self.lab.network.host(node).command(*argv)
-            started = subprocess.Popen(
+            process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
             )
-        self.processes.setdefault(name, []).append(started)
+        self.processes.setdefault(name, []).append(process)
 
     def start_all(self) -> None:
-        """Start them; clients wait until they serve."""
+        """Start every system on every node, without waiting for readiness."""
         etcd = find_program("etcd-server", "etcd")
         nats = find_program("nats-server", "nats-server")
         for node in self.lab.nodes:
@@ -116,42 +116,46 @@ class Servers:
         )  # fmt: skip
 
     def pids(self, name: str) -> list[int]:
-        """Of the servers, with the ring's daemons if they need them."""
+        """Return the PIDs of a system's servers. For Unisono, this includes the ring daemons."""
         ring = [daemon.pid for daemon in self.lab.daemons.values()] if name == "unisono" else []
-        return [*ring, *(each.pid for each in self.processes[name])]
+        return [*ring, *(process.pid for process in self.processes[name])]
 
     def close(self) -> None:
-        """End them."""
-        for process in [each for group in self.processes.values() for each in group]:
+        """Kill all server processes."""
+        for process in [member for group in self.processes.values() for member in group]:
             process.kill()
             process.wait()
 
 
-WHERE: Final = {"unisono": "/run/ais/ais.sock", "etcd": "127.0.0.1:2379", "nats": "127.0.0.1:4222"}
+ADDRESSES: Final = {
+    "unisono": "/run/ais/ais.sock",
+    "etcd": "127.0.0.1:2379",
+    "nats": "127.0.0.1:4222",
+}
 
 
-def measure(servers: Servers, name: str, row: str, options: argparse.Namespace) -> Figures:
-    """One row once: answers of all clients in a second, and what they cost."""
+def measure(servers: Servers, name: str, row: str, options: argparse.Namespace) -> Metrics:
+    """Run one workload once and return its total throughput and CPU cost."""
     lab, clients = servers.lab, []
     nodes = lab.nodes[:2] if row == "locks" else lab.nodes * options.programs
     for node in nodes:
-        words = (f"{name}-{row}", node, options.seconds, options.window, WHERE[name])
-        command = lab.network.host(node).command(sys.executable, str(LOAD), *map(str, words))
+        arguments = (f"{name}-{row}", node, options.seconds, options.window, ADDRESSES[name])
+        command = lab.network.host(node).command(sys.executable, str(LOAD), *map(str, arguments))
         pipe = subprocess.PIPE
         clients.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True))
         if len(clients) == 1:
-            _read(clients[0])  # it makes what the others use
+            _read(clients[0])  # The first client creates the shared objects.
     for client in clients[1:]:
         _read(client)
     pids = servers.pids(name)
-    before, busy, begin = sum(map(processor_seconds, pids)), busy_seconds(), time.monotonic()
+    before, busy, begin = sum(map(cpu_seconds, pids)), busy_seconds(), time.monotonic()
     for client in clients:
         assert client.stdin is not None
         client.stdin.write("go\n")
         client.stdin.flush()
     results = [json.loads(_read(client)) for client in clients]
     wall = time.monotonic() - begin
-    used = sum(map(processor_seconds, pids)) - before
+    used = sum(map(cpu_seconds, pids)) - before
     for client in clients:
         client.communicate()
     done = sum(result["done"] for result in results)
@@ -168,58 +172,63 @@ def _read(client: "subprocess.Popen[str]") -> str:
     assert client.stdout is not None
     if not select.select([client.stdout], [], [], WAIT_SECONDS_MAX)[0]:
         client.kill()
-        raise SystemExit(f"bench: no answer from {client.args}")
+        raise SystemExit(f"bench: no output from {client.args} within {WAIT_SECONDS_MAX} s")
     line = client.stdout.readline()
     if not line:
-        raise SystemExit(f"bench: {client.args} has ended")
+        raise SystemExit(f"bench: {client.args} exited unexpectedly")
     return line
 
 
 @contextmanager
-def servers_on(data: Path) -> Iterator[Servers]:
-    """All servers, as long as the context."""
+def running_servers(data: Path) -> Iterator[Servers]:
+    """Run all servers for the duration of the block, storing their data under `data`."""
     with ExitStack() as stack:
-        stack.enter_context(as_installed())
+        stack.enter_context(cached_bytecode())
         lab = stack.enter_context(form("uuu", clear=False, mtu=1500))
         servers = Servers(lab, data)
         stack.callback(servers.close)
         servers.start_all()
-        time.sleep(5)  # elections
+        time.sleep(5)  # Wait for leader elections.
         yield servers
 
 
 def main() -> int:
-    """Measure, print and keep."""
+    """Run the benchmark, print the results and append them to results.jsonl."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each measurement")
     parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--programs", type=int, default=4, help="clients of each node")
-    parser.add_argument("--window", type=int, default=250, help="requests on their way, by client")
-    parser.add_argument("--only", choices=ROWS, action="append", help="this row, not saved")
-    parser.add_argument("--data", type=Path, help="directory for what etcd and JetStream write")
-    parser.add_argument("--note", default="", help="kept with the results")
+    parser.add_argument("--programs", type=int, default=4, help="number of clients per node")
+    parser.add_argument("--window", type=int, default=250, help="requests in flight per client")
+    parser.add_argument(
+        "--only", choices=ROWS, action="append", help="run only this row; do not save"
+    )
+    parser.add_argument("--data", type=Path, help="parent directory for etcd and JetStream data")
+    parser.add_argument("--note", default="", help="note to save with the results")
     parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
-    found: dict[str, Figures] = {}
-    with tempfile.TemporaryDirectory(dir=options.data) as data, servers_on(Path(data)) as servers:
+    summary: dict[str, Metrics] = {}
+    with (
+        tempfile.TemporaryDirectory(dir=options.data) as data,
+        running_servers(Path(data)) as servers,
+    ):
         for row in options.only or ROWS:
             other, target = ROWS[row]
-            runs: dict[str, list[Figures]] = {other: [], "unisono": []}
+            runs: dict[str, list[Metrics]] = {other: [], "unisono": []}
             for _ in range(options.repeats):
-                for name, figures in runs.items():
-                    figures.append(measure(servers, name, row, options))
-                    print(f"{row:8} {name:8} {figures[-1]}", flush=True)
+                for name, metrics in runs.items():
+                    metrics.append(measure(servers, name, row, options))
+                    print(f"{row:8} {name:8} {metrics[-1]}", flush=True)
             medians = {
-                name: {key: statistics.median(run[key] for run in each) for key in each[0]}
-                for name, each in runs.items()
+                name: {key: statistics.median(run[key] for run in samples) for key in samples[0]}
+                for name, samples in runs.items()
             }
             ratio = medians["unisono"]["per_second"] / medians[other]["per_second"]
-            found[row] = medians | {"ratio": round(ratio, 2), "target": target}
-            print(f"{row}: {ratio:.2f} times as many as {other}; wanted: {target}", flush=True)
+            summary[row] = medians | {"ratio": round(ratio, 2), "target": target}
+            print(f"{row}: {ratio:.2f}x the throughput of {other} (target: {target}x)", flush=True)
     if not (options.no_save or options.only):
-        record = circumstances() | {"note": options.note, "ais": found}
-        record["etcd"] = output(find_program("etcd-server", "etcd"), "--version")
-        record["nats"] = output(find_program("nats-server", "nats-server"), "--version")
+        record = run_metadata() | {"note": options.note, "ais": summary}
+        record["etcd"] = first_output_line(find_program("etcd-server", "etcd"), "--version")
+        record["nats"] = first_output_line(find_program("nats-server", "nats-server"), "--version")
         with RESULTS.open("a") as file:
             file.write(json.dumps(record) + "\n")
     return 0

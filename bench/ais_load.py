@@ -1,13 +1,13 @@
-"""Load for `bench.ais`: one client of one node, which speaks the service's own protocol.
+"""Load generator for `bench.ais` that speaks each service's wire protocol directly.
 
-    ais_load.py MODE NODE SECONDS COUNT ARGUMENT
+    ais_load.py MODE NODE SECONDS WINDOW ADDRESS
 
-All clients are equally thin: they keep COUNT requests on their way, made beforehand, and count the
-answers. So what is measured are the servers, and no library.
+Every client keeps up to WINDOW pre-encoded requests in flight and only counts the responses, so
+that the results reflect the servers rather than their client libraries. The program prints "ready",
+waits for a line on standard input and runs for SECONDS. It then prints the number of responses and
+the elapsed time as JSON.
 
-Interface:   prints "ready", waits for a line, works for SECONDS, and prints JSON: the number of
-             answers, and how long they took.
-See also:    RFC 9113 (HTTP/2), which gRPC uses; the client protocol of NATS.
+The etcd client implements a subset of gRPC over HTTP/2 (RFC 9113).
 """
 
 import json
@@ -41,13 +41,13 @@ from unisono.ais._wire.stream import (
 
 DATA: Final = bytes(range(100))
 KEYS: Final = 100
-"""Each client writes these in turn."""
+"""Number of keys that each client cycles through."""
 READ_BYTES: Final = 1 << 20
 Result = TypeVar("Result")
 
 
 class Client:
-    """What all have in common: `request` makes the next one, `count` finds answers."""
+    """Base class for load clients. Subclasses encode requests and count responses."""
 
     stream: socket.socket
 
@@ -55,36 +55,36 @@ class Client:
         self.stream.sendall(data)
 
     def requests(self, count: int) -> bytes:
-        """The next ones."""
+        """Return the next `count` requests, encoded."""
         raise NotImplementedError
 
     def count(self, data: bytes) -> int:
-        """Answers in what was read."""
+        """Consume received bytes and return the number of responses that they complete."""
         raise NotImplementedError
 
-    def flood(self, seconds: float, window: int) -> tuple[int, float]:
-        """Answers, and the time that they took."""
+    def run_pipelined(self, seconds: float, window: int) -> tuple[int, float]:
+        """Pipeline requests for `seconds` and return the response count and the elapsed time."""
         begin = time.monotonic()
-        end, done, waiting = begin + seconds, 0, 0
+        end, done, in_flight = begin + seconds, 0, 0
         while (now := time.monotonic()) < end:
-            if waiting <= window // 2:
-                self.send(self.requests(window - waiting))
-                waiting = window
-            found = self.count(self.stream.recv(READ_BYTES))
-            waiting -= found
-            done += found
+            if in_flight <= window // 2:
+                self.send(self.requests(window - in_flight))
+                in_flight = window
+            responses = self.count(self.stream.recv(READ_BYTES))
+            in_flight -= responses
+            done += responses
         return done, now - begin
 
     def acquire(self) -> None:
-        """Wait for the lock."""
+        """Block until the lock is acquired."""
         raise NotImplementedError
 
     def release(self) -> None:
-        """Give it to the next one."""
+        """Release the lock."""
         raise NotImplementedError
 
-    def take_turns(self, seconds: float) -> tuple[int, float]:
-        """How often the client had the lock."""
+    def run_lock_loop(self, seconds: float) -> tuple[int, float]:
+        """Acquire and release the lock repeatedly; return the count and the elapsed time."""
         begin, done = time.monotonic(), 0
         while (now := time.monotonic()) < begin + seconds:
             self.acquire()
@@ -97,89 +97,92 @@ class Client:
 
 
 class Unisono(Client):
-    """The stream protocol of the AIS services."""
+    """A client for the stream protocol of `unisono-aisd`."""
 
     def __init__(self, path: str) -> None:
         self.stream = socket.socket(socket.AF_UNIX)
         self.stream.connect(path)
         self.reader = FrameReader()
-        self.last = 0
-        self.answered = 0
+        self.last_id = 0
+        self.acknowledged = 0
         self.body = b""
-        self.rest = b""
+        self.buffer = b""
         self.send(encode_frame(FrameKind.HELLO, Hello()))
 
-    def ask(self, request: object, kind: type[Result]) -> Result:
-        """One request, and its result."""
-        confirmed = encode_frame(FrameKind.CONFIRMED, None, self.answered)
-        self.last += 1
-        self.send(confirmed + encode_frame(FrameKind.REQUEST, request, self.last))
+    def call(self, request: object, result_type: type[Result]) -> Result:
+        """Send a request and return its result, which must be of type `result_type`."""
+        confirmed = encode_frame(FrameKind.CONFIRMED, None, self.acknowledged)
+        self.last_id += 1
+        self.send(confirmed + encode_frame(FrameKind.REQUEST, request, self.last_id))
         while True:
             for frame in self.reader.feed(self.stream.recv(READ_BYTES)):
-                if frame.kind == FrameKind.RESULT and frame.sequence == self.last:
-                    answer = decode_body(frame)
-                    assert answer.code == 1, answer
-                    self.answered = self.last
-                    result = decode_message(answer.body)
-                    assert isinstance(result, kind)
+                if frame.kind == FrameKind.RESULT and frame.sequence == self.last_id:
+                    response = decode_body(frame)
+                    assert response.code == 1, response
+                    self.acknowledged = self.last_id
+                    result = decode_message(response.body)
+                    assert isinstance(result, result_type)
                     return result
 
-    def write(self, node: int) -> None:
-        """Sections of a checkpoint."""
-        attributes = CheckpointAttributes(1, 100_000, 0, KEYS, 1000, 10)  # it goes with the client
+    def prepare_writes(self, node: int) -> None:
+        """Create a checkpoint and prepare requests that overwrite its sections."""
+        # Deleted when the client exits.
+        attributes = CheckpointAttributes(1, 100_000, 0, KEYS, 1000, 10)
         name = b"bench%d.%d" % (node, time.time_ns())
-        handle = self.ask(OpenCheckpoint(name, 7, attributes), Opened).handle
+        handle = self.call(OpenCheckpoint(name, 7, attributes), Opened).handle
         for key in range(KEYS):
-            self.ask(CreateSection(handle, b"%d" % key), SectionName)
+            self.call(CreateSection(handle, b"%d" % key), SectionName)
         self.bodies = [encode_message(Overwrite(handle, b"%d" % key, DATA)) for key in range(KEYS)]
         self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
-    def publish(self, node: int) -> None:
-        """Events on one channel."""
-        handle = self.ask(OpenChannel(b"bench", 7), Opened).handle
+    def prepare_events(self, node: int) -> None:
+        """Open an event channel and prepare the publish request."""
+        handle = self.call(OpenChannel(b"bench", 7), Opened).handle
         self.bodies = [encode_message(Publish(handle, (b"bench",), DATA))]
         self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
     def requests(self, count: int) -> bytes:
-        frames = [encode_frame(FrameKind.CONFIRMED, None, self.answered)]
+        frames = [encode_frame(FrameKind.CONFIRMED, None, self.acknowledged)]
         for _ in range(count):
-            self.last += 1
-            body = self.bodies[self.last % len(self.bodies)]
-            head = HEADER.pack(HEADER.size + len(body), FrameKind.REQUEST, bytes(3), self.last)
-            frames += head, body
+            self.last_id += 1
+            body = self.bodies[self.last_id % len(self.bodies)]
+            header = HEADER.pack(HEADER.size + len(body), FrameKind.REQUEST, bytes(3), self.last_id)
+            frames += header, body
         return b"".join(frames)
 
     def count(self, data: bytes) -> int:
-        data = self.rest + data
+        data = self.buffer + data
         size = self.result_bytes
-        found = len(data) // size
-        self.rest = data[found * size :]
-        for at in range(0, found * size, size):  # all are as long as the first, and good
-            length, kind, _, self.answered = HEADER.unpack_from(data, at)
-            assert (length, kind, data[at + HEADER.size]) == (size, FrameKind.RESULT, 1)
-        return found
+        responses = len(data) // size
+        self.buffer = data[responses * size :]
+        for offset in range(
+            0, responses * size, size
+        ):  # Every successful result has the same size.
+            length, kind, _, self.acknowledged = HEADER.unpack_from(data, offset)
+            assert (length, kind, data[offset + HEADER.size]) == (size, FrameKind.RESULT, 1)
+        return responses
 
-    def lock(self, _node: int) -> None:
-        """One resource."""
-        self.resource = self.ask(OpenResource(b"bench", True), Opened).handle
+    def prepare_locks(self, _node: int) -> None:
+        """Open the lock resource that all clients compete for."""
+        self.resource = self.call(OpenResource(b"bench", True), Opened).handle
 
     def acquire(self) -> None:
-        self.held = self.ask(Lock(self.resource, LockMode.EXCLUSIVE), Locked).lock
+        self.held = self.call(Lock(self.resource, LockMode.EXCLUSIVE), Locked).lock
 
     def release(self) -> None:
-        self.ask(Unlock(self.held), Done)
+        self.call(Unlock(self.held), Done)
 
 
 # -- etcd ------------------------------------------------------------------------------------------
 
 _FRAME: Final = Struct(">HBBBI")
-"""The first two bytes of the length, the third, type, flags, stream (RFC 9113, section 4.1)."""
+"""HTTP/2 frame header: 24-bit length (in two fields), type, flags, stream (RFC 9113, 4.1)."""
 _SETTINGS, _PING, _WINDOW, _HEADERS, _DATA = 4, 6, 8, 1, 0
 _ACK, _END, _END_HEADERS = 1, 1, 4
 
 
 def _field(number: int, value: bytes | int) -> bytes:
-    """Of a message of protocol buffers; numbers below 2^63."""
+    """Encode a protobuf field. Integers must be less than 2**63."""
     if isinstance(value, bytes):
         return bytes([number << 3 | 2]) + _varint(len(value)) + value
     return bytes([number << 3]) + _varint(value)
@@ -194,39 +197,39 @@ def _varint(value: int) -> bytes:
 
 
 def _read_fields(data: bytes) -> Iterator[tuple[int, bytes | int]]:
-    at = 0
+    offset = 0
 
     def varint() -> int:
-        nonlocal at
+        nonlocal offset
         value = shift = 0
         while True:
-            byte = data[at]
+            byte = data[offset]
             value |= (byte & 127) << shift
-            shift, at = shift + 7, at + 1
+            shift, offset = shift + 7, offset + 1
             if byte < 128:
                 return value
 
-    while at < len(data):
+    while offset < len(data):
         key = varint()
         if key & 7 == 2:
             length = varint()
-            yield key >> 3, data[at : at + length]
-            at += length
+            yield key >> 3, data[offset : offset + length]
+            offset += length
         else:
             yield key >> 3, varint()
 
 
 class Etcd(Client):
-    """gRPC: a request is a stream of HTTP/2 with headers and one piece of data."""
+    """A gRPC client for etcd. Each request is one HTTP/2 stream."""
 
     def __init__(self, address: str) -> None:
         host, _, port = address.partition(":")
         self.stream = socket.create_connection((host, int(port)))
         self.stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.rest = b""
+        self.buffer = b""
         self.open = 0
-        """Answers whose stream has not ended."""
-        self.last = -1
+        """Number of responses whose trailers have not arrived yet."""
+        self.last_id = -1
         self.data: list[bytes] = []
         window = (1 << 31) - 1 - 65_535
         hello = self._frame(_SETTINGS, 0, 0, b"") + self._frame(
@@ -239,8 +242,8 @@ class Etcd(Client):
         size = len(payload)
         return _FRAME.pack(size >> 8, size & 255, kind, flags, stream) + payload
 
-    def _use(self, method: str) -> None:
-        """Headers of all further requests, which need no table (RFC 7541)."""
+    def _set_method(self, method: str) -> None:
+        """Encode the headers for subsequent requests, without a dynamic table (RFC 7541)."""
         path = method.encode()
         self.headers = b"".join(
             (
@@ -253,152 +256,153 @@ class Etcd(Client):
         )
 
     def _request(self, message: bytes) -> bytes:
-        self.last += 2
+        self.last_id += 2
         payload = b"\0" + len(message).to_bytes(4, "big") + message
-        return self._frame(_HEADERS, _END_HEADERS, self.last, self.headers) + self._frame(
-            _DATA, _END, self.last, payload
+        return self._frame(_HEADERS, _END_HEADERS, self.last_id, self.headers) + self._frame(
+            _DATA, _END, self.last_id, payload
         )
 
-    def ask(self, method: str, message: bytes) -> dict[int, bytes | int]:
-        """One request, and the fields of its answer."""
-        self._use(method)
+    def call(self, method: str, message: bytes) -> dict[int, bytes | int]:
+        """Call a gRPC method and return the response's fields by number."""
+        self._set_method(method)
         self.data.clear()
         self.send(self._request(message))
         while not self.data:
             self.count(self.stream.recv(READ_BYTES))
         return dict(_read_fields(self.data.pop()[5:]))
 
-    def write(self, node: int) -> None:
-        """Keys of one client."""
-        self._use("/etcdserverpb.KV/Put")
+    def prepare_writes(self, node: int) -> None:
+        """Prepare Put requests for this node's keys."""
+        self._set_method("/etcdserverpb.KV/Put")
         keys = [b"bench%d/%d" % (node, key) for key in range(KEYS)]
         self.messages = [_field(1, key) + _field(2, DATA) for key in keys]
 
     def requests(self, count: int) -> bytes:
         return b"".join(
-            self._request(self.messages[self.last // 2 % len(self.messages)]) for _ in range(count)
+            self._request(self.messages[self.last_id // 2 % len(self.messages)])
+            for _ in range(count)
         )
 
     def count(self, data: bytes) -> int:
-        data, found, at = self.rest + data, 0, 0
-        while len(data) - at >= 9:
-            high, low, kind, flags, _ = _FRAME.unpack_from(data, at)
-            end = at + 9 + (high << 8 | low)
+        data, responses, offset = self.buffer + data, 0, 0
+        while len(data) - offset >= 9:
+            high, low, kind, flags, _ = _FRAME.unpack_from(data, offset)
+            end = offset + 9 + (high << 8 | low)
             if end > len(data):
                 break
             if kind == _DATA:
-                found += 1
+                responses += 1
                 self.open += 1
-                self.data.append(data[at + 9 : end])
+                self.data.append(data[offset + 9 : end])
             elif kind in (_SETTINGS, _PING) and not flags & _ACK:
-                payload = data[at + 9 : end] if kind == _PING else b""
+                payload = data[offset + 9 : end] if kind == _PING else b""
                 self.send(self._frame(kind, _ACK, 0, payload))
             elif kind == _HEADERS and flags & _END:
                 self.open -= 1
-                assert self.open >= 0, "etcd refuses a request"  # which has no data then
+                assert self.open >= 0, "etcd rejected a request"  # Errors have no DATA frame.
             elif kind == 7:
-                raise SystemExit(f"etcd ends the connection: {data[at + 17 : end]!r}")
-            at = end
-        self.rest = data[at:]
+                raise SystemExit(f"etcd closed the connection: {data[offset + 17 : end]!r}")
+            offset = end
+        self.buffer = data[offset:]
         if len(self.data) > KEYS:
             self.data.clear()
-        return found
+        return responses
 
-    def lock(self, _node: int) -> None:
-        """With a lease, so that nothing else is made each time."""
-        lease = self.ask("/etcdserverpb.Lease/LeaseGrant", _field(1, 600))[2]
+    def prepare_locks(self, _node: int) -> None:
+        """Obtain a lease up front, so that etcd does not create one for each lock request."""
+        lease = self.call("/etcdserverpb.Lease/LeaseGrant", _field(1, 600))[2]
         self.lease = _field(1, b"bench") + _field(2, lease)
 
     def acquire(self) -> None:
-        key = self.ask("/v3lockpb.Lock/Lock", self.lease)[2]
+        key = self.call("/v3lockpb.Lock/Lock", self.lease)[2]
         self.held = _field(1, key)
 
     def release(self) -> None:
-        self.ask("/v3lockpb.Lock/Unlock", self.held)
+        self.call("/v3lockpb.Lock/Unlock", self.held)
 
 
 # -- NATS ------------------------------------------------------------------------------------------
 
 
 class Nats(Client):
-    """JetStream: an event is published with a subject for its answer."""
+    """A JetStream client that publishes each event with a reply subject for the acknowledgement."""
 
     def __init__(self, address: str) -> None:
         host, _, port = address.partition(":")
         self.stream = socket.create_connection((host, int(port)))
-        self.rest = b""
+        self.buffer = b""
         self.inbox = b"inbox.%d" % time.time_ns()
         options = {"verbose": False, "pedantic": False, "lang": "python", "version": "1"}
         self.send(b"CONNECT %s\r\nSUB %s 1\r\n" % (json.dumps(options).encode(), self.inbox))
 
-    def publish(self, node: int) -> None:
-        """Into a stream with a copy on each node, made by the first client."""
+    def prepare_events(self, node: int) -> None:
+        """Prepare to publish to a stream with three replicas, creating the stream on node 1."""
         if node == 1:
             stream = {"name": "bench", "subjects": ["bench"], "num_replicas": 3}
-            self._ask(b"$JS.API.STREAM.CREATE.bench", json.dumps(stream).encode())
-        while b'"error"' in self._ask(b"$JS.API.STREAM.INFO.bench", b""):
+            self._call(b"$JS.API.STREAM.CREATE.bench", json.dumps(stream).encode())
+        while b'"error"' in self._call(b"$JS.API.STREAM.INFO.bench", b""):
             time.sleep(0.1)
         self.event = b"PUB bench %s %d\r\n%s\r\n" % (self.inbox, len(DATA), DATA)
 
-    def _ask(self, subject: bytes, data: bytes) -> bytes:
+    def _call(self, subject: bytes, data: bytes) -> bytes:
         self.send(b"PUB %s %s %d\r\n%s\r\n" % (subject, self.inbox, len(data), data))
-        self.answers: list[bytes] = []
-        while not self.answers:
+        self.replies: list[bytes] = []
+        while not self.replies:
             self.count(self.stream.recv(READ_BYTES))
-        return self.answers[0]
+        return self.replies[0]
 
     def requests(self, count: int) -> bytes:
         return self.event * count
 
     def count(self, data: bytes) -> int:
-        data, found, at = self.rest + data, 0, 0
-        self.answers = []
-        while (end := data.find(b"\r\n", at)) >= 0:
-            line = data[at:end]
+        data, responses, offset = self.buffer + data, 0, 0
+        self.replies = []
+        while (end := data.find(b"\r\n", offset)) >= 0:
+            line = data[offset:end]
             if line.startswith(b"MSG"):
                 size = int(line.rpartition(b" ")[2])
                 if len(data) < end + size + 4:
                     break
-                self.answers.append(data[end + 2 : end + 2 + size])
-                found += 1
+                self.replies.append(data[end + 2 : end + 2 + size])
+                responses += 1
                 end += size + 2
             elif line == b"PING":
                 self.send(b"PONG\r\n")
             elif line.startswith(b"-ERR"):
-                raise SystemExit(f"NATS refuses: {line!r}")
-            at = end + 2
-        self.rest = data[at:]
-        return found
+                raise SystemExit(f"NATS returned an error: {line!r}")
+            offset = end + 2
+        self.buffer = data[offset:]
+        return responses
 
-    def flood(self, seconds: float, window: int) -> tuple[int, float]:
-        result = super().flood(seconds, window)
-        assert all(b'"seq"' in answer for answer in self.answers), self.answers[:1]
+    def run_pipelined(self, seconds: float, window: int) -> tuple[int, float]:
+        result = super().run_pipelined(seconds, window)
+        assert all(b'"seq"' in response for response in self.replies), self.replies[:1]
         return result
 
 
 MODES: Final[dict[str, tuple[Callable[[str], Client], str]]] = {
-    "unisono-writes": (Unisono, "write"),
-    "unisono-events": (Unisono, "publish"),
-    "unisono-locks": (Unisono, "lock"),
-    "etcd-writes": (Etcd, "write"),
-    "etcd-locks": (Etcd, "lock"),
-    "nats-events": (Nats, "publish"),
+    "unisono-writes": (Unisono, "prepare_writes"),
+    "unisono-events": (Unisono, "prepare_events"),
+    "unisono-locks": (Unisono, "prepare_locks"),
+    "etcd-writes": (Etcd, "prepare_writes"),
+    "etcd-locks": (Etcd, "prepare_locks"),
+    "nats-events": (Nats, "prepare_events"),
 }
 
 
 def main() -> None:
-    mode, node, seconds, window, where = sys.argv[1:]
-    make, prepare = MODES[mode]
-    client = make(where)
+    mode, node, seconds, window, address = sys.argv[1:]
+    client_class, prepare = MODES[mode]
+    client = client_class(address)
     client.stream.settimeout(30)
     getattr(client, prepare)(int(node))
     print("ready", flush=True)
     sys.stdin.readline()
     if mode.endswith("-locks"):
-        done, took = client.take_turns(float(seconds))
+        done, elapsed = client.run_lock_loop(float(seconds))
     else:
-        done, took = client.flood(float(seconds), int(window))
-    print(json.dumps({"done": done, "seconds": took}), flush=True)
+        done, elapsed = client.run_pipelined(float(seconds), int(window))
+    print(json.dumps({"done": done, "seconds": elapsed}), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,13 +1,15 @@
 /*
- * cpg_load - load and latency of a process group through libcpg alone, on any daemon that serves it.
+ * cpg_load - measure process group throughput and latency with libcpg, on Corosync or Unisono.
  *
- *   cpg_load tput MEMBERS SENDERS IS_SENDER SIZE SECONDS COUNT GROUP   (COUNT 0: until SECONDS are over)
+ *   cpg_load tput MEMBERS SENDERS IS_SENDER SIZE SECONDS COUNT GROUP   (COUNT 0: run for SECONDS)
  *   cpg_load ping MEMBERS SENDERS IS_SENDER SIZE GAP_US  COUNT GROUP
  *
- * Prints {"ev":"ready"} when the group has MEMBERS members, waits for the line "go T" (start at the
- * CLOCK_MONOTONIC nanosecond T), runs, prints one {"ev":"result",...} and waits for end of file.
- * Message: u32 node, u32 sequence, u64 nanosecond, filler; 16 bytes alone mean "this sender is done".
- * The rolling CRC-32 covers the first CHECKED bytes of every message in delivery order.
+ * The program prints {"ev":"ready"} once the group has MEMBERS members. It then reads the line "go T",
+ * starts at time T (CLOCK_MONOTONIC, in nanoseconds), prints {"ev":"result",...} and waits for EOF.
+ *
+ * A message consists of a u32 node ID, a u32 sequence number, a u64 send time in nanoseconds, and
+ * padding. A header without padding marks the end of a sender's messages.
+ * The rolling CRC-32 covers the first CRC_BYTES bytes of every message in delivery order.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -22,28 +24,28 @@
 #include <corosync/cpg.h>
 #include "crc32.h"
 
-#define CHECKED 1024
+#define CRC_BYTES 1024
 #define BURST 32
 #define WARM_UP 20
 #define LIMIT_NS 90000000000ull
 
-struct head {
+struct header {
 	uint32_t node, seq;
 	uint64_t sent_ns;
 };
 
 static cpg_handle_t handle;
 static int cpg_fd;
-static uint32_t my_node, crc, wanted_members, wanted_ends, members, ends;
+static uint32_t my_node, crc, expected_members, expected_ends, members, ends;
 static uint64_t delivered, bytes, own, first_ns, last_ns, last_own_sent_ns, sent;
 static char *buffer;
 
 static uint64_t now_ns(void)
 {
-	struct timespec at;
+	struct timespec now;
 
-	clock_gettime(CLOCK_MONOTONIC, &at);
-	return (uint64_t)at.tv_sec * 1000000000u + (uint64_t)at.tv_nsec;
+	clock_gettime(CLOCK_MONOTONIC, &now);
+	return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
 static void fail(const char *what, int code)
@@ -56,11 +58,11 @@ static void fail(const char *what, int code)
 static void on_deliver(cpg_handle_t h, const struct cpg_name *name, uint32_t node, uint32_t pid,
 		       void *message, size_t size)
 {
-	struct head head;
+	struct header header;
 
 	(void)h, (void)name, (void)pid;
-	crc = crc_add(crc, message, size < CHECKED ? size : CHECKED);
-	if (size == sizeof head) {
+	crc = crc_add(crc, message, size < CRC_BYTES ? size : CRC_BYTES);
+	if (size == sizeof header) {
 		ends++;
 		return;
 	}
@@ -69,8 +71,8 @@ static void on_deliver(cpg_handle_t h, const struct cpg_name *name, uint32_t nod
 		first_ns = last_ns;
 	bytes += size;
 	if (node == my_node) {
-		memcpy(&head, message, sizeof head);
-		last_own_sent_ns = head.sent_ns;
+		memcpy(&header, message, sizeof header);
+		last_own_sent_ns = header.sent_ns;
 		own++;
 	}
 }
@@ -98,30 +100,30 @@ static void join(const char *group)
 {
 	cpg_callbacks_t callbacks = { .cpg_deliver_fn = on_deliver, .cpg_confchg_fn = on_view };
 	struct cpg_name name = { .length = (uint32_t)strlen(group) };
-	uint64_t limit = now_ns() + LIMIT_NS;
+	uint64_t deadline = now_ns() + LIMIT_NS;
 	cs_error_t rc;
 
 	memcpy(name.value, group, name.length);
-	while ((rc = cpg_initialize(&handle, &callbacks)) != CS_OK && now_ns() < limit)
+	while ((rc = cpg_initialize(&handle, &callbacks)) != CS_OK && now_ns() < deadline)
 		usleep(5000);
 	if (rc != CS_OK || cpg_local_get(handle, &my_node) != CS_OK || cpg_fd_get(handle, &cpg_fd) != CS_OK)
 		fail("connect", rc);
-	while ((rc = cpg_join(handle, &name)) == CS_ERR_TRY_AGAIN && now_ns() < limit)
+	while ((rc = cpg_join(handle, &name)) == CS_ERR_TRY_AGAIN && now_ns() < deadline)
 		usleep(1000);
 	if (rc != CS_OK)
 		fail("cpg_join", rc);
-	while (members < wanted_members && now_ns() < limit)
+	while (members < expected_members && now_ns() < deadline)
 		dispatch(100);
 }
 
 static int multicast(size_t size)
 {
-	struct head head = { my_node, (uint32_t)sent, now_ns() };
-	struct iovec piece = { .iov_base = buffer, .iov_len = size };
+	struct header header = { my_node, (uint32_t)sent, now_ns() };
+	struct iovec iov = { .iov_base = buffer, .iov_len = size };
 	cs_error_t rc;
 
-	memcpy(buffer, &head, sizeof head);
-	rc = cpg_mcast_joined(handle, CPG_TYPE_AGREED, &piece, 1);
+	memcpy(buffer, &header, sizeof header);
+	rc = cpg_mcast_joined(handle, CPG_TYPE_AGREED, &iov, 1);
 	if (rc != CS_OK && rc != CS_ERR_TRY_AGAIN)
 		fail("cpg_mcast_joined", rc);
 	sent += rc == CS_OK;
@@ -159,7 +161,7 @@ static void throughput(size_t size, double seconds, uint64_t count)
 	}
 }
 
-static int by_value(const void *a, const void *b)
+static int compare_u64(const void *a, const void *b)
 {
 	uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
 
@@ -168,7 +170,7 @@ static int by_value(const void *a, const void *b)
 
 static void ping(size_t size, unsigned gap_us, uint64_t count)
 {
-	uint64_t *took = calloc(count, sizeof *took);
+	uint64_t *latencies = calloc(count, sizeof *latencies);
 
 	for (uint64_t i = 0; i < count + WARM_UP; i++) {
 		uint64_t before = own;
@@ -177,29 +179,29 @@ static void ping(size_t size, unsigned gap_us, uint64_t count)
 		while (own == before)
 			dispatch(100);
 		if (i >= WARM_UP)
-			took[i - WARM_UP] = last_ns - last_own_sent_ns;
+			latencies[i - WARM_UP] = last_ns - last_own_sent_ns;
 		if (gap_us)
 			usleep(gap_us);
 	}
-	qsort(took, count, sizeof *took, by_value);
-	printf("{\"ev\":\"ping\",\"p50_us\":%.1f,\"p99_us\":%.1f}\n", took[count / 2] / 1e3,
-	       took[count * 99 / 100] / 1e3);
+	qsort(latencies, count, sizeof *latencies, compare_u64);
+	printf("{\"ev\":\"ping\",\"p50_us\":%.1f,\"p99_us\":%.1f}\n", latencies[count / 2] / 1e3,
+	       latencies[count * 99 / 100] / 1e3);
 }
 
 int main(int argc, char **argv)
 {
-	struct rusage used;
-	uint64_t limit;
+	struct rusage usage;
+	uint64_t deadline;
 	int is_sender;
 	size_t size;
 
 	if (argc != 9)
 		return 2;
-	wanted_members = (uint32_t)atoi(argv[2]);
-	wanted_ends = (uint32_t)atoi(argv[3]);
+	expected_members = (uint32_t)atoi(argv[2]);
+	expected_ends = (uint32_t)atoi(argv[3]);
 	is_sender = atoi(argv[4]);
 	size = (size_t)atol(argv[5]);
-	if (size <= sizeof(struct head))
+	if (size <= sizeof(struct header))
 		return 2;
 	buffer = malloc(size);
 	memset(buffer, 'x', size);
@@ -210,17 +212,17 @@ int main(int argc, char **argv)
 		throughput(size, atof(argv[6]), (uint64_t)atol(argv[7]));
 	else if (is_sender)
 		ping(size, (unsigned)atol(argv[6]), (uint64_t)atol(argv[7]));
-	limit = now_ns() + LIMIT_NS;
-	while (is_sender && !multicast(sizeof(struct head)))
+	deadline = now_ns() + LIMIT_NS;
+	while (is_sender && !multicast(sizeof(struct header)))
 		dispatch(1);
-	while (ends < wanted_ends && now_ns() < limit)
+	while (ends < expected_ends && now_ns() < deadline)
 		dispatch(50);
-	if (ends < wanted_ends)
-		fail("no end", 0);
-	getrusage(RUSAGE_SELF, &used);
+	if (ends < expected_ends)
+		fail("timed out waiting for end markers", 0);
+	getrusage(RUSAGE_SELF, &usage);
 	printf("{\"ev\":\"result\",\"delivered\":%" PRIu64 ",\"bytes\":%" PRIu64 ",\"crc\":\"%08x\","
 	       "\"span_s\":%.6f,\"cpu_s\":%.3f}\n", delivered, bytes, crc, (last_ns - first_ns) / 1e9,
-	       used.ru_utime.tv_sec + used.ru_stime.tv_sec + (used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6);
+	       usage.ru_utime.tv_sec + usage.ru_stime.tv_sec + (usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6);
 	fflush(stdout);
 	while (getchar() != EOF)
 		;

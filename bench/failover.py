@@ -1,8 +1,7 @@
-"""Benchmark: a daemon is killed; how long until the survivors' clients have the new view.
+"""Measure the time from killing a daemon until the surviving clients receive the new view.
 
-Interface:   `failover(trials)` -> seconds by engine, for Corosync over knet and Unisono over UST.
-Invariants:  both run with `token: 1000`; the clock starts at the signal and stops when both other
-             clients have been told.
+Corosync runs over knet and Unisono over UST, both with `token: 1000`. The clock starts when the
+signal is sent and stops when both surviving clients have the view.
 """
 
 import statistics
@@ -15,25 +14,25 @@ from tests.interop.secure_lab import encrypted_corosync, secure
 
 VICTIM = 3
 UP_SECONDS = 2.0
-"""From the ring with the victim to its end."""
+"""Minimum time for which the complete ring runs before the victim is killed."""
 
 
 def failover(trials: int) -> dict[str, dict[str, Any]]:
-    """Milliseconds: median, worst and each, by engine."""
-    makers: dict[str, Callable[..., Lab]] = {"corosync": encrypted_corosync, "unisono": secure}
-    found = {}
-    for name, make in makers.items():
-        with make(totem=QUICK) as lab:
+    """Return the median, worst and individual failover times of each engine, in milliseconds."""
+    factories: dict[str, Callable[..., Lab]] = {"corosync": encrypted_corosync, "unisono": secure}
+    results = {}
+    for name, factory in factories.items():
+        with factory(totem=QUICK) as lab:
             lab.form()
             times = [round(_trial(lab) * 1000, 1) for _ in range(trials)]
-        found[name] = {"median_ms": statistics.median(times), "worst_ms": max(times), "ms": times}
+        results[name] = {"median_ms": statistics.median(times), "worst_ms": max(times), "ms": times}
         print(f"{name:10} killed to new view: {times}", flush=True)
-    return found
+    return results
 
 
 def _trial(lab: Lab) -> float:
     survivors = [n for n in lab.nodes if n != VICTIM]
-    # Not always at the same moment of the heartbeats.
+    # Add jitter so that the kill is not in phase with the heartbeats.
     time.sleep(UP_SECONDS + 0.037 * (time.monotonic_ns() % 10))
     start = time.monotonic()
     lab.kill(VICTIM)

@@ -1,9 +1,8 @@
-"""Benchmark: 1,000 requests from 50 machines at once, to fence_virtd and to ours by turns.
+"""Compare unisono-fenced with fence_virtd under 1,000 concurrent requests from 50 VMs.
 
-Interface:   `python -m bench.fencing`, as root; one JSON line per run appended to results.jsonl.
-Corosync:    fence_virtd of Debian's fence-virtd.
-Invariants:  both have libvirt's test driver, the same key, hashes and network; the load is the same
-             program, on the same two processors.
+Run `python -m bench.fencing` as root. Each run appends one JSON line to results.jsonl. The daemons
+are measured alternately with libvirt's test driver and the same key, hashes, network and load
+generator. fence_virtd comes from Debian's fence-virtd package.
 """
 
 import argparse
@@ -14,7 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from bench.ring import RESULTS, circumstances, output
+from bench.ring import RESULTS, first_output_line, run_metadata
 from tests.interop.fencing_host import OURS, THEIRS, FencingHost
 
 LOAD: Final = Path(__file__).with_name("fencing_load.py")
@@ -24,44 +23,49 @@ fence_virtd { listener = "multicast"; backend = "libvirt"; }
 listeners { multicast { key_file = "{key}"; interface = "eth0"; } }
 backends { libvirt { uri = "test:///default"; } }
 """
-Figures = dict[str, Any]
+Metrics = dict[str, Any]
 
 
-def trial(program: tuple[str, ...], requests: int) -> Figures:
-    """One daemon, one burst."""
+def trial(program: tuple[str, ...], requests: int) -> Metrics:
+    """Start a host daemon, send it one burst of requests and return the latencies."""
     addresses = [f"10.77.0.{100 + n}" for n in range(MACHINES)]
     with (
         tempfile.TemporaryDirectory() as directory,
         FencingHost(Path(directory), CONFIGURATION, program) as host,
     ):
-        host.network.host(2).ip("\n".join(f"addr add {each}/24 dev eth0" for each in addresses))
+        host.network.host(2).ip(
+            "\n".join(f"addr add {address}/24 dev eth0" for address in addresses)
+        )
         load = (str(LOAD), "{key}", "225.0.0.12", str(requests), *addresses)
-        done = host.agent(sys.executable, *load, seconds_max=60)
-        assert done.returncode == 0, done.stderr
-        figures: Figures = json.loads(done.stdout)
-        return figures
+        completed = host.agent(sys.executable, *load, seconds_max=60)
+        assert completed.returncode == 0, completed.stderr
+        metrics: Metrics = json.loads(completed.stdout)
+        return metrics
 
 
 def main() -> int:
-    """Measure, print and keep."""
+    """Run the benchmark, print the results and append them to results.jsonl."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--requests", type=int, default=1000)
     parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--note", default="", help="kept with the results")
+    parser.add_argument("--note", default="", help="note to save with the results")
     parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
-    record = circumstances() | {"note": options.note, "fence_virt": output("fence_xvm", "-V")}
-    runs: dict[str, list[Figures]] = {"fence_virtd": [], "unisono-fenced": []}
+    record = run_metadata() | {
+        "note": options.note,
+        "fence_virt": first_output_line("fence_xvm", "-V"),
+    }
+    runs: dict[str, list[Metrics]] = {"fence_virtd": [], "unisono-fenced": []}
     for _ in range(options.repeats):
         for name, program in zip(runs, (THEIRS, OURS), strict=True):
             runs[name].append(trial(program, options.requests))
             print(f"{name:15} {runs[name][-1]}", flush=True)
-    found = {
-        name: {key: statistics.median(run[key] for run in each) for key in each[0]}
-        for name, each in runs.items()
+    medians = {
+        name: {key: statistics.median(run[key] for run in samples) for key in samples[0]}
+        for name, samples in runs.items()
     }
-    theirs, ours = found.values()
-    record["fencing"] = found | {"p99_ratio": round(ours["p99_s"] / theirs["p99_s"], 4)}
+    theirs, ours = medians.values()
+    record["fencing"] = medians | {"p99_ratio": round(ours["p99_s"] / theirs["p99_s"], 4)}
     print(json.dumps(record["fencing"], indent=1))
     if not options.no_save:
         with RESULTS.open("a") as file:

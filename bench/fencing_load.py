@@ -1,8 +1,9 @@
-"""Load: many requests for the status of a machine at once, as 50 machines would send them.
+"""Load generator that sends concurrent fencing status requests from many addresses.
 
-Interface:   `python fencing_load.py KEY GROUP REQUESTS ADDRESS...`; one JSON object.
-Invariants:  the same for every host daemon: a request is sent again every two seconds, as fence_xvm
-             does, and has 30 seconds; its time is from its first datagram to the result.
+    fencing_load.py KEY GROUP REQUESTS ADDRESS...
+
+Like fence_xvm, it retransmits each request every two seconds and gives up after 30 seconds. Latency
+is measured from the first datagram to the result. The output is a single JSON object.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from unisono._fencing.wire.protocol import (
     encode_request,
 )
 
-REPEAT_SECONDS = 2.0
+RETRANSMIT_SECONDS = 2.0
 SECONDS_MAX = 30.0
 SHA256 = 2
 PORT = 1229
@@ -40,65 +41,65 @@ async def read(loop: asyncio.AbstractEventLoop, stream: socket.socket, size: int
 
 
 async def accept(
-    loop: asyncio.AbstractEventLoop, sender: socket.socket, waiting: socket.socket, *,
+    loop: asyncio.AbstractEventLoop, sender: socket.socket, listener: socket.socket, *,
     request: Request, key: bytes, group: str,
 ) -> socket.socket:  # fmt: skip
-    """Send until somebody connects."""
+    """Multicast the request until a host daemon connects back, and return the connection."""
     while True:
         request.random = os.urandom(6)
         await loop.sock_sendto(sender, encode_request(request, key), (group, PORT))
         try:
-            async with asyncio.timeout(REPEAT_SECONDS):
-                return (await loop.sock_accept(waiting))[0]
+            async with asyncio.timeout(RETRANSMIT_SECONDS):
+                return (await loop.sock_accept(listener))[0]
         except TimeoutError:
             continue
 
 
-async def ask(address: str, number: int, key: bytes, group: str) -> float | None:
-    """Seconds until the result; None without one."""
+async def time_request(address: str, number: int, key: bytes, group: str) -> float | None:
+    """Send one status request and return its latency in seconds, or None if it fails."""
     loop = asyncio.get_running_loop()
     with (
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender,
-        socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as waiting,
+        socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as listener,
     ):
         sender.bind((address, 0))
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-        waiting.bind((address, 0))
-        waiting.listen(1)
+        listener.bind((address, 0))
+        listener.listen(1)
         request = Request(
             STATUS, "test", hash_type=SHA256, address=socket.inet_aton(address),
-            port=waiting.getsockname()[1], seqno=number, family=FAMILY_IPV4,
+            port=listener.getsockname()[1], seqno=number, family=FAMILY_IPV4,
         )  # fmt: skip
-        begun = time.perf_counter()
+        start = time.perf_counter()
         try:
             async with asyncio.timeout(SECONDS_MAX):
-                stream = await accept(loop, sender, waiting, request=request, key=key, group=group)
+                stream = await accept(loop, sender, listener, request=request, key=key, group=group)
                 with stream:
                     challenge = os.urandom(BLOCK_BYTES)
                     await loop.sock_sendall(stream, challenge)
-                    answer = await read(loop, stream, BLOCK_BYTES)
-                    assert answer == answer_challenge(SHA256, key, challenge)
-                    theirs = await read(loop, stream, BLOCK_BYTES)
-                    await loop.sock_sendall(stream, answer_challenge(SHA256, key, theirs))
+                    response = await read(loop, stream, BLOCK_BYTES)
+                    assert response == answer_challenge(SHA256, key, challenge)
+                    peer_challenge = await read(loop, stream, BLOCK_BYTES)
+                    await loop.sock_sendall(stream, answer_challenge(SHA256, key, peer_challenge))
                     result = await read(loop, stream, 1)
         except (TimeoutError, OSError):
             return None
-        return time.perf_counter() - begun if result[0] == SUCCESS else None
+        return time.perf_counter() - start if result[0] == SUCCESS else None
 
 
 async def main(key: bytes, group: str, requests: int, addresses: list[str]) -> None:
-    begun = time.perf_counter()
+    start = time.perf_counter()
     times = await asyncio.gather(
-        *(ask(addresses[n % len(addresses)], n, key, group) for n in range(requests))
+        *(time_request(addresses[n % len(addresses)], n, key, group) for n in range(requests))
     )
-    answered = sorted(each for each in times if each is not None)
-    figures = {
+    answered = sorted(latency for latency in times if latency is not None)
+    metrics = {
         "answered": len(answered),
         "p50_s": answered[len(answered) // 2] if answered else None,
         "p99_s": answered[len(answered) * 99 // 100] if answered else None,
-        "all_s": time.perf_counter() - begun,
+        "all_s": time.perf_counter() - start,
     }
-    print(json.dumps(figures))
+    print(json.dumps(metrics))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
-"""Benchmark: what a daemon costs while nothing happens, and what it takes to start one.
+"""Measure a daemon's idle CPU and memory usage and its start-up time.
 
-Interface:   `idle` -> figures by engine, printed as rows; `as_installed` around the daemons' lives.
-Invariants:  a daemon is ready when it tells its service manager so (sd_notify(3)); all rings are
-             idle during the same seconds, and starts alternate between them.
+A daemon counts as ready when it notifies its service manager (see sd_notify(3)). All rings are
+sampled over the same idle period, and restarts alternate between them.
 """
 
 import os
@@ -15,7 +14,7 @@ from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.processes import processor_seconds, resident_mb
+from bench.processes import cpu_seconds, resident_mb
 from tests.interop.lab import DAEMONS, Lab
 
 SETTLE_SECONDS: Final = 5.0
@@ -23,12 +22,12 @@ IDLE_SECONDS: Final = 20.0
 READY_SECONDS_MAX: Final = 60.0
 NOTIFY_SOCKET: Final = "/run/notify"
 RESTARTED: Final = 3
-Figures = dict[str, dict[str, float]]
+Metrics = dict[str, dict[str, float]]
 
 
 @contextmanager
-def as_installed() -> Iterator[None]:
-    """Daemons that are started within it find their modules compiled, as after an installation."""
+def cached_bytecode() -> Iterator[None]:
+    """Let daemons started within the block use cached bytecode, as an installed package does."""
     with (
         TemporaryDirectory() as directory,
         _environment(PYTHONPYCACHEPREFIX=directory, PYTHONDONTWRITEBYTECODE=""),
@@ -48,16 +47,17 @@ def _environment(**variables: str) -> Iterator[None]:
         os.environ.update(before)
 
 
-def idle(labs: Mapping[str, Lab], starts: int) -> Figures:
-    """Each figure of each engine: the mean of its daemons, or the median of `starts` starts."""
+def idle(labs: Mapping[str, Lab], starts: int) -> Metrics:
+    """Print and return each engine's mean idle usage and its median over `starts` restarts."""
     time.sleep(SETTLE_SECONDS)
-    before = {name: _used(lab) for name, lab in labs.items()}
+    before = {name: _mean_cpu_seconds(lab) for name, lab in labs.items()}
     begin = time.monotonic()
     time.sleep(IDLE_SECONDS)
     seconds = time.monotonic() - begin
-    found: Figures = {
+    results: Metrics = {
         "processor time idle, % of a core": {
-            name: (_used(lab) - before[name]) / seconds * 100 for name, lab in labs.items()
+            name: (_mean_cpu_seconds(lab) - before[name]) / seconds * 100
+            for name, lab in labs.items()
         },
         "resident memory idle, MB": {
             name: statistics.mean(resident_mb(daemon.pid) for daemon in lab.daemons.values())
@@ -68,24 +68,24 @@ def idle(labs: Mapping[str, Lab], starts: int) -> Figures:
     for _ in range(starts):
         for name, lab in labs.items():
             runs[name].append(_restart(lab))
-    for place, row in enumerate(("ready after, ms", "processor time until ready, ms")):
-        found[row] = {
-            name: statistics.median(run[place] for run in each) * 1000
-            for name, each in runs.items()
+    for index, row in enumerate(("ready after, ms", "processor time until ready, ms")):
+        results[row] = {
+            name: statistics.median(run[index] for run in samples) * 1000
+            for name, samples in runs.items()
         }
-    for row, cells in found.items():
-        print(_line(row, cells), flush=True)
-    return {row: {k: round(v, 3) for k, v in cells.items()} for row, cells in found.items()}
+    for row, cells in results.items():
+        print(_format_row(row, cells), flush=True)
+    return {row: {k: round(v, 3) for k, v in cells.items()} for row, cells in results.items()}
 
 
-def _used(lab: Lab) -> float:
-    return statistics.mean(processor_seconds(daemon.pid) for daemon in lab.daemons.values())
+def _mean_cpu_seconds(lab: Lab) -> float:
+    return statistics.mean(cpu_seconds(daemon.pid) for daemon in lab.daemons.values())
 
 
 def _restart(lab: Lab) -> tuple[float, float]:
-    """Stop one daemon and start it again: seconds until it is ready, and of the processor."""
+    """Restart one daemon and return the wall-clock and CPU seconds until it is ready."""
     lab.stop(RESTARTED)
-    time.sleep(1)  # until the others have a ring without it
+    time.sleep(1)  # Let the other nodes form a ring without it.
     path = lab.network.host(RESTARTED).path(NOTIFY_SOCKET)
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -96,10 +96,10 @@ def _restart(lab: Lab) -> tuple[float, float]:
             lab.start(RESTARTED, client=False)
         while b"READY=1" not in manager.recv(4096):
             pass
-        return time.monotonic() - begin, processor_seconds(lab.daemons[RESTARTED].pid)
+        return time.monotonic() - begin, cpu_seconds(lab.daemons[RESTARTED].pid)
 
 
-def _line(row: str, cells: Mapping[str, float]) -> str:
+def _format_row(row: str, cells: Mapping[str, float]) -> str:
     base = next(iter(cells.values()))
     parts = [f"{name} {value:,.2f} ({value / base:.2f}x)" for name, value in cells.items()]
     return f"{row:34}" + "  ".join(f"{part:>28}" for part in parts)

@@ -1,9 +1,9 @@
-"""Benchmark: a member of three starts anew and gets a large object, while another one writes.
+"""Measure write throughput while a restarted member receives a large state transfer.
 
     python -m bench.newcomer [--megabytes 1000]
 
-Interface:   prints the rate of writes before and meanwhile, and how long the copy takes. For a
-             gigabyte it needs two minutes, and four gigabytes of memory.
+Prints the duration of the transfer and another member's write rate before and during it. With a 1
+GB object, a run takes two minutes and needs 4 GB of memory.
 """
 
 import argparse
@@ -25,18 +25,18 @@ WINDOW: Final = 200
 SECONDS_MAX: Final = 300.0
 
 
-async def count_writes(items: Dict, seconds: float) -> float:
-    """Writes of 100 bytes in a second, as many at once as a service may have."""
+async def measure_write_rate(items: Dict, seconds: float) -> float:
+    """Write batches of 100-byte values for `seconds` and return the writes per second."""
     begin, written = time.perf_counter(), 0
     while time.perf_counter() < begin + seconds:
-        await asyncio.gather(*(items.set(f"small {each}", "x" * 100) for each in range(WINDOW)))
+        await asyncio.gather(*(items.set(f"small {index}", "x" * 100) for index in range(WINDOW)))
         written += WINDOW
     return written / (time.perf_counter() - begin)
 
 
-async def take_part(number: int, directory: str, megabytes: int) -> None:
-    """A member; number 0 writes and measures, number 2 is started twice."""
-    peers = [f"127.0.0.1:{PORT + each}" for each in range(3)]
+async def run_member(number: int, directory: str, megabytes: int) -> None:
+    """Run one member. Member 0 writes and measures; member 2 is the one that gets restarted."""
+    peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     async with unisono.embedded(
         "newcomer", listen=peers[number], peers=peers, key_file=f"{directory}/key"
     ) as node:
@@ -46,25 +46,25 @@ async def take_part(number: int, directory: str, megabytes: int) -> None:
         if number == 0:
             value = "x" * VALUE_BYTES
             for first in range(0, megabytes * 100, WINDOW):
-                some = range(first, min(first + WINDOW, megabytes * 100))
-                await asyncio.gather(*(items.set(each, value) for each in some))
-            print(json.dumps({"before": await count_writes(items, 3)}), flush=True)
+                keys = range(first, min(first + WINDOW, megabytes * 100))
+                await asyncio.gather(*(items.set(index, value) for index in keys))
+            print(json.dumps({"before": await measure_write_rate(items, 3)}), flush=True)
             while not await asyncio.to_thread(sys.stdin.readline):
                 pass
             while True:
-                print(json.dumps({"rate": await count_writes(items, 0.5)}), flush=True)
+                print(json.dumps({"rate": await measure_write_rate(items, 0.5)}), flush=True)
         await asyncio.sleep(SECONDS_MAX)
 
 
 def main() -> int:
-    """Start the members, and the third one again."""
+    """Start three members, restart the third and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--megabytes", type=int, default=1_000)
     parser.add_argument("--member", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--directory", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.member is not None:
-        asyncio.run(take_part(options.member, options.directory, options.megabytes))
+        asyncio.run(run_member(options.member, options.directory, options.megabytes))
         return 0
     members: list[subprocess.Popen[str]] = []
     with tempfile.TemporaryDirectory() as directory:
@@ -88,7 +88,7 @@ def main() -> int:
             read(third, "open_s")
             before = read(writer, "before")
             third.kill()
-            time.sleep(3)  # the others have noticed
+            time.sleep(3)  # Let the other members detect the failure.
             assert writer.stdin is not None
             writer.stdin.write("\n")
             writer.stdin.flush()
@@ -98,10 +98,10 @@ def main() -> int:
             while not select.select([newcomer.stdout], [], [], 0)[0]:
                 rates.append(read(writer, "rate"))
                 if time.monotonic() > begin + SECONDS_MAX:
-                    raise SystemExit("the newcomer has not caught up")
-            print(f"copy of {options.megabytes} MB: {read(newcomer, 'open_s'):.1f} s")
-            meanwhile = sum(rates) / len(rates)
-            print(f"writes per second: before {before:.0f}, meanwhile {meanwhile:.0f}")
+                    raise SystemExit(f"bench: state transfer did not finish in {SECONDS_MAX} s")
+            print(f"transfer of {options.megabytes} MB: {read(newcomer, 'open_s'):.1f} s")
+            during = sum(rates) / len(rates)
+            print(f"writes per second: {before:.0f} before, {during:.0f} during the transfer")
         finally:
             for member in members:
                 member.kill()

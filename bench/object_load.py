@@ -1,9 +1,10 @@
-"""One of three members that replicate a dict; `objects` starts them.
+"""One member of a three-member replicated dictionary, started by `bench.objects`.
 
     object_load.py unisono|unisono-file|pysyncobj NUMBER SECONDS WRITERS WINDOW DIRECTORY
 
-The first WRITERS members write as much as they can, the first one also one write at a time. Each
-prints a line of JSON when all have finished, and stays until its input ends.
+Member 0 first measures the latency of sequential writes. The first WRITERS members then write as
+fast as they can. When all have finished, each member prints a line of JSON and waits for end of
+input.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ VALUE = "x" * 100
 PORT = 27_300
 
 
-def say(rate: float, alone_us: float) -> None:
+def report(rate: float, alone_us: float) -> None:
     print(json.dumps({"rate": rate, "alone_us": alone_us}), flush=True)
     sys.stdin.read()
 
@@ -32,7 +33,7 @@ async def measure_objects(
     import unisono
     from unisono.replicated import Dict
 
-    peers = [f"127.0.0.1:{PORT + each}" for each in range(3)]
+    peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     key = f"{directory}/key"
     async with unisono.embedded("bench", listen=peers[number], peers=peers, key_file=key) as node:
         file = f"{directory}/{number}.db" if has_file else None
@@ -50,33 +51,33 @@ async def measure_objects(
         async def write(lane: int) -> None:
             nonlocal written
             while time.perf_counter() < begin + seconds:
-                some = range(written, written + window // LANES)
-                written += len(some)
-                done = [items.set(f"{number} {lane} {each % KEYS}", VALUE) for each in some]
-                await done[-1]  # they run in this order, so all others are done, too
+                indices = range(written, written + window // LANES)
+                written += len(indices)
+                done = [items.set(f"{number} {lane} {index % KEYS}", VALUE) for index in indices]
+                await done[-1]  # Writes complete in order, so this covers the batch.
 
         if number < writers:
             await asyncio.gather(*map(write, range(LANES)))
         rate = written / (time.perf_counter() - begin)
         await node.barrier("end", 3).wait()
         line = rate, statistics.median(times) * 1e6 if times else 0
-        await asyncio.to_thread(say, *line)
+        await asyncio.to_thread(report, *line)
 
 
 def measure_pysyncobj(number: int, seconds: float, window: int) -> None:
-    from pysyncobj import SyncObj  # type: ignore[import-not-found]  # fetched by `objects`
-    from pysyncobj.batteries import ReplDict  # type: ignore[import-not-found]  # the same
+    from pysyncobj import SyncObj  # type: ignore[import-not-found]  # Downloaded by `bench.objects`.
+    from pysyncobj.batteries import ReplDict  # type: ignore[import-not-found]  # Downloaded by `bench.objects`.
 
-    peers = [f"127.0.0.1:{PORT + 10 + each}" for each in range(3)]
+    peers = [f"127.0.0.1:{PORT + 10 + index}" for index in range(3)]
     items = ReplDict()
-    others = [peer for each, peer in enumerate(peers) if each != number]
+    others = [peer for index, peer in enumerate(peers) if index != number]
     system = SyncObj(peers[number], others, consumers=[items])
     while not system.isReady() or system._getLeader() is None:
         time.sleep(0.01)
     if number:
         while items.get("end") is None:
             time.sleep(0.01)
-        say(0, 0)
+        report(0, 0)
         return
     times = []
     end = time.perf_counter() + seconds
@@ -94,7 +95,7 @@ def measure_pysyncobj(number: int, seconds: float, window: int) -> None:
         free.acquire()
     rate = written / (time.perf_counter() - begin)
     items.set("end", 1, sync=True)
-    say(rate, statistics.median(times) * 1e6)
+    report(rate, statistics.median(times) * 1e6)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,11 @@
-"""Benchmark: writes of 100 bytes to three members: replicated objects, PySyncObj and etcd by turns.
+"""Compare replicated objects with PySyncObj and etcd, using 100-byte writes to three members.
 
-Interface:   `python -m bench.objects`, as an ordinary user; one JSON line per run in results.jsonl.
-Invariants:  every system has three processes on loopback, with its default timers; a write counts
-             when its writer was told that it is confirmed; two minutes at most.
-See also:    `object_load`, the members of the first two; h2load, which speaks gRPC to etcd.
+Run `python -m bench.objects` as an ordinary user; it takes up to two minutes and appends one JSON
+line to results.jsonl. Each system runs as three processes on loopback with its default timers, and
+the systems are measured alternately. A write counts once it has been acknowledged to the writer.
+
+`object_load` implements the Unisono and PySyncObj members. The etcd client is h2load, which sends
+gRPC requests.
 """
 
 import argparse
@@ -21,19 +23,19 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from bench.processes import processor_seconds, resident_mb
-from bench.ring import RESULTS, circumstances
+from bench.processes import cpu_seconds, resident_mb
+from bench.ring import RESULTS, run_metadata
 
 LOAD: Final = Path(__file__).with_name("object_load.py")
 PACKAGES: Final = ("etcd-server", "nghttp2-client", "libev4", "libjemalloc2")
-"""Unpacked, not installed: Debian would start a server."""
+"""Debian packages to unpack. Installing them would start an etcd service."""
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 SECONDS_MAX: Final = 30.0
-Figures = dict[str, Any]
+Metrics = dict[str, Any]
 
 
 class Programs:
-    """What the other systems need, in a directory of their own."""
+    """A directory that holds etcd, h2load and PySyncObj, downloaded on first use."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -50,8 +52,8 @@ class Programs:
 
 def run_members(
     system: str, programs: Programs, seconds: float, writers: int, window: int
-) -> Figures:
-    """Three processes of ours or of PySyncObj: what the writers came to, and what all have used."""
+) -> Metrics:
+    """Run three Unisono or PySyncObj members and return their performance and resource usage."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         environment = {"PYTHONPATH": str(programs.directory / "python")}
         members = []
@@ -59,19 +61,19 @@ def run_members(
             command = [sys.executable, LOAD, system, number, seconds, writers, window, directory]
             members.append(stack.enter_context(process(command, environment)))
         pids = [member.pid for member in members]
-        found = [json.loads(read_line(member)) for member in members]
-        used = sum(map(processor_seconds, pids))
+        results = [json.loads(read_line(member)) for member in members]
+        cpu_time = sum(map(cpu_seconds, pids))
         memory = max(map(resident_mb, pids))
         for member in members:
             assert member.stdin is not None
             member.stdin.close()
-        rates = [each["rate"] for each in found if each["rate"]]
-        (alone,) = (each["alone_us"] for each in found if each["alone_us"])
+        rates = [result["rate"] for result in results if result["rate"]]
+        (latency_us,) = (result["alone_us"] for result in results if result["alone_us"])
         return {
             "writes_per_s": round(sum(rates)),
-            "alone_us": round(alone),
+            "alone_us": round(latency_us),
             "memory_mb": round(memory),
-            "processor_s": round(used, 1),
+            "processor_s": round(cpu_time, 1),
         }
 
 
@@ -79,7 +81,7 @@ def run_members(
 def process(
     command: list[Any], environment: dict[str, str] | None = None, errors: int | None = None
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that is gone afterwards."""
+    """Run a process for the duration of the block, then kill it."""
     started = subprocess.Popen(
         [*map(str, command)],
         stdin=subprocess.PIPE,
@@ -99,11 +101,11 @@ def process(
 
 
 def read_line(member: subprocess.Popen[bytes]) -> bytes:
-    """What it says; `object_load` ends by itself if that takes too long."""
+    """Read a member's result line. This cannot hang, because `object_load` sets an alarm."""
     assert member.stdout is not None
     line = member.stdout.readline()
     if not line:
-        raise SystemExit("a member has ended without a result: see above")
+        raise SystemExit("bench: a member exited without a result; see its output above")
     return line
 
 
@@ -115,16 +117,16 @@ def varint(number: int) -> bytes:
 
 
 def encode_put(key: bytes, value: bytes) -> bytes:
-    """A PutRequest as gRPC frames it."""
+    """Encode a PutRequest as a length-prefixed gRPC message."""
     message = b"\x0a" + varint(len(key)) + key + b"\x12" + varint(len(value)) + value
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
 class Etcd:
-    """Three servers."""
+    """A three-member etcd cluster on loopback."""
 
     def __init__(
-        self, programs: Programs, directory: Path, stack: ExitStack, *, syncs: bool
+        self, programs: Programs, directory: Path, stack: ExitStack, *, fsync: bool
     ) -> None:
         self._programs = programs
         self._body = directory / "put"
@@ -147,7 +149,7 @@ class Etcd:
                 "--log-outputs": "/dev/null",
             }
             command = [binary, *(word for pair in options.items() for word in pair)]
-            command += [] if syncs else ["--unsafe-no-fsync"]
+            command += [] if fsync else ["--unsafe-no-fsync"]
             self.members.append(stack.enter_context(process(command, errors=subprocess.DEVNULL)))
         self.leader = self._find_leader()
 
@@ -157,19 +159,21 @@ class Etcd:
             for client in self.clients:
                 request = urllib.request.Request(f"{client}/v3/maintenance/status", b"{}")
                 try:
-                    with urllib.request.urlopen(request, timeout=1) as answer:
-                        status = json.load(answer)
+                    with urllib.request.urlopen(request, timeout=1) as response:
+                        status = json.load(response)
                 except OSError:
                     continue
                 if status.get("leader") == status["header"]["member_id"]:
                     return client
             time.sleep(0.1)
-        raise SystemExit("etcd has no leader")
+        raise SystemExit(f"bench: etcd did not elect a leader within {SECONDS_MAX} s")
 
-    def put(self, seconds: float, at_once: int) -> tuple[float, float]:
-        """Writes per second, and microseconds for each."""
+    def put(self, seconds: float, concurrency: int) -> tuple[float, float]:
+        """Write with h2load and return the writes per second and the microseconds per write."""
         options = ["-D", str(max(1, round(seconds))), "-d", str(self._body)]
-        options += ["-c", "1", "-m", "1"] if at_once == 1 else ["-c", "4", "-m", str(at_once // 4)]
+        options += (
+            ["-c", "1", "-m", "1"] if concurrency == 1 else ["-c", "4", "-m", str(concurrency // 4)]
+        )
         options += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
         done = subprocess.run(
             [
@@ -189,37 +193,44 @@ class Etcd:
         return rate, 1e6 / rate
 
     def read_back(self) -> bytes:
-        """The value that was written."""
+        """Return the stored value of the benchmark key."""
         body = json.dumps({"key": base64.b64encode(b"key").decode()}).encode()
-        with urllib.request.urlopen(f"{self.leader}/v3/kv/range", body, timeout=5) as answer:
-            return base64.b64decode(json.load(answer)["kvs"][0]["value"])
+        with urllib.request.urlopen(f"{self.leader}/v3/kv/range", body, timeout=5) as response:
+            return base64.b64decode(json.load(response)["kvs"][0]["value"])
 
 
-def run_etcd(programs: Programs, seconds: float, window: int, *, syncs: bool) -> Figures:
-    """Three servers, and a client in C that keeps as many writes on their way as ours."""
+def run_etcd(programs: Programs, seconds: float, window: int, *, fsync: bool) -> Metrics:
+    """Measure a three-member etcd cluster with `window` writes in flight."""
     with tempfile.TemporaryDirectory(dir=programs.directory) as directory, ExitStack() as stack:
-        etcd = Etcd(programs, Path(directory), stack, syncs=syncs)
-        _, alone = etcd.put(seconds, 1)
+        etcd = Etcd(programs, Path(directory), stack, fsync=fsync)
+        _, latency_us = etcd.put(seconds, 1)
         rate, _ = etcd.put(seconds, window)
         assert etcd.read_back() == b"x" * 100
         pids = [member.pid for member in etcd.members]
         return {
             "writes_per_s": round(rate),
-            "alone_us": round(alone),
+            "alone_us": round(latency_us),
             "memory_mb": round(max(map(resident_mb, pids))),
-            "processor_s": round(sum(map(processor_seconds, pids)), 1),
+            "processor_s": round(sum(map(cpu_seconds, pids)), 1),
         }
 
 
 def main() -> int:
-    """Measure, print and keep."""
+    """Run the benchmark, print the results and append them to results.jsonl."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--seconds", type=float, default=3, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=3, help="duration of each measurement")
     parser.add_argument("--repeats", type=int, default=2)
-    parser.add_argument("--window", type=int, default=1000, help="writes on their way at once")
-    parser.add_argument("--only", default="", help="rows whose name contains this; not saved")
-    parser.add_argument("--programs", type=Path, default=Path(".venv/others"), help="kept there")
-    parser.add_argument("--note", default="", help="kept with the results")
+    parser.add_argument("--window", type=int, default=1000, help="number of writes in flight")
+    parser.add_argument(
+        "--only", default="", help="run only rows whose name contains this text; do not save"
+    )
+    parser.add_argument(
+        "--programs",
+        type=Path,
+        default=Path(".venv/others"),
+        help="download directory for etcd, h2load and PySyncObj",
+    )
+    parser.add_argument("--note", default="", help="note to save with the results")
     parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
     programs, seconds = Programs(options.programs.resolve()), options.seconds
@@ -229,21 +240,21 @@ def main() -> int:
         "unisono, all write": lambda: run_members("unisono", programs, seconds, 3, window),
         "unisono, on disk": lambda: run_members("unisono-file", programs, seconds, 1, window),
         "pysyncobj": lambda: run_members("pysyncobj", programs, seconds, 1, window),
-        "etcd": lambda: run_etcd(programs, seconds, window, syncs=True),
-        "etcd, without fsync": lambda: run_etcd(programs, seconds, window, syncs=False),
+        "etcd": lambda: run_etcd(programs, seconds, window, fsync=True),
+        "etcd, without fsync": lambda: run_etcd(programs, seconds, window, fsync=False),
     }
-    runs: dict[str, list[Figures]] = {name: [] for name in rows if options.only in name}
+    runs: dict[str, list[Metrics]] = {name: [] for name in rows if options.only in name}
     for _ in range(options.repeats):
-        for name, figures in runs.items():
-            figures.append(rows[name]())
-            print(f"{name:20} {figures[-1]}", flush=True)
-    found = {
-        name: {key: statistics.median(run[key] for run in each) for key in each[0]}
-        for name, each in runs.items()
+        for name, metrics in runs.items():
+            metrics.append(rows[name]())
+            print(f"{name:20} {metrics[-1]}", flush=True)
+    results = {
+        name: {key: statistics.median(run[key] for run in samples) for key in samples[0]}
+        for name, samples in runs.items()
     }
-    print(json.dumps(found, indent=1))
+    print(json.dumps(results, indent=1))
     if not options.only and not options.no_save:
-        record = circumstances() | {"note": options.note, "objects": found}
+        record = run_metadata() | {"note": options.note, "objects": results}
         with RESULTS.open("a") as file:
             file.write(json.dumps(record) + "\n")
     return 0

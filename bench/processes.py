@@ -1,7 +1,4 @@
-"""What processes have used so far, and what they use now.
-
-Interface:   proc(5), and clock_getcpuclockid(3), which counts all threads, also those that ended.
-"""
+"""CPU and memory usage of processes, from proc(5) and the POSIX CPU-time clocks."""
 
 import os
 import re
@@ -9,13 +6,13 @@ import time
 from pathlib import Path
 
 
-def processor_seconds(pid: int) -> float:
-    """User and system time that a process has used so far."""
-    return time.clock_gettime(~pid << 3 | 2)  # the clock's number, as the C library makes it
+def cpu_seconds(pid: int) -> float:
+    """Return the user and system time of a process, including its terminated threads."""
+    return time.clock_gettime(~pid << 3 | 2)  # The clock ID from clock_getcpuclockid(3).
 
 
 def busy_seconds() -> float:
-    """Processor time that anything at all on this machine has used so far."""
+    """Return the CPU time used by the whole host since boot."""
     user, nice, system, _, _, irq, softirq, *_ = map(
         int, Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:]
     )
@@ -23,7 +20,7 @@ def busy_seconds() -> float:
 
 
 def resident_mb(pid: int) -> float:
-    """Resident memory of a process in MB (10**6 bytes)."""
-    found = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
-    assert found
-    return int(found[1]) * 1024 / 1e6
+    """Return the resident memory of a process in MB (10**6 bytes)."""
+    match = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+    assert match
+    return int(match[1]) * 1024 / 1e6

@@ -1,8 +1,7 @@
-"""Benchmark: what a log event costs, and what logging and the blackbox cost the ring.
+"""Measure the cost of a log event and the throughput overhead of logging and the blackbox.
 
-Interface:   `python -m bench.recorder`; nanoseconds a log event, throughput of two rings in pairs.
-Invariants:  both rings stand at once and run by turns, which of them first changes with each pair;
-             the ratio is the median of the pairs' ratios, so what disturbs both counts for nothing.
+Run `python -m bench.recorder`. Two rings, one with logging and one without, run side by side and
+are measured in pairs (see `bench.pairs`), so that background load cancels out.
 """
 
 import argparse
@@ -17,17 +16,17 @@ from itertools import repeat
 from pathlib import Path
 from typing import Final
 
-from bench.pairs import by_turns, ratio
+from bench.pairs import measure_alternately, ratio
 from bench.ring import (
-    AS_SHIPPED,
+    DEFAULT_TIMERS,
     GROUP,
     RESULTS,
     STREAM,
     Client,
-    Figures,
+    Metrics,
     Row,
-    circumstances,
     median,
+    run_metadata,
 )
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import secure
@@ -47,7 +46,7 @@ from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog
 
-EVENT: Final = 5_000
+CALLS_PER_ROUND: Final = 5_000
 REPEATS: Final = 300
 ADDRESS: Final = "127.0.0.1"
 SHIPPED: Final = {"to_logfile": "yes", "logfile": "/var/log/corosync/corosync.log"}
@@ -56,13 +55,13 @@ SENDERS: Final = (1, 3)
 
 
 def _best_ns(call: Callable[..., object], *arguments: object) -> float:
-    """Nanoseconds of one call, the loop around it included; the best of many short rounds."""
+    """Return the nanoseconds per call in the fastest of many rounds, including loop overhead."""
     rounds = []
     for _ in range(REPEATS):
         start = time.perf_counter_ns()
-        for _ in repeat(None, EVENT):
+        for _ in repeat(None, CALLS_PER_ROUND):
             call(*arguments)
-        rounds.append((time.perf_counter_ns() - start) / EVENT)
+        rounds.append((time.perf_counter_ns() - start) / CALLS_PER_ROUND)
     return round(min(rounds), 1)
 
 
@@ -84,9 +83,9 @@ async def _costs(directory: Path) -> dict[str, float]:
     try:
         node.blackbox.open()
         recorder.open()
-        marked = Log(LogEvent.TOKEN_VISITED, 1_000_000, 3)
+        event = Log(LogEvent.TOKEN_VISITED, 1_000_000, 3)
         return {
-            "daemon_ns": _best_ns(node.on_log, marked),
+            "daemon_ns": _best_ns(node.on_log, event),
             "recorder_ns": _best_ns(recorder.on_log, LogEvent.TOKEN_VISITED, 1_000_000, 3),
             "event_ns": _best_ns(Log, LogEvent.TOKEN_VISITED, 1_000_000, 3),
             "loop_ns": _best_ns(float),
@@ -97,15 +96,15 @@ async def _costs(directory: Path) -> dict[str, float]:
         log.close()
 
 
-def costs() -> dict[str, float]:
-    """Nanoseconds: a log event on the daemon's whole way, in the recorder alone, its making."""
+def log_event_costs() -> dict[str, float]:
+    """Return the nanoseconds needed to handle, to record and to create one log event."""
     with tempfile.TemporaryDirectory() as directory:
         return asyncio.run(_costs(Path(directory)))
 
 
-def _form(logging: dict[str, str]) -> Lab:
+def _start_ring(logging: dict[str, str]) -> Lab:
     system = {"sched_rr": None}
-    lab = secure("uuu", totem=AS_SHIPPED, system=system, logging=logging, group=GROUP)
+    lab = secure("uuu", totem=DEFAULT_TIMERS, system=system, logging=logging, group=GROUP)
     lab.form()
     for client in lab.clients.values():
         client.close()
@@ -113,32 +112,32 @@ def _form(logging: dict[str, str]) -> Lab:
     return lab
 
 
-def _compare(row: Row, rings: dict[str, Client], pairs: int) -> Figures:
-    """Both rings by turns: messages/s, and the processor time that is used for one message.
+def _compare(row: Row, rings: dict[str, Client], pairs: int) -> Metrics:
+    """Compare the throughput and the CPU time per message of the two rings.
 
-    The latter is the calmer figure on a machine that does other things, too: who waits for a
-    processor sends less, and uses none.
+    CPU time is the more stable metric on a busy host: a process that is waiting for a core sends
+    fewer messages, but uses no CPU time either.
     """
-    runs = by_turns(rings, row, pairs)
-    found: Figures = {
+    runs = measure_alternately(rings, row, pairs)
+    results: Metrics = {
         "throughput": ratio(runs["shipped"], runs["quiet"], "messages_s"),
         "processor": ratio(runs["quiet"], runs["shipped"], "cpu_us_per_message"),
-        **{name: median(figures) for name, figures in runs.items()},
+        **{name: median(metrics) for name, metrics in runs.items()},
     }
     print(
-        f"{row.name:24} throughput {found['throughput']}, processor {found['processor']}",
+        f"{row.name:24} throughput {results['throughput']}, processor {results['processor']}",
         flush=True,
     )
-    return found
+    return results
 
 
-def recorder(pairs: int, seconds: float) -> Figures:
-    """All figures; `pairs` measurements of each ring, `seconds` long, at least two."""
-    log_events = costs()
+def recorder(pairs: int, seconds: float) -> Metrics:
+    """Run the whole benchmark, measuring each ring `pairs` times for `seconds` each."""
+    log_events = log_event_costs()
     print(json.dumps(log_events), flush=True)
     with ExitStack() as stack:
         rings = {
-            name: Client(name, stack.enter_context(_form(logging)), (*STREAM, "batches"))
+            name: Client(name, stack.enter_context(_start_ring(logging)), (*STREAM, "batches"))
             for name, logging in (("shipped", SHIPPED), ("quiet", QUIET))
         }
         rows = [Row(64, senders, seconds) for senders in SENDERS]
@@ -146,20 +145,22 @@ def recorder(pairs: int, seconds: float) -> Figures:
 
 
 def main() -> int:
-    """Measure, print and keep."""
+    """Run the benchmark, print the results and append them to results.jsonl."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--pairs", type=int, default=15, help="measurements of each ring, from 2")
-    parser.add_argument("--seconds", type=float, default=1.0, help="length of each")
+    parser.add_argument("--pairs", type=int, default=15, help="number of measurements per ring")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each measurement")
     parser.add_argument(
-        "--log-events", action="store_true", help="only what a log event costs, not saved"
+        "--log-events",
+        action="store_true",
+        help="measure only the cost of a log event; do not save",
     )
-    parser.add_argument("--note", default="", help="kept with the results")
+    parser.add_argument("--note", default="", help="note to save with the results")
     parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
     if options.log_events:
-        print(json.dumps(costs()))
+        print(json.dumps(log_event_costs()))
         return 0
-    record = circumstances() | {"note": options.note, "pairs": options.pairs}
+    record = run_metadata() | {"note": options.note, "pairs": options.pairs}
     record |= {"recorder": recorder(options.pairs, options.seconds)}
     if not options.no_save:
         with RESULTS.open("a") as file:

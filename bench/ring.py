@@ -1,14 +1,11 @@
-"""Benchmark: three Corosync and three Unisono daemons, measured by turns in one run.
+"""Throughput and latency measurements on three-node Corosync and Unisono rings.
 
-Interface:   a table on stdout; one JSON line per run appended to bench/results.jsonl.
-Corosync:    Corosync 3.1.7 as Debian ships it, with libcpg clients (bench/cpg_load.c).
-Invariants:  both rings stand at once, rows alternate between them, so that a busy machine hurts
-             both alike; each daemon has its default scheduling; every wait is bounded; equal
-             order is checked by a rolling CRC at all three clients of every row.
+The reference is Debian's Corosync 3.1.7 with libcpg clients (bench/cpg_load.c). Both rings run side
+by side with their default scheduling and are measured alternately, so that background load affects
+them equally. Every wait has a timeout. In each row, a rolling CRC verifies that all three clients
+saw the same delivery order.
 """
 
-import argparse
-import json
 import os
 import platform
 import re
@@ -16,35 +13,31 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from bench.failover import failover
-from bench.idle import as_installed, idle
-from bench.processes import busy_seconds, processor_seconds, resident_mb
-from tests.interop.cpg_client import build
+from bench.processes import busy_seconds, cpu_seconds, resident_mb
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import encrypted_corosync, secure
 
-HERE: Final = Path(__file__).resolve().parent
-ROOT: Final = HERE.parent
+BENCH_DIR: Final = Path(__file__).resolve().parent
+ROOT: Final = BENCH_DIR.parent
 
 NODES: Final = 3
 GROUP: Final = "load"
-RESULTS: Final = HERE / "results.jsonl"
+RESULTS: Final = BENCH_DIR / "results.jsonl"
 START_DELAY_NS: Final = 50_000_000
 ROW_SECONDS_MAX: Final = 100
-AS_SHIPPED: Final = {"token": None, "token_coefficient": None}
-STREAM: Final = [sys.executable, str(HERE / "stream_load.py")]
-Figures = dict[str, Any]
+DEFAULT_TIMERS: Final = {"token": None, "token_coefficient": None}
+STREAM: Final = [sys.executable, str(BENCH_DIR / "stream_load.py")]
+Metrics = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class Client:
-    """One way to use one ring: the column of the table."""
+    """A load generator and the ring that it runs on; one column of the table."""
 
     name: str
     lab: Lab
@@ -53,7 +46,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Row:
-    """What is measured: a throughput (`gap_us` None) or single messages with a pause between."""
+    """A workload: a throughput test if `gap_us` is None, otherwise a latency test."""
 
     size: int
     senders: int
@@ -77,8 +70,11 @@ class Row:
         return [mode, *map(str, numbers)]
 
 
-def measure(client: Client, row: Row) -> Figures:
-    """Run one row once. Figures are those of the slowest client; `same` is equal order at all."""
+def measure(client: Client, row: Row) -> Metrics:
+    """Run one workload once and return the metrics of the slowest client.
+
+    The `same` entry is True if all clients saw the same delivery order.
+    """
     lab = client.lab
     for n in lab.nodes:
         lab.join(n, [*client.argv, *row.arguments(n)])
@@ -86,12 +82,12 @@ def measure(client: Client, row: Row) -> Figures:
     lab.wait("ready", lambda: all(c.last("ready") for c in members), 60)
     daemons, clients = [d.pid for d in lab.daemons.values()], [c.pid for c in members]
     start = time.monotonic_ns() + START_DELAY_NS
-    all_before, before = busy_seconds(), [processor_seconds(pid) for pid in daemons + clients]
+    all_before, before = busy_seconds(), [cpu_seconds(pid) for pid in daemons + clients]
     for member in members:
         member.write_command(f"go {start}")
     lab.wait(row.name, lambda: all(c.last("result") for c in members), ROW_SECONDS_MAX)
     wall = (time.monotonic_ns() - start + START_DELAY_NS) / 1e9
-    after = [processor_seconds(pid) for pid in daemons + clients]
+    after = [cpu_seconds(pid) for pid in daemons + clients]
     used = [b - a for a, b in zip(before, after, strict=True)]
     others = (busy_seconds() - all_before - sum(used)) / wall
     results = [result for c in members if (result := c.last("result"))]
@@ -100,7 +96,7 @@ def measure(client: Client, row: Row) -> Figures:
         member.close()
     lab.clients.clear()
     delivered, span = results[0]["delivered"], max(r["span_s"] for r in results)
-    figures: Figures = {
+    metrics: Metrics = {
         "same": len({(r["delivered"], r["crc"]) for r in results}) == 1,
         "delivered": delivered,
         "daemon_us_per_message": round(sum(used[:NODES]) / NODES / delivered * 1e6, 4),
@@ -108,23 +104,23 @@ def measure(client: Client, row: Row) -> Figures:
         "other_cores": round(max(0.0, others), 2),
     }
     if row.gap_us is None:
-        figures["messages_s"] = round(delivered / span, 1)
-        figures["mb_s"] = round(results[0]["bytes"] / span / 1e6, 2)
+        metrics["messages_s"] = round(delivered / span, 1)
+        metrics["mb_s"] = round(results[0]["bytes"] / span / 1e6, 2)
     else:
-        figures |= {"p50_us": pings[0]["p50_us"], "p99_us": pings[0]["p99_us"]}
-    return figures
+        metrics |= {"p50_us": pings[0]["p50_us"], "p99_us": pings[0]["p99_us"]}
+    return metrics
 
 
-def median(runs: list[Figures]) -> Figures:
-    """The medians of equal figures of several runs; `same` only when it was so in each."""
-    whole: Figures = {"same": all(run["same"] for run in runs)}
+def median(runs: list[Metrics]) -> Metrics:
+    """Return the median of each metric. `same` is True only if it was True in every run."""
+    medians: Metrics = {"same": all(run["same"] for run in runs)}
     for key in runs[0].keys() - {"same"}:
-        whole[key] = statistics.median(run[key] for run in runs)
-    return whole
+        medians[key] = statistics.median(run[key] for run in runs)
+    return medians
 
 
 def rows(quick: bool) -> Iterator[Row]:
-    """The rows of the table."""
+    """Yield the workloads, shortened if `quick` is set."""
     seconds = 0.5 if quick else 1.5
     for size in (64, 1000, 64_000):
         for senders in (1, NODES):
@@ -133,21 +129,21 @@ def rows(quick: bool) -> Iterator[Row]:
     yield Row(64, 1, count=300 if quick else 3000, gap_us=0)
 
 
-def compare(clients: list[Client], table: list[Row], repeats: int) -> dict[str, dict[str, Figures]]:
-    """Every row with every client, alternating; row name to client name to medians."""
-    found: dict[str, dict[str, Figures]] = {}
+def compare(clients: list[Client], table: list[Row], repeats: int) -> dict[str, dict[str, Metrics]]:
+    """Measure every row with each client in turn, and return the medians by row and client."""
+    measurements: dict[str, dict[str, Metrics]] = {}
     for row in table:
-        runs: dict[str, list[Figures]] = {client.name: [] for client in clients}
+        runs: dict[str, list[Metrics]] = {client.name: [] for client in clients}
         for _ in range(repeats):
             for client in clients:
                 runs[client.name].append(measure(client, row))
-        found[row.name] = {name: median(results) for name, results in runs.items()}
-        print(line(row, found[row.name]), flush=True)
-    return found
+        measurements[row.name] = {name: median(results) for name, results in runs.items()}
+        print(format_row(row, measurements[row.name]), flush=True)
+    return measurements
 
 
-def line(row: Row, cells: dict[str, Figures]) -> str:
-    """One row as text: figure and, in brackets, its ratio to the first column's."""
+def format_row(row: Row, cells: dict[str, Metrics]) -> str:
+    """Format a table row, with each cell's ratio to the first column in brackets."""
     keys = (
         ("p50_us", "p99_us")
         if row.gap_us is not None
@@ -162,21 +158,21 @@ def line(row: Row, cells: dict[str, Figures]) -> str:
     return " ".join(parts) + f"  {max(c['other_cores'] for c in cells.values()):.2f}"
 
 
-def memory(client: Client, messages: int) -> Figures:
-    """Resident memory of the daemons before, after `messages`, and after as many again."""
+def memory(client: Client, messages: int) -> Metrics:
+    """Return the daemons' resident memory initially and after each of two runs of `messages`."""
 
     def sizes() -> list[float]:
         return [round(resident_mb(d.pid), 1) for d in client.lab.daemons.values()]
 
-    figures: Figures = {"messages": messages, "before_mb": sizes()}
+    metrics: Metrics = {"messages": messages, "before_mb": sizes()}
     for key in ("after_mb", "after_twice_mb"):
         measure(client, Row(64, 1, count=messages))
-        figures[key] = sizes()
-    return figures
+        metrics[key] = sizes()
+    return metrics
 
 
-def output(*argv: str) -> str:
-    """First line that a command prints, or nothing."""
+def first_output_line(*argv: str) -> str:
+    """Run a command and return its first line of output, or "" if there is none."""
     try:
         text = subprocess.run(
             argv, check=False, capture_output=True, text=True, timeout=10, cwd=ROOT
@@ -186,15 +182,15 @@ def output(*argv: str) -> str:
     return text.splitlines()[0].strip() if text.strip() else ""
 
 
-def circumstances() -> Figures:
-    """Versions and machine."""
+def run_metadata() -> Metrics:
+    """Return the software versions and host details to save with the results."""
     model = re.search(r"model name\s+: (.+)", Path("/proc/cpuinfo").read_text())
     return {
         "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        "commit": output("git", "rev-parse", "--short", "HEAD"),
-        "changed": bool(output("git", "status", "--porcelain", "src")),
+        "commit": first_output_line("git", "rev-parse", "--short", "HEAD"),
+        "changed": bool(first_output_line("git", "status", "--porcelain", "src")),
         "python": platform.python_version(),
-        "corosync": output("corosync", "-v"),
+        "corosync": first_output_line("corosync", "-v"),
         "kernel": platform.release(),
         "processor": model[1] if model else platform.machine(),
         "processors": os.cpu_count(),
@@ -203,16 +199,21 @@ def circumstances() -> Figures:
 
 
 def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = False) -> Lab:
-    """Three daemons as they ship: default timers, default scheduling. `knet`: ours use it, too.
+    """Start a ring of three daemons with default timers and scheduling.
 
-    Of the datagrams that reach a host, `loss` percent get lost.
+    Args:
+        kinds: One letter per node, which selects the daemon to run.
+        clear: Use unencrypted udpu.
+        mtu: MTU of the network, in bytes.
+        loss: Percentage of incoming datagrams that each host drops.
+        knet: Use encrypted knet for Unisono daemons too, instead of UST.
     """
     system = {"sched_rr": None}
     if clear:
-        lab = Lab(kinds, "udpu", 4, totem=AS_SHIPPED, system=system, group=GROUP, mtu=mtu)
+        lab = Lab(kinds, "udpu", 4, totem=DEFAULT_TIMERS, system=system, group=GROUP, mtu=mtu)
     else:
-        make = encrypted_corosync if knet or kinds.startswith("c") else secure
-        lab = make(kinds, totem=AS_SHIPPED, system=system, group=GROUP, mtu=mtu)
+        factory = encrypted_corosync if knet or kinds.startswith("c") else secure
+        lab = factory(kinds, totem=DEFAULT_TIMERS, system=system, group=GROUP, mtu=mtu)
     lab.form()
     for client in lab.clients.values():
         client.close()
@@ -222,92 +223,13 @@ def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = Fal
     return lab
 
 
-def ratios(found: dict[str, dict[str, Figures]]) -> dict[str, dict[str, Figures]]:
-    """Each figure over the first column's."""
+def ratios(measurements: dict[str, dict[str, Metrics]]) -> dict[str, dict[str, Metrics]]:
+    """Return each metric divided by its value in the first column."""
     keys = ("messages_s", "mb_s", "p50_us", "p99_us")
     return {
         row: {
             name: {k: round(cell[k] / next(iter(cells.values()))[k], 3) for k in keys if k in cell}
             for name, cell in list(cells.items())[1:]
         }
-        for row, cells in found.items()
+        for row, cells in measurements.items()
     }
-
-
-def _save(record: Figures, options: argparse.Namespace) -> None:
-    if not (options.no_save or options.only):
-        with RESULTS.open("a") as file:
-            file.write(json.dumps(record) + "\n")
-
-
-def main() -> int:
-    """Run everything; exit status 1 when the order differed anywhere."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--quick", action="store_true", help="short rows, one run each")
-    parser.add_argument("--only", default="", help="rows whose name contains this, not saved")
-    parser.add_argument("--failover", type=int, default=0, metavar="TRIALS", help="kill daemons")
-    parser.add_argument("--clear", action="store_true", help="udpu without encryption for both")
-    parser.add_argument("--knet", action="store_true", help="encrypted knet for both")
-    parser.add_argument("--mtu", type=int, default=1500, help="of the network, in bytes")
-    parser.add_argument("--loss", type=float, default=0, metavar="PERCENT", help="of datagrams")
-    parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--unisono-only", action="store_true", help="without Corosync's column")
-    parser.add_argument(
-        "--beside",
-        type=Path,
-        action="append",
-        default=[],
-        metavar="DIR",
-        help="this checkout against that one, by turns; given twice, also that one against itself",
-    )
-    parser.add_argument("--pairs", type=int, default=5, help="for --beside, from 2 (default 5)")
-    parser.add_argument("--note", default="", help="kept with the results")
-    parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
-    options = parser.parse_args()
-    repeats = 1 if options.quick else options.repeats
-    facts = circumstances()
-    if options.failover:
-        record = facts | {"note": options.note, "failover": failover(options.failover)}
-        _save(record, options)
-        return 0
-    load = (str(build(HERE / "cpg_load.c")),)
-    how: Figures = {"clear": options.clear, "mtu": options.mtu, "loss": options.loss}
-    table = [row for row in rows(options.quick) if options.only in row.name]
-    if options.beside:
-        from bench.beside import beside  # which needs this module
-
-        found = beside(options.beside, table, options.pairs, **how)
-        record = facts | how | {"note": options.note, "pairs": options.pairs, "beside": found}
-        _save(record, options)
-        return 0
-    with ExitStack() as stack:
-        stack.enter_context(as_installed())
-        ours = stack.enter_context(form("uuu", knet=options.knet, **how))
-        clients = [
-            Client("unisono libcpg", ours, load),
-            Client("unisono batches", ours, (*STREAM, "batches")),
-            Client("unisono async for", ours, (*STREAM, "events")),
-        ]
-        if not options.unisono_only:
-            clients.insert(
-                0, Client("corosync libcpg", stack.enter_context(form("ccc", **how)), load)
-            )
-        labs = {client.name.split()[0]: client.lab for client in clients}
-        at_rest = idle(labs, 2 * repeats + 1) if options.only in "idle" else {}
-        heads = " ".join(f"{client.name:>38}" for client in clients)
-        print(f"{'':26} {heads}  cores used by others")
-        used: Callable[[Client], Figures] = lambda c: memory(
-            c, 100_000 if options.quick else 1_000_000
-        )
-        resident = {} if options.only else {clients[-2].name: used(clients[-2])}
-        found = compare(clients, table, repeats)
-        resident["end of run"] = {
-            client.name: [round(resident_mb(d.pid), 1) for d in client.lab.daemons.values()]
-            for client in (clients[0], clients[-2])
-        }
-    print(json.dumps(resident, indent=1))
-    how["knet"] = options.knet
-    record = facts | how | {"note": options.note, "repeats": repeats, "idle": at_rest}
-    record |= {"figures": found, "ratios": ratios(found), "memory": resident}
-    _save(record, options)
-    return int(not all(cell["same"] for cells in found.values() for cell in cells.values()))

@@ -1,10 +1,11 @@
-"""Load and latency of a process group through our own client: the same job as cpg_load.c.
+"""Process group load generator that uses the Python client; the counterpart of cpg_load.c.
 
     stream_load.py batches|events tput MEMBERS SENDERS IS_SENDER SIZE SECONDS COUNT GROUP
     stream_load.py batches|events ping MEMBERS SENDERS IS_SENDER SIZE GAP_US  COUNT GROUP
 
-`batches` sends with send_many and receives with batches(); `events` sends and receives one by one.
-LOAD_EMBEDDED, `[listen, peers, key_file]`, asks for an embedded member in place of a daemon.
+`batches` uses send_many() and batches(), while `events` sends and receives one message at a time.
+To use an embedded member instead of a daemon, set LOAD_EMBEDDED to the JSON array `[listen, peers,
+key_file]`.
 """
 
 import asyncio
@@ -19,65 +20,65 @@ from zlib import crc32
 
 import unisono
 
-HEAD = Struct("<IIQ")
-CHECKED = 1024
+HEADER = Struct("<IIQ")
+CRC_BYTES = 1024
 BATCH_BYTES = 32_768
 WARM_UP = 20
 
 
 class Load:
-    """One member of the group."""
+    """A group member that sends test messages and keeps statistics on those it receives."""
 
-    def __init__(self, group: unisono.Group, node: int, size: int, ends_wanted: int) -> None:
+    def __init__(self, group: unisono.Group, node: int, size: int, senders: int) -> None:
         self.group, self.node, self.size = group, node, size
-        self.ends_left = ends_wanted
+        self.active_senders = senders
         self.members = 0
         self.delivered = self.crc = self.first_ns = self.last_ns = 0
-        self.tail = bytes(size - HEAD.size)
+        self.padding = bytes(size - HEADER.size)
         self.changed = asyncio.Event()
-        self.own: asyncio.Future[int] | None = None
+        self.pending_ping: asyncio.Future[int] | None = None
 
-    def say(self, kind: str, **fields: object) -> None:
+    def report(self, kind: str, **fields: object) -> None:
         print(json.dumps({"ev": kind, **fields}), flush=True)
 
     # -- receiving --------------------------------------------------------------------------------
 
     def count(self, data: bytes, sender: unisono.Member) -> None:
-        """Take one message."""
-        self.crc = crc32(data if len(data) <= CHECKED else data[:CHECKED], self.crc)
-        if len(data) == HEAD.size:
-            self.ends_left -= 1
+        """Update the statistics for one delivered message."""
+        self.crc = crc32(data if len(data) <= CRC_BYTES else data[:CRC_BYTES], self.crc)
+        if len(data) == HEADER.size:
+            self.active_senders -= 1
             return
         self.last_ns = time.monotonic_ns()
         if not self.delivered:
             self.first_ns = self.last_ns
         self.delivered += 1
-        if self.own and sender == self.group.me:
-            self.own.set_result(self.last_ns - HEAD.unpack_from(data)[2])
-            self.own = None
+        if self.pending_ping and sender == self.group.me:
+            self.pending_ping.set_result(self.last_ns - HEADER.unpack_from(data)[2])
+            self.pending_ping = None
 
-    def count_all(self, batch: unisono.Batch) -> None:
-        """Take a batch; the end of a sender's messages can only be its last."""
+    def on_batch(self, batch: unisono.Batch) -> None:
+        """Update the statistics for a batch. Only its last message can be an end marker."""
         payloads = batch.payloads
-        if self.own or len(payloads[-1]) == HEAD.size:
+        if self.pending_ping or len(payloads[-1]) == HEADER.size:
             for data in payloads:
                 self.count(data, batch.sender)
             return
         if not self.delivered:
             self.first_ns = time.monotonic_ns()
         crc = self.crc
-        if self.size <= CHECKED:
+        if self.size <= CRC_BYTES:
             for data in payloads:
                 crc = crc32(data, crc)
         else:
             for data in payloads:
-                crc = crc32(data[:CHECKED], crc)
+                crc = crc32(data[:CRC_BYTES], crc)
         self.crc = crc
         self.delivered += len(payloads)
         self.last_ns = time.monotonic_ns()
 
-    def see(self, event: object) -> None:
-        """Take anything else."""
+    def on_view(self, event: object) -> None:
+        """Track the group size from view events."""
         if isinstance(event, unisono.View):
             self.members = len(event.members)
             self.changed.set()
@@ -85,61 +86,63 @@ class Load:
     async def receive_batches(self) -> None:
         async for event in self.group.batches():
             if isinstance(event, unisono.Batch):
-                self.count_all(event)
-                if not self.ends_left:
+                self.on_batch(event)
+                if not self.active_senders:
                     return
             else:
-                self.see(event)
+                self.on_view(event)
 
     async def receive_events(self) -> None:
         count = self.count
         async for event in self.group:
             if isinstance(event, unisono.Message):
                 count(event.data, event.sender)
-                if not self.ends_left:
+                if not self.active_senders:
                     return
             else:
-                self.see(event)
+                self.on_view(event)
 
     # -- sending ----------------------------------------------------------------------------------
 
-    async def send_batches(self, goes_on: Callable[[int], bool]) -> None:
+    async def send_batches(self, should_continue: Callable[[int], bool]) -> None:
         per_batch, sent = max(1, BATCH_BYTES // self.size), 0
-        pack, node, tail = HEAD.pack, self.node, self.tail
-        while goes_on(sent):
+        pack, node, padding = HEADER.pack, self.node, self.padding
+        while should_continue(sent):
             now = time.monotonic_ns()
-            payloads = [pack(node, seq, now) + tail for seq in range(sent, sent + per_batch)]
+            payloads = [pack(node, seq, now) + padding for seq in range(sent, sent + per_batch)]
             await self.group.send_many(payloads)
             sent += per_batch
             await asyncio.sleep(0)
 
-    async def send_events(self, goes_on: Callable[[int], bool]) -> None:
-        pack, node, tail, send = HEAD.pack, self.node, self.tail, self.group.send
-        per_turn, sent = max(1, BATCH_BYTES // self.size), 0
-        while goes_on(sent):
+    async def send_events(self, should_continue: Callable[[int], bool]) -> None:
+        pack, node, padding, send = HEADER.pack, self.node, self.padding, self.group.send
+        burst_size, sent = max(1, BATCH_BYTES // self.size), 0
+        while should_continue(sent):
             now = time.monotonic_ns()
-            for seq in range(sent, sent + per_turn):
-                await send(pack(node, seq, now) + tail)
-            sent += per_turn
+            for seq in range(sent, sent + burst_size):
+                await send(pack(node, seq, now) + padding)
+            sent += burst_size
             await asyncio.sleep(0)
 
     async def ping(self, gap_s: float, count: int) -> None:
-        took = []
+        latencies = []
         for seq in range(count + WARM_UP):
-            self.own = asyncio.get_running_loop().create_future()
-            own = self.own
-            await self.group.send(HEAD.pack(self.node, seq, time.monotonic_ns()) + self.tail)
-            took.append(await own / 1000)
+            self.pending_ping = asyncio.get_running_loop().create_future()
+            pending_ping = self.pending_ping
+            await self.group.send(HEADER.pack(self.node, seq, time.monotonic_ns()) + self.padding)
+            latencies.append(await pending_ping / 1000)
             if gap_s:
                 await asyncio.sleep(gap_s)
-        took = sorted(took[WARM_UP:])
-        self.say(
-            "ping", p50_us=round(took[count // 2], 1), p99_us=round(took[count * 99 // 100], 1)
+        latencies = sorted(latencies[WARM_UP:])
+        self.report(
+            "ping",
+            p50_us=round(latencies[count // 2], 1),
+            p99_us=round(latencies[count * 99 // 100], 1),
         )
 
 
 async def read_line() -> str:
-    """One line of standard input, or nothing at its end."""
+    """Read a line from standard input, or return "" at end of file."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[str] = loop.create_future()
 
@@ -151,9 +154,9 @@ async def read_line() -> str:
     return await future
 
 
-def make_node() -> unisono.Node:
-    if own := os.environ.get("LOAD_EMBEDDED"):
-        listen, peers, key_file = json.loads(own)
+def create_node() -> unisono.Node:
+    if embedded := os.environ.get("LOAD_EMBEDDED"):
+        listen, peers, key_file = json.loads(embedded)
         return unisono.embedded("load", listen=listen, peers=peers, key_file=key_file, timeout=60)
     return unisono.connect(timeout=60)
 
@@ -161,14 +164,14 @@ def make_node() -> unisono.Node:
 async def main(style: str, mode: str, *rest: str) -> None:
     members, senders, is_sender, size = map(int, rest[:4])
     pace, count, name = float(rest[4]), int(rest[5]), rest[6]
-    async with make_node() as node, node.group(name) as group:
+    async with create_node() as node, node.group(name) as group:
         load = Load(group, node.node_id, size, senders)
         receive = load.receive_batches if style == "batches" else load.receive_events
         receiving = asyncio.create_task(receive())
         while load.members < members:
             load.changed.clear()
             await load.changed.wait()
-        load.say("ready", node=node.node_id)
+        load.report("ready", node=node.node_id)
         start = int((await read_line()).split()[1])
         await asyncio.sleep(max(0, start - time.monotonic_ns()) / 1e9)
         if is_sender and mode == "ping":
@@ -180,16 +183,16 @@ async def main(style: str, mode: str, *rest: str) -> None:
                 (lambda sent: sent < count) if count else lambda _: time.monotonic_ns() < end
             )
         if is_sender:
-            await group.send(HEAD.pack(node.node_id, 0, 0))
+            await group.send(HEADER.pack(node.node_id, 0, 0))
         await asyncio.wait_for(receiving, 90)
-        used = resource.getrusage(resource.RUSAGE_SELF)
-        load.say(
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        load.report(
             "result",
             delivered=load.delivered,
             bytes=load.delivered * size,
             crc=f"{load.crc:08x}",
             span_s=(load.last_ns - load.first_ns) / 1e9,
-            cpu_s=round(used.ru_utime + used.ru_stime, 3),
+            cpu_s=round(usage.ru_utime + usage.ru_stime, 3),
         )
         await read_line()
 
