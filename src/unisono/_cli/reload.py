@@ -102,4 +102,4 @@ def _format_change(change: Sequence[str]) -> str:
     directive, before, after = change
     if not (before or after):
         return directive
-    return f"{directive}: {before or 'nothing'} -> {after or 'nothing'}"
+    return f"{directive}: {before or '(unset)'} -> {after or '(unset)'}"

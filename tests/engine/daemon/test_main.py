@@ -106,7 +106,7 @@ def test_missing_configuration_exits_1(host):
     ("before", "after", "expected"),
     [
         ("nodeid: 2", "nodeid: 1", "nodeid"),
-        (f"{LOOP}.1.1", "localhost.1.2", "localhost.1.2; allowed: an address"),
+        (f"{LOOP}.1.1", "localhost.1.2", "cannot resolve localhost.1.2"),
     ],
     ids=["node id twice", "no address"],
 )

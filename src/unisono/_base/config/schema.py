@@ -131,7 +131,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         keyword("block_unlisted_ips", "yes", "yes no",
             "Drop datagrams from addresses that are not in the node list (udpu)."),
         timer("token", 3000, "Time without receiving the token after which it is considered lost."),
-        number("token_coefficient", 650, "Added to the token timeout for each node beyond two.",
+        number("token_coefficient", 650, "Extra token timeout for each node beyond the first two.",
             unit="ms", reload=True),
         number("token_warning", 75,
             "Log a warning after this percentage of the token timeout. 0 disables the warning.",
