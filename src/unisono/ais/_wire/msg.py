@@ -211,9 +211,9 @@ class AreaStatus(NamedTuple):
     used: int
     messages: int
     full: int = END
-    """The high watermark: the usage in bytes at which the area is reported as full."""
+    """The high watermark, the usage in bytes at which the area is reported as full."""
     free: int = 0
-    """The low watermark: the usage in bytes at which the area is reported as available again."""
+    """The low watermark, the usage in bytes at which the area is reported as available again."""
 
 
 class QueueStatus(NamedTuple):
