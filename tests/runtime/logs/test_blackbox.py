@@ -180,18 +180,7 @@ def run_with_fault_handler(source: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_bb8_closing_recorder_disables_fault_handler() -> None:
-    result = run_with_fault_handler("""
-recorder.close()
-assert not faulthandler.is_enabled()
-assert recorder.open()
-assert not faulthandler.is_enabled()
-recorder.close()
-""")
-    assert result.returncode == 0
-
-
-def test_bb9_child_crash_leaves_no_fault_report_in_parent() -> None:
+def test_bb8_bb9_fault_handler_is_off_in_children_and_after_close() -> None:
     result = run_with_fault_handler("""
 child = os.fork()
 if child == 0:
@@ -200,6 +189,10 @@ if child == 0:
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGSEGV
 assert faulthandler.is_enabled()
 assert fault_report() == b""
+recorder.close()
+assert not faulthandler.is_enabled()
+assert recorder.open()
+assert not faulthandler.is_enabled()
 recorder.close()
 """)
     assert result.returncode == 0

@@ -26,7 +26,14 @@ from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, DIED, REQUESTED
 from unisono._runtime.blackbox.wire.libqb import decode_libqb
 from unisono._runtime.limits import BLACKBOX_CELLS
 
-FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
+FATAL_SIGNALS = [
+    "SIGKILL",
+    "SIGSEGV",
+    *(
+        pytest.param(name, marks=pytest.mark.long)
+        for name in ("SIGBUS", "SIGFPE", "SIGILL", "SIGABRT")
+    ),
+]
 SECONDS_MAX = 30
 CELLS = 2_000
 
@@ -104,14 +111,14 @@ class DyingDaemon:
     def recorded(self) -> int:
         return int(struct.unpack_from("<Q", self._counter)[0])
 
-    def await_records(self) -> None:
+    def wait_for_records(self) -> None:
         end = time.monotonic() + SECONDS_MAX
         while self.recorded < self.records_min:
             assert time.monotonic() < end
             time.sleep(0.002)
 
     def kill(self, number: int) -> None:
-        self.await_records()
+        self.wait_for_records()
         self.process.send_signal(number)
         assert self.process.wait(SECONDS_MAX) == -number
         self.close()
@@ -175,7 +182,7 @@ def test_bb8_two_simultaneous_fatal_signals_produce_one_intact_dump(
     dying: DyingDaemon, tmp_path: Path
 ) -> None:
     """Both signals are pending while the process is stopped, so their handlers are nested."""
-    dying.await_records()
+    dying.wait_for_records()
     dying.process.send_signal(signal.SIGSTOP)
     os.waitid(os.P_PID, dying.process.pid, os.WSTOPPED)
     dying.process.send_signal(signal.SIGSEGV)

@@ -1,1 +1,1 @@
-"""The blackbox: an in-memory log that is dumped in the format of libqb after a crash."""
+"""The blackbox: an in-memory log that is dumped to disk on request or after a crash."""

@@ -122,8 +122,8 @@ class Blackbox:
     """A ring buffer in sealed memory. It is closed until `open`, and in forked children."""
 
     __slots__ = (
-        "__weakref__", "_report", "_owns_fault_handler", "_cells", "_end", "_memory", "_node_id", "_writer",
-        "missed", "on_log",
+        "__weakref__", "_cells", "_end", "_memory", "_node_id", "_owns_fault_handler", "_report",
+        "_writer", "missed", "on_log",
     )  # fmt: skip
 
     def __init__(
