@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant
 from unisono._engine.services.cfg.reload import Reload
 
 WINDOW: Final = "reloads"
-READ: Final = "proposal.changes = found.changes"
+READ: Final = "proposal.changes = result.changes"
 RELOAD: Final = (
     Mutant(
         "settings-hold-once-read",
@@ -14,7 +14,7 @@ RELOAD: Final = (
         Reload,
         "on_configuration_read",
         READ,
-        f"{READ}\n        if found.changes:\n            self._apply(found.changes)",
+        f"{READ}\n        if result.changes:\n            self._apply(result.changes)",
         profile=WINDOW,
     ),
     Mutant(
@@ -42,8 +42,8 @@ RELOAD: Final = (
         "on_configuration_read",
         READ,
         f"{READ}\n"
-        "        if found.changes and len(proposal.reports) + 1 == len(proposal.members):\n"
-        "            self._apply(found.changes)",
+        "        if result.changes and len(proposal.reports) + 1 == len(proposal.members):\n"
+        "            self._apply(result.changes)",
         profile=WINDOW,
     ),
 )
