@@ -36,8 +36,8 @@ VOTEQUORUM: Final = (
         "A node that has lost its majority still claims quorum, as in Corosync.",
         QuorumState,
         "own_info",
-        "is_quorate and (self._needs_full_majority or self._survivors_are_quorate())",
-        "is_quorate",
+        "self._needs_full_majority or self._survivors_are_quorate()",
+        "True",
     ),
     Mutant(
         "all-are-companions",
