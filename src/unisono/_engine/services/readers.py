@@ -2,7 +2,7 @@
 
 A *lagging* client is behind but still reading. Its group is held however slowly it reads, and the
 whole ring is throttled if that is not enough. A client that stops reading is *stalled* after
-CLIENT_ASLEEP_SECONDS: its group is released and only its own queue grows. If the total size of all
+CLIENT_STALL_SECONDS: its group is released and only its own queue grows. If the total size of all
 queues exceeds the limit, stalled clients are disconnected.
 
 Corosync has no equivalent: it buffers whatever its clients do not read.
