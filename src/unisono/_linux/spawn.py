@@ -23,8 +23,9 @@ _BLOCKED_SIGNALS: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM,
 )  # fmt: skip
+# The child calls setsid itself, because portable builds of Python lack it in posix_spawn.
 _BOOTSTRAP: Final = (
-    "import sys; sys.path.insert(0, sys.argv[1]); "
+    "import posix, sys; posix.setsid(); sys.path.insert(0, sys.argv[1]); "
     "from importlib import import_module; import_module(sys.argv[2]).main()"
 )
 
@@ -49,7 +50,6 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
                 *((os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)),
                 *((os.POSIX_SPAWN_DUP2, copy, FIRST_FD + n) for n, copy in enumerate(copies)),
             ],
-            setsid=True,
             setsigmask=_BLOCKED_SIGNALS,
             setsigdef=[signal.SIGPIPE],
         )
