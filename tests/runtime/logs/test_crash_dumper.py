@@ -4,6 +4,7 @@ import mmap
 import os
 import select
 import signal
+import socket
 import struct
 import subprocess
 import sys
@@ -210,6 +211,17 @@ def test_clean_shutdown_leaves_no_dump_or_zombie(
     assert (dumper.pid, dumper.descriptor, reported) == (0, -1, [])
     assert not list(tmp_path.iterdir())
     dumper.finish()
+
+
+def test_end_command_is_read_despite_unread_response(monkeypatch: pytest.MonkeyPatch) -> None:
+    daemon_end, dumper_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with daemon_end, dumper_end:
+        monkeypatch.setattr(crash_dumper_process, "SOCKET", dumper_end.fileno())
+        dumper_end.send(b"rendered")
+        daemon_end.send(crash_dumper_process.COMMAND_END)
+        daemon_end.close()
+
+        assert crash_dumper_process._read_command() == crash_dumper_process.COMMAND_END
 
 
 def test_bb11_requested_dump_is_written_by_dumper(

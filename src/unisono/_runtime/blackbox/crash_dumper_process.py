@@ -139,6 +139,10 @@ def _read_command() -> bytes | None:
         return os.read(SOCKET, MESSAGE_BYTES_MAX)
     except BlockingIOError:
         return None
+    except ConnectionResetError:
+        # The daemon closed the socket with a response unread. The kernel reports that once, ahead
+        # of any queued command, which may be `end`.
+        return _read_command()
     except OSError:
         return b""
 
