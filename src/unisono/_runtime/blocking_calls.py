@@ -93,7 +93,7 @@ class BlockingCalls:
         try:
             result: Any = function(*arguments)
             resolve = partial(_resolve_future, future, future.set_result, result)
-        except Exception as error:  # noqa: BLE001  re-raised in the caller
+        except Exception as error:  # noqa: BLE001  # re-raised in the caller
             resolve = partial(_resolve_future, future, future.set_exception, error)
         try:
             self._loop.call_soon_threadsafe(resolve)

@@ -109,7 +109,7 @@ def render(name: str, dump: bytes) -> None:
         from unisono._runtime.blackbox.wire.libqb import encode_libqb
 
         write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
-    except Exception:  # noqa: BLE001  best effort; the native dump already exists
+    except Exception:  # noqa: BLE001  # best effort; the native dump already exists
         return
 
 

@@ -235,7 +235,7 @@ class DaemonLog:
 
     def _new_logger(self, route: dict[str, Level]) -> Logger:
         min_level = min(route.values(), default=_DISABLED_LEVEL)
-        logger = Logger("", min_level)  # noqa: LOG001  one process may host several nodes
+        logger = Logger("", min_level)  # noqa: LOG001  # one process may host several nodes
         for name, level in route.items():
             logger.addHandler(TargetHandler(self._targets[name], level))
         return logger

@@ -74,8 +74,8 @@ class LineStream:
 class _RaisingHandler(logging.Handler):
     """A handler mixin that propagates errors to `Target` instead of printing them."""
 
-    def handleError(self, record: LogRecord) -> None:  # noqa: N802  overrides logging.Handler
-        raise  # noqa: PLE0704  called from an except block
+    def handleError(self, record: LogRecord) -> None:  # noqa: N802  # overrides logging.Handler
+        raise  # noqa: PLE0704  # called from an except block
 
 
 class StandardError(_RaisingHandler, logging.StreamHandler[LineStream]):
@@ -238,7 +238,7 @@ class Target(QueueListener):
         problem = self._try_reopen()
         try:
             self.handler.emit(record)
-        except Exception as error:  # noqa: BLE001  the writer thread must survive
+        except Exception as error:  # noqa: BLE001  # the writer thread must survive
             if not (isinstance(self.handler, Syslog) and isinstance(error, FileNotFoundError)):
                 # A missing syslog socket is not an error, since the other targets still work.
                 reason = getattr(error, "strerror", None) or repr(error)
