@@ -357,11 +357,11 @@ def test_bb19_start_with_closed_recorder_is_reported(tmp_path: Path, reported: l
 def test_dumper_ignores_terminal_and_termination_signals(
     dumper: CrashDumper, recorder: Blackbox
 ) -> None:
-    assert os.getsid(dumper.pid) == os.getpgid(dumper.pid) == dumper.pid
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
         os.kill(dumper.pid, number)
     assert dumper.request()
     assert isinstance(responses(dumper)[0], DumpWritten)
+    assert os.getsid(dumper.pid) == os.getpgid(dumper.pid) == dumper.pid
 
 
 def test_dumper_inherits_no_extra_descriptors_or_environment(
