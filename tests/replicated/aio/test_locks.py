@@ -37,6 +37,22 @@ async def lose_report(node: unisono.Node, events: list[str]) -> None:
     events.append("lost")
 
 
+def test_client_timeout_is_not_reported_as_ttl_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(1)
+
+    async def stalled(*_: object) -> None:
+        raise unisono.ClusterTimeout("sending is stalled")
+
+    async def main() -> None:
+        async with cluster.connect(1) as node:
+            lock = node.lock("report")
+            assert await lock.acquire()
+            monkeypatch.setattr(coordination.Coordination, "until", stalled)
+            assert await lock.lost() == "sending is stalled"
+
+    cluster.run(main())
+
+
 def test_lock_is_exclusive_and_tokens_increase() -> None:
     cluster = Cluster(3)
     inside: list[int] = []

@@ -279,10 +279,10 @@ class Lock:
         try:
             async with asyncio.timeout_at(self._expires_at):
                 return await coordinator.table.until(find_reason)
+        except UnisonoError as error:  # first, because ClusterTimeout is also a TimeoutError
+            return str(error)
         except TimeoutError:
             return self._ttl_reason
-        except UnisonoError as error:
-            return str(error)
 
     async def check(self) -> None:
         """Confirm with the cluster that the lock is still held.
