@@ -33,7 +33,7 @@ EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "invalid
 
 def build_parser() -> argparse.ArgumentParser:
     """Return the argument parser."""
-    profile_lines = "\n".join(f"  {kind.name:<12}{kind.summary}" for kind in load_fault_profiles())
+    profile_lines = "\n".join(f"  {kind.name:<16}{kind.summary}" for kind in load_fault_profiles())
     parser = argparse.ArgumentParser(
         prog="unisono-sim",
         description="Run the cluster protocol on simulated nodes, with virtual time and injected\n"
