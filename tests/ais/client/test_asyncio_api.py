@@ -415,6 +415,24 @@ async def test_task_is_not_cancelled_after_leaving_a_lost_lock(cluster: AisClust
         await asyncio.sleep(1)
 
 
+@simulated(nodes=2)
+async def test_block_is_not_cancelled_after_an_early_release(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as session, session.lock("master") as lock:
+        await asyncio.sleep(0)  # let the guard start waiting first
+        await lock.release()
+        cluster.crash_ais(1)
+        await asyncio.sleep(1)
+
+
+@simulated(nodes=2)
+async def test_immediate_release_reports_no_error_to_the_loop(cluster: AisCluster) -> None:
+    errors: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    async with ais.connect(cluster.user("alice")) as session, session.lock("master") as lock:
+        await lock.release()
+    assert not errors
+
+
 # -- Membership and connection loss ----------------------------------------------------------------
 
 

@@ -57,16 +57,20 @@ class LossGuard:
             self._reason = reason
             self._task.cancel()
 
+    def stop(self) -> None:
+        """Stop watching. `close` still reports a loss that has already cancelled the task."""
+        self._is_closed = True  # the watcher's callback may already be scheduled
+        self._watch.cancel()
+        for timer in self._timers:
+            timer.cancel()
+
     def close(self, description: str, error: BaseException | None) -> None:
         """Stop watching, and raise LockLost if the lock was lost.
 
         `error` is the exception that ended the block, if any. An unrelated exception or an outside
         cancellation takes precedence.
         """
-        self._is_closed = True  # the watcher's callback may already be scheduled
-        self._watch.cancel()
-        for timer in self._timers:
-            timer.cancel()
+        self.stop()
         if self._reason and self._task.uncancel() <= self._cancelling:
             if error is None or isinstance(error, asyncio.CancelledError):
                 raise LockLost(f"lost {description}: {self._reason}") from error

@@ -155,6 +155,7 @@ class Lock:
         self._lock_id = 0
         self._token = 0
         self._label = resource.name.decode(errors="backslashreplace")
+        self._guard: LossGuard | None = None  # only with an event loop
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -168,8 +169,10 @@ class Lock:
         traceback: TracebackType | None,
     ) -> None:
         reason = self._link.connection.core.loss_reason if self._lock_id else None
+        guard, self._guard = self._guard, None  # only with an event loop
         try:
-            self._guard.close(f"lock {self._label!r}", error)  # only with an event loop
+            if guard is not None:  # only with an event loop
+                guard.close(f"lock {self._label!r}", error)  # only with an event loop
             if reason is not None and error is None:
                 raise self._lost_error(reason)
         finally:
@@ -182,6 +185,9 @@ class Lock:
 
         Tokens increase from one exclusive holder to the next. They start again from a low value if
         all AIS daemons are down at the same time, because the services keep no state on disk.
+
+        Do not use the token of a shared lock for fencing: it may be higher than the token of the
+        next exclusive holder.
         """
         return self._token
 
@@ -237,6 +243,8 @@ class Lock:
         lock_id, self._lock_id, self._token = self._lock_id, 0, 0
         if not lock_id:
             return
+        if self._guard is not None:  # only with an event loop
+            self._guard.stop()  # only with an event loop
         connection = self._link.connection
         connection.run_locked(lambda: connection.core.inboxes.pop(lock_id, None))
         if not connection.core.handles.release_lock(lock_id):

@@ -180,6 +180,9 @@ class Lock:
 
         Tokens increase from one exclusive holder to the next. They start again from a low value if
         all AIS daemons are down at the same time, because the services keep no state on disk.
+
+        Do not use the token of a shared lock for fencing: it may be higher than the token of the
+        next exclusive holder.
         """
         return self._token
 
