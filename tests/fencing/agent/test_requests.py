@@ -369,9 +369,10 @@ def test_agent_imports_only_required_modules(host: MulticastHost, key_file: str)
     state, status, *modules = response.stdout.removeprefix("Status: ").split()
     assert (state, status) == ("ON", "0")
     sha = "_sha2" if sys.version_info >= (3, 12) else "_sha256"
-    assert [name for name in modules if not name.startswith("unisono")] == [
+    # Some interpreters have loaded a few of these before the agent starts.
+    assert {name for name in modules if not name.startswith("unisono")} <= {
         "__future__", "_operator", sha, "_socket", "_struct", "errno", "select", "struct",
-    ]  # fmt: skip
+    }  # fmt: skip
 
 
 def test_agent_reads_options_from_stdin(host: MulticastHost, key_file: str) -> None:

@@ -277,7 +277,7 @@ async def test_a5_disconnect_cancels_unstarted_operation(serve: Factory) -> None
         await resume.wait()
         return await inventory()
 
-    machines.inventory = slow_inventory  # type: ignore[method-assign]  # hangs
+    machines.inventory = slow_inventory  # type: ignore[method-assign]  # simulates a hang
     harness = serve(configure(TCP), hypervisor=machines)
     harness.stream.accepted(harness.connection(), AGENT)
     await harness.send(make_tcp_request())
@@ -304,7 +304,7 @@ async def test_a5_request_fails_if_hypervisor_hangs(
         machines.vms.clear()
         return Stopped()
 
-    machines.stop = stop  # type: ignore[method-assign]  # hangs
+    machines.stop = stop  # type: ignore[method-assign]  # simulates a hang
     harness = serve(configure(TCP), hypervisor=machines)
     harness.stream.accepted(harness.connection(), AGENT)
     await harness.send(make_tcp_request())

@@ -112,12 +112,13 @@ def embedded(
 class EmbeddedNode(Node):
     """A node backed by a member in this process."""
 
-    __slots__ = ("_stop_task", "_member", "_spec")
+    __slots__ = ("_member", "_owner_pid", "_spec", "_stop_task")
 
     def __init__(self, spec: MemberSpec, *, timeout: float) -> None:
         super().__init__(None, protocol="stream", reconnect=False, timeout=timeout)
         self._spec = spec
         self._member: RunningMember | None = None
+        self._owner_pid = 0
         self._stop_task: asyncio.Task[None] | None = None
 
     async def __aexit__(
@@ -142,6 +143,7 @@ class EmbeddedNode(Node):
             await self._stop_task
         start = starter.get() or start_member
         self._member = await start(self._spec, now() + self._timeout)
+        self._owner_pid = os.getpid()
         if self._spec.members.count > 1:
             self._hang_seconds_max = self._member.hang_seconds_max
         try:
@@ -166,7 +168,8 @@ class EmbeddedNode(Node):
         """Close all groups. The member then leaves the ring in a background task."""
         super().close()
         member, self._member = self._member, None
-        if member is not None:
+        # After a fork, the member belongs to the parent, and the child has no event loop.
+        if member is not None and self._owner_pid == os.getpid():
             self._stop_task = asyncio.ensure_future(member.stop())
 
     async def _open_socket(self) -> socket.socket:
