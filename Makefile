@@ -1,19 +1,19 @@
-# One command for each thing that one does with this repository. Every target sets up what it needs.
+# Development tasks. Each target installs its own prerequisites.
 #
 #   make demo        replicate a store across three local processes, and kill and restart one of them
-#   make check       format, lint, types, layers, spelling, tidy tests: under a minute
-#   make test        what needs neither root nor other programs: about a minute and a half
-#   make test-all    the rest: as root beside real Corosync daemons, in a browser, long runs (15 minutes)
-#   make acceptance  runs that take hours, by hand; their results go into build/acceptance.jsonl
-#   make sim         the ring in the simulator, SEEDS seeds from FIRST on
-#   make mutants     plant every known small bug, find the seed at which a checker notices it
-#   make bench       speed beside Corosync, by hand, on a quiet machine
-#   make docs        the documentation, warnings are errors, examples are run
-#   make rewrite     write every generated file again
+#   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
+#   make test        run the tests that need neither root nor external programs
+#   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
+#   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
+#   make sim         simulate the ring with SEEDS seeds, starting at FIRST
+#   make mutants     inject each known bug and find a seed for which a checker detects it
+#   make bench       compare performance with Corosync; needs an idle machine
+#   make docs        build the documentation, with warnings as errors, and run its examples
+#   make rewrite     regenerate all generated files
 #   make all         check, docs, test, test-all
-#   make clean       remove what the targets above made
+#   make clean       remove the virtual environment, build output and caches
 #
-# PYTHON=/path/to/python3 chooses the interpreter; BROWSER= leaves Chromium out of test-all.
+# PYTHON=/path/to/python3 selects the interpreter. Set BROWSER= to skip installing Chromium.
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -29,8 +29,8 @@ DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
 
-# Without compiled files every worker of the tests, and every daemon that they start, would compile all
-# that it loads, whatever the caller's environment says; they lie outside the sources.
+# Always cache bytecode, outside the source tree. Otherwise every test worker and every daemon that it starts would
+# recompile all of its modules.
 export PYTHONDONTWRITEBYTECODE :=
 export PYTHONPYCACHEPREFIX := $(abspath $(VENV))/pycache
 export PYTHON
@@ -66,7 +66,7 @@ test: dev
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
-	@echo 'about 15 minutes on two idle cores; what fails is named at once'
+	@echo 'about 15 minutes on two idle cores; failures are reported immediately'
 	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Corosync 3.1.7 (Debian 12): `corosync-cfgtool -i LINK -s` shows all links.
 #
-# corosync-cfgtool(8) says that -i limits -s to one link. The option is accepted, also with a link that does not exist.
+# According to corosync-cfgtool(8), -i restricts -s to one link. The option is accepted but ignored, even if the link
+# does not exist.
 cd "$(dirname "$0")"
 . ./hosts.sh
 

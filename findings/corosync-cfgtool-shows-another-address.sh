@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Corosync 3.1.7 (Debian 12), transport udpu: `corosync-cfgtool -s` shows the address of another node as the local one.
 #
-# The line "addr" under the local node's id is the address of the last other node in the file.
+# The "addr" line under the local node ID shows the address of the last remote node in the configuration.
 cd "$(dirname "$0")"
 . ./hosts.sh
 

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Corosync 3.1.7 (Debian 12): a comment behind a value in corosync.conf is part of the value, without a warning.
+# Corosync 3.1.7 (Debian 12): a trailing comment in corosync.conf silently becomes part of the value.
 #
-# With transport udp the multicast address is derived from the cluster's name: a host whose file has such a
-# comment sends to another group than one whose file has none, and they never meet.
+# With transport udp, the multicast address is derived from the cluster name. Hosts with and without such a comment
+# therefore use different multicast groups and never form a ring.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
 host 1
 join_hosts 1
-seen() { # the value of a key after a start with this cluster name
+seen() { # start with this cluster name and print the resulting CMAP values
   printf 'totem {\n version: 2\n cluster_name: %s\n transport: udp\n}\nnodelist {\n node {\n' "$1" >"$folder/corosync.conf"
   printf '  ring0_addr: 192.0.2.1\n  nodeid: 1\n }\n}\nsystem {\n sched_rr: no\n}\n' >>"$folder/corosync.conf"
   corosync_on 1

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Corosync 3.1.7 (Debian 12): a client that has left its process group goes on getting the group's messages.
+# Corosync 3.1.7 (Debian 12): a client that has left its process group keeps receiving the group's messages.
 #
-# cpg_leave(3) returns CS_OK, and the group's view no longer has the leaver. What others send afterwards is
-# delivered to it all the same, until it disconnects.
+# cpg_leave(3) returns CS_OK and the client is removed from the view, but later messages are still delivered to it
+# until it disconnects.
 cd "$(dirname "$0")"
 . ./hosts.sh
 

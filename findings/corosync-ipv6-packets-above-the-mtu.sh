@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Corosync 3.1.7 (Debian 12), transport udpu: with IPv6 addresses every full packet is larger than the MTU.
 #
-# corosync.conf(5) calls netmtu (default 1500) the MTU of the network. Packets are sized for IPv4's header of 20
-# bytes; IPv6's has 40. On an interface with an MTU of 1500 the kernel cuts each full packet into two fragments,
-# which some networks drop. The same load over IPv4 makes none.
+# corosync.conf(5) describes netmtu (default 1500) as the network MTU, but packets are sized for a 20-byte IPv4 header
+# rather than a 40-byte IPv6 header. With an MTU of 1500, the kernel splits each full packet into two fragments, which
+# some networks drop. The same load over IPv4 causes no fragmentation.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
@@ -29,7 +29,7 @@ PYTHON
 host 1
 host 2
 join_hosts 2
-fragments() { # fragments COUNTER NETWORK: what the kernel of host 2 has cut while it sent 1 MB
+fragments() { # fragments COUNTER NETWORK: report the fragmentation on host 2 while it sends 1 MB
   printf 'totem {\n version: 2\n cluster_name: finding\n transport: udpu\n ip_version: %s\n}\nnodelist {\n' "$3" >"$folder/corosync.conf"
   for n in 1 2; do printf ' node {\n  ring0_addr: %s%s\n  nodeid: %s\n }\n' "$2" $n $n; done >>"$folder/corosync.conf"
   printf '}\nquorum {\n provider: corosync_votequorum\n}\nsystem {\n sched_rr: no\n}\n' >>"$folder/corosync.conf"

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Corosync 3.1.7 (Debian 12): with `last_man_standing: 1`, nodes of two partitions are quorate at the same time.
 #
-# The network parts 1, 2, 3 from 4, 5, and after the window three votes are expected. Then node 3 changes sides.
-# Nodes 1, 2 stay quorate, as they should; node 3 stays so, too, while 4, 5, in one ring with it, are not.
+# Nodes 1, 2 and 3 are partitioned from 4 and 5, and expected votes drop to three after the window. Node 3 then moves
+# to the other partition. Nodes 1 and 2 correctly stay quorate. Node 3 also stays quorate, although 4 and 5, which are
+# in the same ring, are not.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
@@ -14,7 +15,7 @@ write_conf 5 'wait_for_all: 1' 'last_man_standing: 1' 'last_man_standing_window:
 for n in 1 2 3 4 5; do corosync_on $n; done
 
 field() { on "$1" corosync-quorumtool -s 2>/dev/null | sed -n "s/^$2: *//p"; }
-nodes_are() { # nodes_are COUNT NODE...: each is in a ring of so many
+nodes_are() { # nodes_are COUNT NODE...: check that each NODE is in a ring of COUNT members
   local count=$1
   shift
   for n in "$@"; do [ "$(field "$n" Nodes)" = "$count" ] || return 1; done

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Corosync 3.1.7 with libknet 1.25 (Debian 12), default timers: one lost packet takes a link of knet down.
 #
-# Of two nodes that have been connected for a while, one answer to a ping gets lost, and nothing else. The next ping
-# leaves at the moment when the time-out of the former one ends: the link is down, and stays so for more than a second.
+# A single pong is dropped between two nodes that have been connected for a while. The next ping is sent just as the
+# previous one times out, so the link is marked down and stays down for more than a second.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
@@ -15,7 +15,7 @@ for n in 1 2; do corosync_on $n; done
 times_down() { grep -c 'link: host: 2 link: 0 is down' "$folder/log1" || true; }
 quorate() { on "$1" corosync-quorumtool -s 2>/dev/null | grep -q 'Quorate: *Yes'; }
 wait_for 60 quorate 1
-sleep 15 # a young link has longer time-outs
+sleep 15 # a new link has longer timeouts
 expect 'link down, before' "$(times_down)" 0
 on 1 nft -f - <<'RULES'
 table inet lose {

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# libsam 3.1.7 (Debian 12): with SAM_RECOVERY_POLICY_QUORUM_RESTART a program can go on without quorum.
+# libsam 3.1.7 (Debian 12): with SAM_RECOVERY_POLICY_QUORUM_RESTART, a process can keep running without quorum.
 #
-# sam_initialize(3) says that the process is restarted when quorum is lost. It gets the warning signal; if it handles
-# that one and goes on with its health reports, it is neither killed nor restarted. Needs gcc and libc6-dev.
+# According to sam_initialize(3), the process is restarted when quorum is lost. If it handles the warning signal and
+# keeps sending health checks, it is neither killed nor restarted. Requires gcc and libc6-dev.
 cd "$(dirname "$0")"
 . ./hosts.sh
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Corosync 3.1.7 (Debian 12): `two_node: 1` that is left in the file of a cluster of three.
+# Corosync 3.1.7 (Debian 12): a leftover `two_node: 1` causes split brain in a three-node cluster.
 #
-# votequorum(5) says that two_node is disabled automatically when more than two nodes join. While all three are
-# together it is. Once they are parted, each of the three is quorate alone, with one vote of three.
+# According to votequorum(5), two_node is disabled automatically when more than two nodes join. This only holds while
+# all three are connected. After a partition, each node is quorate by itself with one vote out of three.
 cd "$(dirname "$0")"
 . ./hosts.sh
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # crmsh 4.4.1 (Debian 12): `crm corosync set` can set nothing and report success.
 #
-# Its help (`crm corosync help set`) says that the command fails if the section of the value does not exist. It ends with
-# status 0, without a word, and the file has no such value: a script that switches on wait_for_all, or names a quorum
-# device, goes on without. Ask with `crm corosync get` afterwards.
+# According to `crm corosync help set`, the command fails if the section does not exist. Instead, it silently exits
+# with status 0 and leaves the value unset, so a script that enables wait_for_all or a quorum device continues without
+# it. Verify the result with `crm corosync get`.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
@@ -15,9 +15,9 @@ on 1 mkdir /var/log/crmsh
 export PYTHONPATH=$folder/root/usr/lib/python3/dist-packages HOME=$folder COROSYNC_MAIN_CONFIG_FILE=$folder/corosync.conf
 printf 'totem {\n version: 2\n cluster_name: finding\n}\nnodelist {\n node {\n  ring0_addr: 192.0.2.1\n  nodeid: 1\n }\n}\n' \
   >"$folder/corosync.conf"
-outcome() { # outcome KEY VALUE: status of `set`, and the value that is in the file afterwards
+outcome() { # outcome KEY VALUE: print the exit status of `set` and the resulting value
   local status=0
-  on 1 crm corosync set "$@" || status=$? # where Pacemaker is missing, crm says so, in both cases
+  on 1 crm corosync set "$@" || status=$? # in both cases, crm warns if Pacemaker is missing
   echo "status $status, value $(sed -n "s/^[[:space:]]*${1##*.}: *//p" "$folder/corosync.conf")"
 }
 expect 'totem.token 5000' "$(outcome totem.token 5000)" 'status 0, value 5000'

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
-# fence_virtd 4.12.1 (Debian 12): of two sections with the same name only the last one counts, with its own values alone.
+# fence_virtd 4.12.1 (Debian 12): a repeated section replaces the earlier one instead of being merged with it.
 #
-# fence_virt.conf(5) calls the file a tree with siblings. Who adds a section in place of a line, as other formats allow,
-# takes away all that stood in the first one: here the backend, elsewhere the groups or the port, without a word.
+# fence_virt.conf(5) describes the file as a tree with siblings. Appending a second section, as other formats allow,
+# silently discards all settings in the first one. Here that is the backend, but it could also be the groups or the
+# port.
 cd "$(dirname "$0")"
 packages=(fence-virtd=4.12.1-1)
 . ./hosts.sh
 
 printf 'key' >"$folder/key"
 chmod 600 "$folder/key"
-outcome() { # what the daemon says about a configuration: it ends before it would need a hypervisor
+outcome() { # print the daemon's response to a configuration; it exits before it needs a hypervisor
   printf '%s\n' "$1" >"$folder/fence_virt.conf"
   chmod 600 "$folder/fence_virt.conf"
   fence_virtd -F -f "$folder/fence_virt.conf" -p "$folder/pid" 2>&1 | grep -o 'Failed to determine.*\|Could not find.*' || true

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# fence_xvm 4.12.1 (Debian 12): an option that it does not know ends it with status 0, and nothing was sent.
+# fence_xvm 4.12.1 (Debian 12): an unknown option causes exit status 0, although no request is sent.
 #
-# fence_virt(8) recommends the command line for scripts. Other fence agents understand --action and --plug: a script that
-# uses them here takes a machine for switched off that runs.
+# fence_virt(8) recommends command-line options for scripts. Other fence agents accept --action and --plug. A script
+# that passes them to fence_xvm concludes that a running VM has been powered off.
 cd "$(dirname "$0")"
 packages=(fence-virt=4.12.1-1 libnss3=2:3.87.1-1+deb12u4 libnspr4=2:4.35-1)
 . ./hosts.sh
@@ -10,7 +10,7 @@ packages=(fence-virt=4.12.1-1 libnss3=2:3.87.1-1+deb12u4 libnspr4=2:4.35-1)
 host 1
 join_hosts 1
 sent() { on 1 awk '/^Udp: [0-9]/ { print $5 }' /proc/net/snmp; }
-outcome() { # status of a call, and how many datagrams it has sent
+outcome() { # print the exit status and the number of datagrams sent
   local before status=0
   before=$(sent)
   on 1 fence_xvm "$@" >/dev/null 2>&1 || status=$?

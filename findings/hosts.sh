@@ -1,5 +1,6 @@
-# Sourced by the scripts beside it: Debian's Corosync, or what their array `packages` names, unpacked into a
-# temporary folder, on hosts that are network namespaces of this run. Needs root on Debian 12; leaves nothing behind.
+# Helpers sourced by the scripts in this directory. Unpacks Debian's Corosync, or the packages in the `packages`
+# array, into a temporary directory, and simulates hosts with network namespaces. Requires root on Debian 12.
+# Everything is removed on exit.
 set -euo pipefail
 export LC_ALL=C.UTF-8
 [ -v packages ] || packages=(corosync=3.1.7-1+deb12u2 libcfg7=3.1.7-1+deb12u2 libcmap4=3.1.7-1+deb12u2 libcpg4=3.1.7-1+deb12u2
@@ -9,10 +10,10 @@ folder=$(mktemp -d)
 chmod 755 "$folder"
 keepers=()
 daemons=()
-made=() # places for the hosts to mount on that this machine did not have
+made=() # mount points that this script had to create
 cleanup() {
   for pid in "${daemons[@]}"; do kill -KILL "$pid" 2>/dev/null || true; done
-  for pid in "${keepers[@]}"; do # and what daemons have started on its host
+  for pid in "${keepers[@]}"; do # also kill any processes that the daemons started on each host
     for other in /proc/[0-9]*; do
       [ ! "$other/ns/net" -ef "/proc/$pid/ns/net" ] || [ "$other" = "/proc/$pid" ] || kill -KILL "${other#/proc/}" 2>/dev/null || true
     done
@@ -42,7 +43,7 @@ host() { # host NUMBER: a network namespace with its own /run, /dev/shm, /etc/co
   keepers[$1]=$!
   until [ -e "$ready" ]; do sleep 0.05; done
 }
-enter() { # enter NUMBER COMMAND...: in place of this shell
+enter() { # enter NUMBER COMMAND...: replace this shell with a command on that host
   local pid=${keepers[$1]}
   shift
   exec nsenter -t "$pid" --net --mount --uts -- "$@"
@@ -61,7 +62,7 @@ join_hosts() { # join_hosts COUNT: every host gets 192.0.2.N and 2001:db8::N on 
     on "$n" ip addr add "2001:db8::$n/64" dev eth0 nodad
   done
 }
-write_conf() { # write_conf COUNT [LINE...]: a cluster of so many hosts over udpu, with these lines about its quorum
+write_conf() { # write_conf COUNT [LINE...]: configure COUNT udpu hosts, adding each LINE to the quorum section
   local count=$1 n
   shift
   {
@@ -76,7 +77,7 @@ write_conf() { # write_conf COUNT [LINE...]: a cluster of so many hosts over udp
 }
 corosync_on() { # corosync_on NUMBER: with $folder/corosync.conf
   on "$1" cp "$folder/corosync.conf" /etc/corosync/corosync.conf
-  enter "$1" corosync -f >"$folder/log$1" 2>&1 & # no shell between: it would end alone
+  enter "$1" corosync -f >"$folder/log$1" 2>&1 & # exec, so that cleanup kills corosync and not a subshell
   daemons+=($!)
 }
 wait_for() { # wait_for SECONDS COMMAND...

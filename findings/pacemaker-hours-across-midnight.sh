@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Pacemaker 2.1.5 (Debian 12): a rule for the hours 22-6 never holds, and crm_verify finds nothing wrong with it.
+# Pacemaker 2.1.5 (Debian 12): a rule for the hours 22-6 never matches, and crm_verify does not report it.
 #
-# "Pacemaker Explained" says that each field of a date_spec is a number or a range. A range that begins with the larger
-# number, as for a night, a weekend with Monday (6-1) or a winter (11-2), is accepted without a warning and holds at no
-# time. A resource that has to rest by night runs through. Write two expressions with boolean-op="or": 22-23 and 0-6.
+# According to "Pacemaker Explained", each date_spec field is a number or a range. A range that wraps around, such as
+# hours 22-6, weekdays 6-1 or months 11-2, is accepted without a warning but never matches, so a resource that should
+# stop at night keeps running. Use two expressions, 22-23 and 0-6, with boolean-op="or".
 cd "$(dirname "$0")"
 packages=(pacemaker-cli-utils=2.1.5-1+deb12u1 pacemaker-common=2.1.5-1+deb12u1 libcib27=2.1.5-1+deb12u1
   libcrmcommon34=2.1.5-1+deb12u1 libcrmservice28=2.1.5-1+deb12u1 liblrmd28=2.1.5-1+deb12u1 libpacemaker1=2.1.5-1+deb12u1
@@ -30,7 +30,7 @@ write_cib() { # write_cib FIELDS: one node, and a resource that must not run whi
 </cib>
 XML
 }
-decision() { # decision FIELDS TIME: what the scheduler would do then
+decision() { # decision FIELDS TIME: print the scheduler's decision at TIME
   write_cib "$1"
   crm_simulate --run --xml-file "$folder/cib.xml" --set-datetime "$2" >"$folder/plan"
   grep -q '^Transition Summary' "$folder/plan" && { grep -q '\* Start *batch' "$folder/plan" && echo runs || echo rests; }

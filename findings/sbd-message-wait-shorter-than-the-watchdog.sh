@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# sbd 1.5.2 (Debian 12): `sbd -1 30 create` makes a cluster that takes a node for fenced 20 seconds too early.
+# sbd 1.5.2 (Debian 12): after `sbd -1 30 create`, a node is considered fenced 20 seconds too early.
 #
-# sbd(8) advises a longer watchdog timeout (-1) for slow storage, and a message wait (-4) of twice that time, so that a node
-# that cannot read the disk has been reset by then. Without -4 the wait stays at 10 s, and nothing warns: the fencing is
-# reported as done, and services start elsewhere, while the old node may write for up to 20 s more. Give both options.
-# The device is a file here: a small library answers for it when it is asked for its sector size. Needs gcc and libc6-dev.
+# For slow storage, sbd(8) recommends a longer watchdog timeout (-1) and a message wait (-4) of twice that, so that a
+# node that cannot read the disk has been reset in time. Without -4, the wait silently stays at 10 s. Fencing is
+# reported as complete and services start elsewhere while the old node may write for another 20 s. Always pass both
+# options. This script uses a file as the device, with a small library that fakes its sector size. Requires gcc and
+# libc6-dev.
 cd "$(dirname "$0")"
 packages=(sbd=1.5.2-1 libcib27=2.1.5-1+deb12u1 libcrmcluster29=2.1.5-1+deb12u1 libcrmcommon34=2.1.5-1+deb12u1
   libcrmservice28=2.1.5-1+deb12u1 libpe-rules26=2.1.5-1+deb12u1 libpe-status28=2.1.5-1+deb12u1 libstonithd26=2.1.5-1+deb12u1
@@ -35,9 +36,9 @@ int ioctl(int file, unsigned long request, ...)
 C
 gcc -shared -fPIC -o "$folder/sectors.so" "$folder/sectors.c"
 truncate -s 4M "$folder/disk"
-host 1 # without the system's log
+host 1 # isolated from the system log
 disk() { on 1 env LD_PRELOAD="$folder/sectors.so" sbd -R -d "$folder/disk" "$@"; }
-timeouts() { # timeouts [OPTION...]: the watchdog's and the message wait that `create` writes
+timeouts() { # timeouts [OPTION...]: print the watchdog timeout and message wait that `create` writes
   disk "$@" create >/dev/null 2>&1
   disk dump | sed -n 's/^Timeout (\(watchdog\|msgwait\)) *: //p' | xargs
 }
@@ -46,7 +47,7 @@ expect 'with -1 30 -4 60' "$(timeouts -1 30 -4 60)" '30 60'
 expect 'with -1 30' "$(timeouts -1 30)" '30 10'
 
 disk allocate node2 >/dev/null 2>&1
-fence() { # no node reads the message: only the time counts
+fence() { # no node reads the message; only the elapsed time matters
   local begin=$SECONDS status=0
   disk message node2 reset 2>/dev/null || status=$?
   echo "status $status $([ $((SECONDS - begin)) -lt 30 ] && echo before || echo after) the watchdog's 30 s"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Pacemaker 2.1.5 (Debian 12): `stonith_admin --history NODE` shows the first fencing of a node, not the last.
 #
-# stonith_admin(8) says that it shows the last successful one. Of several that the same node had ordered and carried out, it
-# shows the oldest, and calls it the last. A script that waits until a lost node was fenced, and compares the time, waits for
-# ever; one that does not compare it takes last week's fencing for today's. Add --verbose, and take the newest.
+# According to stonith_admin(8), it shows the last successful operation. If the same node requested and executed
+# several, it shows the oldest and labels it the last. A script that waits for a newer timestamp hangs, and one that
+# ignores the timestamp mistakes an old operation for a new one. Use --verbose and pick the newest entry.
 cd "$(dirname "$0")"
 . ./hosts.sh
 
@@ -22,7 +22,7 @@ XML
 exit 0
 SH
 chmod +x "$folder/root/usr/sbin/fence_nothing"
-host 1 # Pacemaker looks for its programs, its user and its files in places of their own
+host 1 # Pacemaker expects its programs, user and files at fixed paths
 { grep -v ^hacluster: /etc/passwd; echo hacluster:x:990:990::/:/bin/false; } >"$folder/passwd"
 { grep -v ^haclient: /etc/group; echo haclient:x:990:; } >"$folder/group"
 on 1 sh -ec "
@@ -43,7 +43,7 @@ daemons+=($!)
 wait_for 30 on 1 stonith_admin --list-registered
 on 1 stonith_admin --register device --agent fence_nothing --option pcmk_host_list=node9 >/dev/null
 for n in 1 2 3; do
-  [ "$n" = 1 ] || sleep 1.1 # it tells whole seconds
+  [ "$n" = 1 ] || sleep 1.1 # timestamps have a resolution of one second
   on 1 stonith_admin --reboot node9
 done
 times() { on 1 stonith_admin --history node9 --output-as=xml "$@" | sed -n 's/.* completed="\([^"]*\)".*/\1/p'; }

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# The quick checks, all of them even when one fails; each failure names the command that repeats it.
+# Run all static checks, continuing after failures. Print the command line of each check that fails.
 set -u
 cd "$(dirname "$0")/.."
 bin=${BIN:-.venv/bin}
 failed=()
 
-run() { # $1: a name, the rest: the command
+run() { # run NAME COMMAND...
   local name=$1 output
   shift
   if output=$("$@" 2>&1); then

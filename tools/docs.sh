@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Documentation: warnings are errors, the Python lines in it are run, generated pages must be current.
+# Check the generated pages, build the documentation with warnings as errors, and run its doctests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${BIN:-.venv/bin}

@@ -1,8 +1,4 @@
-"""Files that other tools make from the code.
-
-Interface:   `finish` writes them, or with --check says which are not what the code makes.
-             `list_tests` is for tables.
-"""
+"""Helpers shared by the scripts that generate files from the source code."""
 
 import sys
 from collections.abc import Iterable, Mapping
@@ -14,11 +10,18 @@ REFERENCE = ROOT / "docs" / "reference"
 
 
 def finish(pages: Mapping[Path, str | None]) -> int:
-    """The exit status. A text of None: there is no such file any more."""
+    """Write the generated files and return an exit status.
+
+    With `--check` on the command line, write nothing, list the outdated files and return 1 if there
+    are any.
+
+    Args:
+        pages: The content of each file, or None if the file should not exist.
+    """
     stale = {path: text for path, text in pages.items() if _read(path) != text}
     if "--check" in sys.argv[1:]:
         for path in stale:
-            print(f"{path.relative_to(ROOT)} is not current: make rewrite")
+            print(f"{path.relative_to(ROOT)} is out of date: run `make rewrite`")
         return 1 if stale else 0
     for path, text in stale.items():
         if text is None:
@@ -33,10 +36,12 @@ def _read(path: Path) -> str | None:
     return path.read_text() if path.exists() else None
 
 
-def list_tests(places: Iterable[str]) -> str:
-    """Tests that are called `where: name`, by where they are."""
+def list_tests(references: Iterable[str]) -> str:
+    """Format test references of the form `location: name` for a table, grouped by location."""
     parts = []
-    for where, group in groupby(sorted(places), key=lambda place: place.partition(": ")[0]):
-        names = ", ".join(f"`{place.partition(': ')[2]}`" for place in group)
-        parts.append(f"{where}: {names}")
+    for location, group in groupby(
+        sorted(references), key=lambda reference: reference.partition(": ")[0]
+    ):
+        names = ", ".join(f"`{reference.partition(': ')[2]}`" for reference in group)
+        parts.append(f"{location}: {names}")
     return "; ".join(parts)

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Write every generated file again; the difference is what there is to review.
+# Regenerate all generated files and summarise the changes for review.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${BIN:-.venv/bin}
 
 shopt -s extglob
-# What the first one writes, others import.
+# Run generate_blocking.py first, because the other generators import its output.
 for tool in tools/generate_blocking.py tools/draw_states.py tools/generate_!(blocking).py; do
   tool=${tool%.py}
   "$bin/python" -m "${tool/\//.}"
 done
 if compgen -G "tests/scenarios/*.txt" >/dev/null; then
-  UNISONO_REWRITE=1 "$bin/pytest" -q -p no:randomly tests/testing/simulator/test_scenarios.py -k when_run
+  UNISONO_REWRITE=1 "$bin/pytest" -q -p no:randomly tests/testing/simulator/test_scenarios.py -k expected_output
 fi
 git --no-pager diff --stat 2>/dev/null || true

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Set-up on a bare Debian 12, as root or not; fast when there is nothing left to do.
+# Set up a fresh Debian 12 system, with or without root. Steps that are already done are skipped.
 #
-#   setup.sh run     VENV  a virtual environment with the package: enough for the daemon and the demo
-#   setup.sh dev     VENV  the same with all development tools, at the versions of constraints/dev.txt
-#   setup.sh daemons       Debian packages for tests beside Corosync, Pacemaker and fence_virt, and for benchmarks
-#   setup.sh libvirt VENV  libvirt's library for Python, which is built with some of these packages
-#   setup.sh browser       Debian's Chromium, for the tests of the simulator's page
+#   setup.sh run     VENV  create a virtual environment that can run the daemon and the demo
+#   setup.sh dev     VENV  also install the development tools, as pinned in constraints/dev.txt
+#   setup.sh daemons       install the Debian packages for interoperability tests and benchmarks
+#   setup.sh libvirt VENV  build libvirt-python, which needs some of those packages
+#   setup.sh browser       install Chromium, for the tests of the simulator's web page
 #
-# $PYTHON chooses an interpreter; the default is Debian's own. Debian packages are installed by root
-# only, after saying how many and how large; no service of theirs is started or left enabled.
+# $PYTHON selects the interpreter; the default is Debian's. Debian packages are installed only when running as root,
+# after reporting their number and size. Their services are neither started nor left enabled.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,7 +22,7 @@ is_root() { [ "$(id -u)" -eq 0 ]; }
 
 # -- Debian packages -----------------------------------------------------------------------------
 
-missing() { # those of the packages that are not installed
+missing() { # print the given packages that are not installed
   local package
   for package in "$@"; do
     dpkg-query -W -f '${Status}\n' "$package" 2>/dev/null | grep -q '^install ok installed$' ||
@@ -30,11 +30,11 @@ missing() { # those of the packages that are not installed
   done
 }
 
-# Debian starts a service when its package is installed, unless this file says no.
+# Debian starts services on installation unless this script forbids it.
 policy=/usr/sbin/policy-rc.d
 mark='# made by tools/setup.sh of unisono, for as long as it installs'
 forbid_starts() {
-  # One of ours is left of a run that was killed: it must not become what is put back.
+  # Back up the administrator's policy, but not one left behind by an interrupted run of this script.
   if { [ -e "$policy" ] || [ -L "$policy" ]; } && ! grep -qsF "$mark" "$policy"; then
     mv "$policy" "$policy.before-unisono"
   fi
@@ -51,7 +51,7 @@ allow_starts() {
 
 installed() { dpkg-query -W -f '${db:Status-Abbrev} ${Package}\n' | sed -n 's/^ii *//p' | sort -u; }
 
-disable_services() { # of these packages: they are for the tests to use, not for the next boot to start
+disable_services() { # keep the services of these packages from starting at boot
   local file
   dpkg -L "$@" | while read -r file; do
     case $file in
@@ -61,8 +61,8 @@ disable_services() { # of these packages: they are for the tests to use, not for
   done
 }
 
-plan() { # how many packages these bring along, and how large they are
-  # Where nothing else comes along apt does not ask, and goes ahead: hence no more than a download.
+plan() { # print the number and size of the packages to install, including dependencies
+  # apt does not prompt if there are no extra dependencies, so --assume-no alone could install the packages.
   { apt-get --assume-no --download-only --no-install-recommends install "$@" </dev/null 2>/dev/null ||
     true; } | sed -n \
     -e 's/^.* \([0-9]*\) newly installed.*/\1 packages/p' \
@@ -73,9 +73,9 @@ plan() { # how many packages these bring along, and how large they are
 apt_install() {
   export DEBIAN_FRONTEND=noninteractive LC_ALL=C
   local options=(-qq -o DPkg::Lock::Timeout=120 -o Dpkg::Use-Pty=0) before new log status=0
-  # A broken third source must not stop us: what counts is whether the packages can be had.
+  # Ignore update errors: a broken third-party source need not prevent the installation.
   apt-get "${options[@]}" update </dev/null >/dev/null 2>&1 || true
-  say "installing from Debian: $* (with what they need: $(plan "$@"))"
+  say "installing from Debian: $* (including dependencies: $(plan "$@"))"
   before=$(installed)
   log=$(mktemp)
   forbid_starts
@@ -84,7 +84,7 @@ apt_install() {
   if [ "${#new[@]}" -gt 0 ]; then disable_services "${new[@]}"; fi
   if [ "$status" -ne 0 ]; then
     tail -n 20 "$log" >&2
-    say "Debian could not install: $*"
+    say "apt-get failed to install: $*"
   fi
   rm -f "$log"
   return "$status"
@@ -93,7 +93,7 @@ apt_install() {
 install_packages() {
   local wanted
   if ! command -v dpkg-query >/dev/null; then
-    say "not a Debian system: tests that need these programs run only if they are there: $*"
+    say "not a Debian system: install these packages yourself to run the tests that need them: $*"
     return
   fi
   mapfile -t wanted < <(missing "$@")
@@ -102,17 +102,17 @@ install_packages() {
   elif is_root; then
     apt_install "${wanted[@]}"
   else
-    say "tests that need these packages are left out; an administrator installs them with: apt install ${wanted[*]}"
+    say "some tests will be skipped; to enable them, run as root: apt install ${wanted[*]}"
   fi
 }
 
 # -- the virtual environment ---------------------------------------------------------------------
 
-is_usable() { # an interpreter that is new enough and can make environments
+is_usable() { # check that the interpreter is recent enough and can create virtual environments
   "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
 }
 
-find_python() { # Debian's first: it is built with optimisations, which self-built ones often lack
+find_python() { # prefer Debian's interpreter, because self-built ones are often not optimised
   local candidate
   for candidate in ${PYTHON:-/usr/bin/python3 python3 python3.13 python3.12 python3.11}; do
     if is_usable "$candidate"; then
@@ -130,49 +130,49 @@ make_venv() {
       apt_install python3 python3-venv
     fi
     if ! python=$(find_python); then
-      say "${PYTHON:-python3} is not Python 3.11 with its venv module; an administrator installs that with: apt install python3-venv"
+      say "${PYTHON:-python3} is not Python 3.11 or later with the venv module; to install it, run as root: apt install python3-venv"
       exit 1
     fi
   fi
-  say "making $venv with $("$python" -V) ($python)"
+  say "creating $venv with $("$python" -V) ($python)"
   "$python" -m venv --clear "$venv"
 }
 
-pip_install() { # what pip says is shown only when it fails
+pip_install() { # show pip's output only on failure
   if ! "$venv/bin/python" -m pip install --disable-pip-version-check --no-input \
     -c constraints/dev.txt "$@" </dev/null >"$venv/pip.log" 2>&1; then
     tail -n 20 "$venv/pip.log" >&2
-    say "pip failed; all that it said is in $venv/pip.log"
+    say "pip failed; its full output is in $venv/pip.log"
     exit 1
   fi
 }
 
-# What an environment was made from: this clone's place, and what the package and its tools need.
+# Fingerprint of the environment's inputs: the checkout's path and the dependencies.
 origin() { { pwd && sed '/^\[tool\.ruff/,$d' pyproject.toml && cat constraints/dev.txt; } | sha256sum; }
 
 is_current() { [ "$(cat "$venv/.unisono-$1" 2>/dev/null)" = "$(origin)" ]; }
 
-environment() { # $1: run or dev
+environment() { # environment run|dev PIP_ARGUMENT...
   local kind=$1
   if is_current "$kind" || { [ "$kind" = run ] && is_current dev; }; then
     return
   fi
   if ! mkdir -p "$venv" 2>/dev/null || [ ! -w "$venv" ]; then
-    say "cannot write to $venv; choose another place with: make VENV=DIRECTORY"
+    say "cannot write to $venv; choose another directory with: make VENV=DIRECTORY"
     exit 1
   fi
-  # Making an environment empties its directory; `pycache` is ours, and may be there before.
+  # Creating an environment clears its directory. Only our own `pycache` may already be there.
   if [ ! -e "$venv/pyvenv.cfg" ] && [ -n "$(find "$venv" -mindepth 1 -maxdepth 1 ! -name pycache -print -quit)" ]; then
-    say "$venv holds other files; choose a new directory with: make VENV=DIRECTORY"
+    say "$venv is neither empty nor a virtual environment; choose a new directory with: make VENV=DIRECTORY"
     exit 1
   fi
-  # An environment cannot be moved: its programs name their interpreter.
+  # Recreate an environment that was moved, because its scripts contain the absolute interpreter path.
   if ! grep -qF "$(cd "$venv" && pwd)/bin/python" "$venv/bin/pip" 2>/dev/null ||
     ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
     make_venv
   fi
   say "installing Python packages into $venv"
-  # Build tools are pinned like everything else, hence no isolated builds.
+  # Disable build isolation so that the pinned versions of the build tools are used.
   pip_install --upgrade pip hatchling editables setuptools wheel
   pip_install --no-build-isolation -e .
   # On a new Python, some of these have no wheel yet and bring their own build requirements.
@@ -180,13 +180,13 @@ environment() { # $1: run or dev
   origin >"$venv/.unisono-$kind"
 }
 
-libvirt() { # into an environment that is there; where it cannot be built its tests are left out
+libvirt() { # build libvirt-python in an existing environment, if its build dependencies are installed
   if "$venv/bin/python" -c 'import libvirt' 2>/dev/null; then return; fi
   if command -v gcc >/dev/null && pkg-config --exists libvirt 2>/dev/null; then
     say "building libvirt-python into $venv"
     pip_install --no-build-isolation libvirt-python
   else
-    say "tests with libvirt are left out: building libvirt-python takes libvirt-dev, pkg-config and gcc"
+    say "libvirt tests will be skipped: building libvirt-python requires libvirt-dev, pkg-config and gcc"
   fi
 }
 
@@ -198,7 +198,7 @@ case $what in
   libvirt) libvirt ;;
   browser) install_packages chromium ;;
   *)
-    say "unknown: $what"
+    say "unknown command $what: expected run, dev, daemons, libvirt or browser"
     exit 2
     ;;
 esac
