@@ -30,7 +30,7 @@ static void fail(const char *what) {
 }
 
 static void put(uint64_t value, int bytes) { /* little-endian */
-    if (used + (size_t)bytes > sizeof out) fail("this text is too long");
+    if (used + (size_t)bytes > sizeof out) fail("request exceeds the send buffer");
     while (bytes--) out[used++] = (uint8_t)value, value >>= 8;
 }
 
@@ -45,7 +45,7 @@ static uint64_t get(const uint8_t *at, int bytes) {
 }
 
 static void begin(int kind, uint64_t sequence) {
-    used = 4; /* reserve the length field; ask() fills it in */
+    used = 4; /* reserve the length field; exchange() fills it in */
     put((uint64_t)kind, 4);
     put(sequence, 8);
 }
@@ -58,55 +58,55 @@ static void read_all(uint8_t *into, size_t size) {
     }
 }
 
-static const uint8_t *ask(int wanted) { /* send the frame and return the response body */
+static const uint8_t *exchange(int expected_kind) { /* send the frame and return the response body */
     size_t size = used;
     used = 0, put(size, 4);
-    if (write(stream, out, size) != (ssize_t)size) fail("the daemon does not read");
+    if (write(stream, out, size) != (ssize_t)size) fail("cannot send the request");
     for (;;) {
         read_all(in, HEADER);
         uint64_t length = get(in, 4);
-        if (length < HEADER || length >= sizeof in) fail("this is no frame");
+        if (length < HEADER || length >= sizeof in) fail("invalid frame length");
         read_all(in + HEADER, length - HEADER);
         in[length] = 0;
-        if (in[4] == wanted) return in + HEADER;
+        if (in[4] == expected_kind) return in + HEADER;
         if (in[4] == GOODBYE) fail((char *)in + HEADER + 12); /* skip code and reason length */
     }                                                         /* ignore notifications */
 }
 
-static const uint8_t *ask_for_result(void) { /* header: code, reason size, part, body size */
-    const uint8_t *answer = ask(RESULT);
-    if (get(answer, 8) != OK) fail((char *)answer + 24);
-    return answer + 24 + get(answer + 8, 4) + 2; /* skip the reason and the message type */
+static const uint8_t *call(void) { /* header: code, reason size, part, body size */
+    const uint8_t *response = exchange(RESULT);
+    if (get(response, 8) != OK) fail((char *)response + 24);
+    return response + 24 + get(response + 8, 4) + 2; /* skip the reason and the message type */
 }
 
-int main(int count, char **words) {
+int main(int argc, char **argv) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    if (count != 4) fail("give SOCKET NAME VALUE");
-    strncpy(address.sun_path, words[1], sizeof address.sun_path - 1);
+    if (argc != 4) fail("usage: ais_client SOCKET NAME VALUE");
+    strncpy(address.sun_path, argv[1], sizeof address.sun_path - 1);
     stream = socket(AF_UNIX, SOCK_STREAM, 0);
-    if (connect(stream, (struct sockaddr *)&address, sizeof address)) fail("no daemon there");
+    if (connect(stream, (struct sockaddr *)&address, sizeof address)) fail("cannot connect to the daemon");
     struct ucred daemon; /* any process could be listening, so check its UID */
-    struct stat home;    /* root makes the daemon's user the owner of this directory */
+    struct stat run_dir; /* root makes the daemon's user the owner of this directory */
     socklen_t size = sizeof daemon;
-    uid_t user = stat("/run/unisono-aisd", &home) ? 0 : home.st_uid;
-    if (getsockopt(stream, SOL_SOCKET, SO_PEERCRED, &daemon, &size)) fail("who is the daemon?");
-    if (daemon.uid && daemon.uid != user && daemon.uid != geteuid()) fail("a stranger's daemon");
+    uid_t user = stat("/run/unisono-aisd", &run_dir) ? 0 : run_dir.st_uid;
+    if (getsockopt(stream, SOL_SOCKET, SO_PEERCRED, &daemon, &size)) fail("getsockopt failed");
+    if (daemon.uid && daemon.uid != user && daemon.uid != geteuid()) fail("untrusted daemon");
 
     begin(HELLO, 0), put(1, 8); /* version */
-    ask(WELCOME);
+    exchange(WELCOME);
     begin(REQUEST, 1), put(OPEN_CHECKPOINT, 2);
-    put(strlen(words[2]), 4), put(READ_WRITE_CREATE, 8), put(NEVER, 8); /* name, flags, timeout */
-    put_text(words[2]), put(1, 4);                                      /* attributes follow */
+    put(strlen(argv[2]), 4), put(READ_WRITE_CREATE, 8), put(NEVER, 8); /* name, flags, timeout */
+    put_text(argv[2]), put(1, 4);                                      /* attributes follow */
     put(ALL_REPLICAS, 8), put(SIZE, 8), put(NEVER, 8), put(1, 8), put(SIZE, 8), put(0, 8);
     put(0, 4), put(0, 4); /* default policy; accept any owner */
-    uint64_t handle = get(ask_for_result(), 8);
+    uint64_t handle = get(call(), 8);
 
     begin(REQUEST, 2), put(OVERWRITE, 2); /* the only section has an empty ID */
-    put(handle, 8), put(0, 4), put(strlen(words[3]), 4), put_text(words[3]);
-    ask_for_result();
+    put(handle, 8), put(0, 4), put(strlen(argv[3]), 4), put_text(argv[3]);
+    call();
     begin(REQUEST, 3), put(READ, 2), put(handle, 8);
     put(1, 4), put(0, 4), put(0, 8), put(NEVER, 8); /* one range: section, offset, size */
-    const uint8_t *data = ask_for_result();          /* count, length, data */
+    const uint8_t *data = call();          /* count, length, data */
     printf("%.*s\n", (int)get(data + 4, 4), data + 8);
     return 0;
 }

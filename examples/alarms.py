@@ -1,7 +1,7 @@
 """Broadcast cluster-wide alarms that only root can send and any user can receive.
 
 python examples/alarms.py send disk "/var is full" [--instance DIR]     as root
-python examples/alarms.py hear disk [--instance DIR]                    as any user
+python examples/alarms.py listen disk [--instance DIR]                  as any user
 """
 
 import argparse
@@ -21,7 +21,7 @@ async def send(session: ais.Session, topic: str, text: str) -> None:
         await alarms.publish(text.encode(), topic, priority=0, keep=60)
 
 
-async def hear(session: ais.Session, topic: str) -> None:
+async def listen(session: ais.Session, topic: str) -> None:
     """Print the alarms that root publishes on `topic`."""
     async with (
         session.channel(CHANNEL, create=False, publishes=False, expect=ROOT) as alarms,
@@ -37,18 +37,18 @@ async def main(arguments: argparse.Namespace) -> None:
         if arguments.action == "send":
             await send(session, arguments.topic, arguments.text)
         else:
-            await hear(session, arguments.topic)
+            await listen(session, arguments.topic)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("action", choices=("send", "hear"))
+    parser.add_argument("action", choices=("send", "listen"))
     parser.add_argument("topic")
     parser.add_argument("text", nargs="?", default="")
-    parser.add_argument("--instance", help="directory of the daemon")
+    parser.add_argument("--instance", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args()))
     except KeyboardInterrupt:
         sys.exit(130)
-    except ClusterError as reason:
-        sys.exit(f"alarms.py: {reason}")
+    except ClusterError as error:
+        sys.exit(f"alarms.py: {error}")

@@ -48,12 +48,12 @@ def main(name: str, instance: str | None = None) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Chat with everybody in the cluster.")
-    parser.add_argument("name", help="how the others see you")
+    parser.add_argument("name", help="your display name")
     parser.add_argument("instance", nargs="?", help="instance directory of the daemon")
     arguments = parser.parse_args()
     try:
         main(arguments.name, arguments.instance)
     except KeyboardInterrupt:
         sys.exit(130)
-    except ClusterError as reason:
-        sys.exit(f"chat.py: {reason}")
+    except ClusterError as error:
+        sys.exit(f"chat.py: {error}")

@@ -30,44 +30,44 @@ async def run(command: list[str]) -> int:
         raise
 
 
-async def schedule(node: unisono.Node, command: list[str], every: float) -> None:
+async def schedule(node: unisono.Node, command: list[str], period: float) -> None:
     """Run the command once per interval, unless another scheduler has already run it."""
     job = " ".join(command)
     done = await node.replicated("done", Dict)  # last completed interval of each job
     print("ready", flush=True)
     while True:
-        turn = int(time.time() / every)
+        interval = int(time.time() / period)
         try:
             async with node.lock(job):
-                if (await done.latest()).get(job, 0) < turn:
+                if (await done.latest()).get(job, 0) < interval:
                     status = await run(command)
-                    await done.set(job, turn)
-                    print(f"turn {turn}: exit status {status}", flush=True)
-        except LockLost as reason:  # cancellation has already killed the command
-            print(reason, flush=True)
-        await asyncio.sleep(max(0, (turn + 1) * every - time.time()))
+                    await done.set(job, interval)
+                    print(f"interval {interval}: exit status {status}", flush=True)
+        except LockLost as error:  # cancellation has already killed the command
+            print(error, flush=True)
+        await asyncio.sleep(max(0, (interval + 1) * period - time.time()))
 
 
-async def main(given: argparse.Namespace) -> None:
+async def main(arguments: argparse.Namespace) -> None:
     async with unisono.embedded(
-        "jobs", listen=given.listen, peers=given.peers, key_file=given.key_file
+        "jobs", listen=arguments.listen, peers=arguments.peers, key_file=arguments.key_file
     ) as node:
-        await schedule(node, given.command, given.every)
+        await schedule(node, arguments.command, arguments.every)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--listen", help="which of the peers this is")
-    parser.add_argument("--peers", nargs="+", default=PEERS, help="all schedulers")
-    parser.add_argument("--key-file", default="jobs.key", help="made if there is none")
+    parser.add_argument("--listen", help="address of this process; one of --peers")
+    parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all schedulers")
+    parser.add_argument("--key-file", default="jobs.key", help="shared key; created if missing")
     parser.add_argument("--every", type=float, default=60, help="seconds between two runs")
-    parser.add_argument("command", nargs=argparse.REMAINDER, help="what to run")
-    given = parser.parse_args()
-    if not given.command:
-        parser.error("write a command")
+    parser.add_argument("command", nargs=argparse.REMAINDER, help="command to run")
+    arguments = parser.parse_args()
+    if not arguments.command:
+        parser.error("a command is required")
     try:
-        asyncio.run(main(given))
+        asyncio.run(main(arguments))
     except KeyboardInterrupt:
         sys.exit(130)
-    except unisono.UnisonoError as reason:
-        sys.exit(f"job_scheduler.py: {reason}")
+    except unisono.UnisonoError as error:
+        sys.exit(f"job_scheduler.py: {error}")

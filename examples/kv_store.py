@@ -16,7 +16,7 @@ from collections.abc import Iterator
 import unisono
 
 
-def say(*words: object) -> None:
+def report(*words: object) -> None:
     print(*words, flush=True)
 
 
@@ -40,7 +40,7 @@ class Store:
         self.data = dict(map(json.loads, records))
 
 
-async def type_commands(store: Store, replica: unisono.Replica) -> None:
+async def read_commands(store: Store, replica: unisono.Replica) -> None:
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
@@ -48,15 +48,15 @@ async def type_commands(store: Store, replica: unisono.Replica) -> None:
         match line.decode().strip().split(maxsplit=2):
             case ["get", key]:
                 await replica.commit()  # an empty commit prevents a stale read
-                say(key, "=", store.data.get(key, "(nothing)"))
+                report(key, "=", store.data.get(key, "(nothing)"))
             case ["all"]:
                 await replica.commit()
-                say(json.dumps(store.data, sort_keys=True))
+                report(json.dumps(store.data, sort_keys=True))
             case ["set", _, _] | ["delete", _] as command:
                 await replica.commit(json.dumps(command).encode())
-                say("done:", *command)
+                report("done:", *command)
             case [_, *_]:
-                say("commands: set KEY VALUE | get KEY | delete KEY | all")
+                report("commands: set KEY VALUE | get KEY | delete KEY | all")
 
 
 async def main(instance: str | None = None) -> None:
@@ -65,15 +65,15 @@ async def main(instance: str | None = None) -> None:
     def watch(event: object) -> None:
         match event:
             case unisono.View(members):
-                say("members:", *members)
+                report("members:", *members)
             case unisono.Waiting(nodes):
-                say(f"no state yet: it begins with replicas on {nodes} more nodes")
+                report(f"waiting for replicas on {nodes} more nodes")
             case unisono.Synced():
-                say(f"ready, {len(store.data)} keys")
+                report(f"ready, {len(store.data)} keys")
 
     async with unisono.connect(instance, reconnect=True) as node:
         async with unisono.replicate(node, "kv-store", store, watch=watch) as replica:
-            await type_commands(store, replica)
+            await read_commands(store, replica)
 
 
 if __name__ == "__main__":
@@ -83,5 +83,5 @@ if __name__ == "__main__":
         asyncio.run(main(parser.parse_args().instance))
     except KeyboardInterrupt:
         sys.exit(130)
-    except unisono.ClusterError as reason:
-        sys.exit(f"kv_store.py: {reason}")
+    except unisono.ClusterError as error:
+        sys.exit(f"kv_store.py: {error}")

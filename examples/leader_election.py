@@ -14,20 +14,22 @@ import unisono
 
 
 class Candidate:
-    """A candidate for leadership. `elders` holds the members that joined before it."""
+    """A candidate for leadership. `predecessors` holds the members that joined before it."""
 
     def __init__(self, me: unisono.Member) -> None:
         self.me = me
-        self.elders: set[unisono.Member] | None = None
+        self.predecessors: set[unisono.Member] | None = None
 
     def on_view(self, view: unisono.View) -> bool:
         """Process a view and return True if this candidate is now the leader."""
-        if self.elders is None:
-            self.elders = set(view.members) - {self.me}
-        self.elders -= view.left.keys()
+        if self.predecessors is None:
+            self.predecessors = set(view.members) - {self.me}
+        self.predecessors -= view.left.keys()
         if view.joined.get(min(view.members)) is unisono.Reason.NODEUP:
-            self.elders |= view.joined.keys()  # on a merge, the lowest member's side is senior
-        return not self.elders
+            self.predecessors |= (
+                view.joined.keys()
+            )  # on a merge, the lowest member's side is senior
+        return not self.predecessors
 
 
 async def main(instance: str | None = None) -> None:
@@ -52,5 +54,5 @@ if __name__ == "__main__":
         asyncio.run(main(parser.parse_args().instance))
     except KeyboardInterrupt:
         sys.exit(130)
-    except unisono.ClusterError as reason:
-        sys.exit(f"leader_election.py: {reason}")
+    except unisono.ClusterError as error:
+        sys.exit(f"leader_election.py: {error}")

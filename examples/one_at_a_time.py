@@ -18,7 +18,7 @@ async def serve() -> None:
     await asyncio.Event().wait()
 
 
-async def serve_alone(session: ais.Session) -> None:
+async def serve_with_lock(session: ais.Session) -> None:
     """Acquire the lock, then run the service until the lock may have been lost."""
     async with session.lock("master"):  # the block is cancelled if the lock is lost
         try:
@@ -32,15 +32,15 @@ async def main(instance: str | None) -> None:
         try:
             async with ais.connect(instance) as session:
                 print("waiting", flush=True)
-                await serve_alone(session)
-        except (ClusterError, ais.LockLost) as reason:
-            print(reason, flush=True)
+                await serve_with_lock(session)
+        except (ClusterError, ais.LockLost) as error:
+            print(error, flush=True)
             await asyncio.sleep(1)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--instance", help="directory of the daemon")
+    parser.add_argument("--instance", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args().instance))
     except KeyboardInterrupt:

@@ -18,7 +18,7 @@ import unisono
 from unisono.replicated import LockLost
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
-PATIENCE_SECONDS = 5
+GRACE_PERIOD_SECONDS = 5
 
 
 async def run(command: list[str], token: int) -> int:
@@ -30,39 +30,39 @@ async def run(command: list[str], token: int) -> int:
     except asyncio.CancelledError:
         process.terminate()
         try:
-            await asyncio.wait_for(process.wait(), PATIENCE_SECONDS)
+            await asyncio.wait_for(process.wait(), GRACE_PERIOD_SECONDS)
         except TimeoutError:
             process.kill()
             await process.wait()
         raise
 
 
-async def main(given: argparse.Namespace) -> int:
+async def main(arguments: argparse.Namespace) -> int:
     async with unisono.embedded(
-        "leader", listen=given.listen, peers=given.peers, key_file=given.key_file
+        "leader", listen=arguments.listen, peers=arguments.peers, key_file=arguments.key_file
     ) as node:
         while True:
             print("waiting", flush=True)
             try:
                 async with node.lock("leader") as lock:
                     print(f"leading, token {lock.token}", flush=True)
-                    return await run(given.command, lock.token)
-            except LockLost as reason:  # another host takes over
-                print(reason, flush=True)
+                    return await run(arguments.command, lock.token)
+            except LockLost as error:  # another host takes over
+                print(error, flush=True)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--listen", help="which of the peers this is")
-    parser.add_argument("--peers", nargs="+", default=PEERS, help="all machines")
-    parser.add_argument("--key-file", default="leader.key", help="made if there is none")
-    parser.add_argument("command", nargs=argparse.REMAINDER, help="the program")
-    given = parser.parse_args()
-    if not given.command:
-        parser.error("write a program")
+    parser.add_argument("--listen", help="address of this process; one of --peers")
+    parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all hosts")
+    parser.add_argument("--key-file", default="leader.key", help="shared key; created if missing")
+    parser.add_argument("command", nargs=argparse.REMAINDER, help="program to run")
+    arguments = parser.parse_args()
+    if not arguments.command:
+        parser.error("a program is required")
     try:
-        sys.exit(asyncio.run(main(given)))
+        sys.exit(asyncio.run(main(arguments)))
     except KeyboardInterrupt:
         sys.exit(130)
-    except unisono.UnisonoError as reason:
-        sys.exit(f"run_on_leader.py: {reason}")
+    except unisono.UnisonoError as error:
+        sys.exit(f"run_on_leader.py: {error}")

@@ -77,14 +77,14 @@ async def serve(listen: str, peers: list[str], key_file: str, port: int) -> None
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--listen", required=True, help="which of the peers this is")
-    parser.add_argument("--peers", nargs="+", default=PEERS, help="all processes of the service")
-    parser.add_argument("--key-file", default="web.key", help="made if there is none")
-    parser.add_argument("--http", type=int, default=8001, help="port for browsers")
-    given = parser.parse_args()
+    parser.add_argument("--listen", required=True, help="address of this process; one of --peers")
+    parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all processes")
+    parser.add_argument("--key-file", default="web.key", help="shared key; created if missing")
+    parser.add_argument("--http", type=int, default=8001, help="HTTP port")
+    arguments = parser.parse_args()
     try:
-        asyncio.run(serve(given.listen, given.peers, given.key_file, given.http))
+        asyncio.run(serve(arguments.listen, arguments.peers, arguments.key_file, arguments.http))
     except KeyboardInterrupt:
         sys.exit(130)
-    except unisono.UnisonoError as reason:
-        sys.exit(f"session_service.py: {reason}")
+    except unisono.UnisonoError as error:
+        sys.exit(f"session_service.py: {error}")

@@ -13,15 +13,15 @@ import sys
 from unisono import ClusterError, ais
 
 
-def number(user: str) -> int:
+def resolve_uid(user: str) -> int:
     """Return the UID for a user name or a numeric ID."""
     return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
 
 
 def login(session: ais.blocking.Session, shop: int) -> None:
     """Store sessions that the shop can read and that expire after one hour."""
-    may_read = ais.Entry(ais.Right.OPEN | ais.Right.READ, uid=shop)
-    policy = (*ais.SAME_CREDENTIALS, may_read)
+    read_access = ais.Entry(ais.Right.OPEN | ais.Right.READ, uid=shop)
+    policy = (*ais.SAME_CREDENTIALS, read_access)
     with session.checkpoint("sessions", policy=policy) as sessions:
         print("ready", flush=True)
         for line in sys.stdin:
@@ -32,8 +32,10 @@ def login(session: ais.blocking.Session, shop: int) -> None:
 
 def shop(session: ais.blocking.Session, login: int) -> None:
     """Look up sessions, after verifying that the login service owns the checkpoint."""
-    is_login = (ais.Entry(0, uid=login),)
-    with session.checkpoint("sessions", create=None, writes=False, expect=is_login) as sessions:
+    expected_owner = (ais.Entry(0, uid=login),)
+    with session.checkpoint(
+        "sessions", create=None, writes=False, expect=expected_owner
+    ) as sessions:
         print("ready", flush=True)
         for line in sys.stdin:
             token = sessions.get(line.strip())
@@ -45,15 +47,15 @@ if __name__ == "__main__":
     parser.add_argument("service", choices=("login", "shop"))
     parser.add_argument("--shop", default="shop", help="user of the shop")
     parser.add_argument("--login", default="login", help="user of the login service")
-    parser.add_argument("--instance", help="directory of the daemon")
+    parser.add_argument("--instance", help="instance directory of the daemon")
     arguments = parser.parse_args()
     try:
-        with ais.blocking.connect(arguments.instance) as connected:
+        with ais.blocking.connect(arguments.instance) as session:
             if arguments.service == "login":
-                login(connected, number(arguments.shop))
+                login(session, resolve_uid(arguments.shop))
             else:
-                shop(connected, number(arguments.login))
+                shop(session, resolve_uid(arguments.login))
     except KeyboardInterrupt:
         sys.exit(130)
-    except ClusterError as reason:
-        sys.exit(f"session_table.py: {reason}")
+    except ClusterError as error:
+        sys.exit(f"session_table.py: {error}")

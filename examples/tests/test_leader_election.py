@@ -18,7 +18,7 @@ def leaders(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [line.split()[0] for line in lines if line.endswith("leads (that is me)")]
 
 
-def test_election_when_the_leaders_machine_goes_then_the_next_one_leads(
+def test_next_candidate_leads_after_leader_fails(
     cluster: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     c = cluster(3)
@@ -43,7 +43,7 @@ def test_election_when_the_leaders_machine_goes_then_the_next_one_leads(
     c.run(main())
 
 
-def test_election_when_the_network_is_cut_then_each_side_has_a_leader(
+def test_each_partition_elects_a_leader(
     cluster: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     c = cluster(3)

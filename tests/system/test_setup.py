@@ -1,4 +1,4 @@
-"""Set-up without what it needs: one line says what is missing."""
+"""Tests that tools/setup.sh reports each unmet prerequisite in a single line."""
 
 import os
 import subprocess
@@ -18,29 +18,29 @@ def setup(venv: Path, **environment: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_setup_when_the_interpreter_cannot_be_used_then_one_line_names_the_package(
+def test_unusable_interpreter_error_names_the_package_to_install(
     tmp_path: Path,
 ) -> None:
-    answer = setup(tmp_path / "venv", PYTHON="/bin/false")
-    assert answer.returncode == 1
-    assert len(answer.stderr.splitlines()) == 1
-    assert answer.stderr.startswith("setup: /bin/false")
-    assert answer.stderr.endswith("apt install python3-venv\n")
+    result = setup(tmp_path / "venv", PYTHON="/bin/false")
+    assert result.returncode == 1
+    assert len(result.stderr.splitlines()) == 1
+    assert result.stderr.startswith("setup: /bin/false")
+    assert result.stderr.endswith("apt install python3-venv\n")
 
 
-def test_setup_when_the_directory_holds_other_files_then_they_stay(tmp_path: Path) -> None:
+def test_non_empty_directory_is_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "thesis").touch()
-    answer = setup(tmp_path, PYTHON="/bin/false")  # which could not do any harm
-    assert answer.returncode == 1
-    assert answer.stderr.startswith(f"setup: {tmp_path} holds other files")
+    result = setup(tmp_path, PYTHON="/bin/false")  # Cannot clear the directory by accident.
+    assert result.returncode == 1
+    assert result.stderr.startswith(f"setup: {tmp_path} is neither empty")
     assert (tmp_path / "thesis").exists()
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root can write everywhere")
-def test_setup_when_it_may_not_write_then_one_line_says_what_to_do(tmp_path: Path) -> None:
+def test_unwritable_directory_error_suggests_another_path(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
-    answer = setup(tmp_path / "venv")
+    result = setup(tmp_path / "venv")
     tmp_path.chmod(0o700)
-    assert answer.returncode == 1
-    [line] = answer.stderr.splitlines()
+    assert result.returncode == 1
+    [line] = result.stderr.splitlines()
     assert line.endswith("make VENV=DIRECTORY")

@@ -1,4 +1,4 @@
-"""A program under test: what it is told, and what it says."""
+"""A helper that drives an example program through its standard input and output."""
 
 import os
 import select
@@ -11,11 +11,11 @@ from tests.support import forked
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 SECONDS_MAX = 60.0
-"""Of silence: a program that goes on speaking may take as long as the machine needs."""
+"""Maximum time without output. There is no limit on the total run time."""
 
 
 class Program:
-    """An example in a process of its own. `say` types a line, `expect` waits for one."""
+    """An example running in a child process. `send` writes lines and `expect` waits for one."""
 
     def __init__(self, name: str, *arguments: str) -> None:
         self.process = forked.start(
@@ -24,8 +24,8 @@ class Program:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        self.said: list[str] = []
-        self._rest = b""
+        self.lines_read: list[str] = []
+        self._buffer = b""
 
     def __enter__(self) -> Self:
         return self
@@ -39,40 +39,42 @@ class Program:
     def pid(self) -> int:
         return self.process.pid
 
-    def say(self, *lines: str) -> None:
+    def send(self, *lines: str) -> None:
         assert self.process.stdin is not None
         self.process.stdin.write("".join(f"{line}\n" for line in lines).encode())
         self.process.stdin.flush()
 
-    def expect(self, wanted: str) -> str:
-        """The next line that contains `wanted`; earlier ones are passed over."""
+    def expect(self, text: str) -> str:
+        """Skip output up to the next line that contains `text`, and return that line."""
         while True:
             line = self._next_line()
-            self.said.append(line)
-            if wanted in line:
+            self.lines_read.append(line)
+            if text in line:
                 return line
 
     def _next_line(self) -> str:
         assert self.process.stdout is not None
         descriptor = self.process.stdout.fileno()
-        while b"\n" not in self._rest:
+        while b"\n" not in self._buffer:
             ready, _, _ = select.select([descriptor], [], [], SECONDS_MAX)
-            more = os.read(descriptor, 65_536) if ready else b""
-            if not more:
-                raise AssertionError(f"said only {self.said}; {self._complaint()}")
-            self._rest += more
-        line, _, self._rest = self._rest.partition(b"\n")
+            chunk = os.read(descriptor, 65_536) if ready else b""
+            if not chunk:
+                raise AssertionError(
+                    f"no output after {self.lines_read}; {self._kill_and_read_stderr()}"
+                )
+            self._buffer += chunk
+        line, _, self._buffer = self._buffer.partition(b"\n")
         return line.decode()
 
-    def _complaint(self) -> str:
+    def _kill_and_read_stderr(self) -> str:
         self.process.kill()
         return self.process.communicate()[1].decode()
 
     def finish(self) -> str:
-        """End its input; what else it said. It must end well."""
+        """Close standard input, assert a clean exit and return the remaining output."""
         out, err = self.process.communicate(timeout=SECONDS_MAX)
         assert (self.process.returncode, err) == (0, b""), err.decode()
-        return (self._rest + out).decode()
+        return (self._buffer + out).decode()
 
     def kill(self) -> None:
         self.process.send_signal(signal.SIGKILL)

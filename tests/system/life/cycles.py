@@ -1,6 +1,7 @@
-"""Cycles: start, probe, stop, again and again; then nothing may be there that was not before.
+"""Start, probe and stop a daemon repeatedly, and check that no resources leak.
 
-By hand: python -m tests.system.life.cycles COUNT (as root; a second or less for five of them).
+To run it by hand, as root: `python -m tests.system.life.cycles COUNT`. Five cycles take up to a
+second.
 """
 
 import json
@@ -10,51 +11,51 @@ from collections import Counter
 from typing import Any
 
 from tests.system.life import listing
-from tests.system.life.daemons import Place, forked
-from tests.system.life.island import NOBODY, inside, reap
+from tests.system.life.daemons import DaemonSetup, forked
+from tests.system.life.sandbox import NOBODY, reap, run_in_sandbox
 
 WARM_UP = 3
-SECONDS_A_CYCLE_MAX = 5.0
-ENDING_SECONDS_MAX = 30.0
-"""For whoever had just been told to end."""
+CYCLE_SECONDS_MAX = 5.0
+EXIT_SECONDS_MAX = 30.0
+"""Time allowed for the last processes to exit before they count as leaked."""
 
 
-def cycle(place: Place) -> list[int]:
-    """One life in the background, looked at in every way; all exit statuses."""
-    daemon = place.start()
-    where = ["--instance", str(place.instance)]
+def cycle(setup: DaemonSetup) -> list[int]:
+    """Start a background daemon, run every probe, stop it and return all exit statuses."""
+    daemon = setup.start()
+    instance_options = ["--instance", str(setup.instance)]
     statuses = [
-        place.probe("-v", uid=NOBODY).status,
-        place.probe("-t").status,
-        forked(["status", *where, "--seconds", "0"], tool=True).status,
-        place.probe().status,
+        setup.probe("-v", uid=NOBODY).status,
+        setup.probe("-t").status,
+        forked(["status", *instance_options, "--seconds", "0"], tool=True).status,
+        setup.probe().status,
         daemon.stop(),
     ]
     reap()
     return statuses
 
 
-def lives(count: int) -> dict[str, Any]:
-    """What `count` cycles answered, and what differs after them."""
-    place = Place("/run/one")
+def run_cycles(count: int) -> dict[str, Any]:
+    """Run `count` cycles and report their exit statuses and any leaked resources."""
+    setup = DaemonSetup("/run/one")
     for _ in range(WARM_UP):
-        cycle(place)
-    place.log.unlink()
-    before = listing.everything()
-    began = time.monotonic()
-    statuses = Counter(str(cycle(place)) for _ in range(count))
-    seconds = time.monotonic() - began
-    place.log.unlink()
-    after = listing.everything()
-    end = time.monotonic() + ENDING_SECONDS_MAX
-    while after != before and time.monotonic() < end:
+        cycle(setup)
+    setup.log.unlink()
+    before = listing.snapshot()
+    started = time.monotonic()
+    statuses = Counter(str(cycle(setup)) for _ in range(count))
+    seconds = time.monotonic() - started
+    setup.log.unlink()
+    after = listing.snapshot()
+    deadline = time.monotonic() + EXIT_SECONDS_MAX
+    while after != before and time.monotonic() < deadline:
         time.sleep(0.1)
         reap()
-        after = listing.everything()
+        after = listing.snapshot()
     differences = {
         name: [before[name], after[name]] for name in before if before[name] != after[name]
     }
-    sequence = int.from_bytes((place.instance / "ringid_1").read_bytes(), sys.byteorder)
+    sequence = int.from_bytes((setup.instance / "ringid_1").read_bytes(), sys.byteorder)
     return {
         "statuses": dict(statuses),
         "differences": differences,
@@ -64,8 +65,8 @@ def lives(count: int) -> dict[str, Any]:
 
 
 def run(count: int) -> dict[str, Any]:
-    """The cycles on an island."""
-    return inside(lives, count, seconds=30 + count * SECONDS_A_CYCLE_MAX)
+    """Run `count` cycles in a sandbox."""
+    return run_in_sandbox(run_cycles, count, seconds=30 + count * CYCLE_SECONDS_MAX)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""Daemons and probes on an island: `unisonod` as a program, and as a fork of a loaded one.
+"""Helpers that run `unisonod` in a sandbox, either by exec or in a fork of the test process.
 
-Invariants:  a fork runs the real `main` with the arguments, as the given user, and exits with its
-             status; it saves what an exec costs, the 100 to 250 ms of loading Python, so that
-             thousands are affordable. Where that matters, the same is done by exec.
+A fork runs the real `main` with the given arguments and user, and exits with its status. This
+avoids the 100 to 250 ms that Python needs to start, which makes thousands of runs affordable. Tests
+use exec where the difference matters.
 """
 
 import os
@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 import unisono.blocking
-from unisono._cli.main import main as umbrella
+from unisono._cli.main import main as cli_main
 from unisono._engine.daemon.main import main as unisonod
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
@@ -46,53 +46,53 @@ logging {{
 {more}"""
 NODE = "    node {{\n        nodeid: {number}\n        ring0_addr: 127.0.0.{number}\n    }}\n"
 DAEMON_COMMAND = [sys.executable, "-B", "-m", "unisono._engine.daemon"]
-UMBRELLA = [sys.executable, "-B", "-m", "unisono._cli.main"]
+CLI_COMMAND = [sys.executable, "-B", "-m", "unisono._cli.main"]
 
 
-class Ran(NamedTuple):
-    """How a command went."""
+class CommandResult(NamedTuple):
+    """The outcome of a finished command."""
 
     status: int
     output: str
     pid: int
 
 
-def forked(arguments: Sequence[str], *, uid: int = 0, tool: bool = False) -> Ran:
-    """`unisonod` (or `unisono`) with these arguments in a fork of this process, to its end."""
+def forked(arguments: Sequence[str], *, uid: int = 0, tool: bool = False) -> CommandResult:
+    """Run `unisonod` (or `unisono`, if `tool` is set) in a fork and wait for it to exit."""
     read_end, write_end = os.pipe()
     sys.stdout.flush()
     pid = os.fork()
     if pid == 0:
         os.close(read_end)
-        _become(write_end, uid)
-        leave_with(partial(umbrella if tool else unisonod, list(arguments)))
+        _redirect_and_setuid(write_end, uid)
+        run_and_exit(partial(cli_main if tool else unisonod, list(arguments)))
     os.close(write_end)
     output = bytearray()
     while chunk := os.read(read_end, 65_536):
         output += chunk
     os.close(read_end)
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    return Ran(status, output.decode(errors="replace"), pid)
+    return CommandResult(status, output.decode(errors="replace"), pid)
 
 
-def begin_fork(arguments: Sequence[str], stream: int) -> int:
-    """`unisonod` in a fork and process group of its own, which speaks to `stream`; its pid."""
+def fork_daemon(arguments: Sequence[str], stream: int) -> int:
+    """Fork `unisonod` into a new process group with its output on `stream`, and return its PID."""
     sys.stdout.flush()
-    # As for the program itself: an interrupt waits until the daemon is there to take it.
+    # Like the real entry point, block SIGINT until the daemon is ready to handle it.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     pid = os.fork()
     if pid == 0:
         signal.signal(signal.SIGINT, signal.default_int_handler)
         os.setpgid(0, 0)
-        _become(os.dup(stream), 0)
-        leave_with(partial(unisonod, list(arguments)))
+        _redirect_and_setuid(os.dup(stream), 0)
+        run_and_exit(partial(unisonod, list(arguments)))
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
-    with suppress(OSError):  # the child may have done it, and ended
+    with suppress(OSError):  # The child may have done this and exited already.
         os.setpgid(pid, pid)
     return pid
 
 
-def _become(stream: int, uid: int) -> None:
+def _redirect_and_setuid(stream: int, uid: int) -> None:
     null = os.open(os.devnull, os.O_RDONLY)
     for source, target in ((null, 0), (stream, 1), (stream, 2)):
         os.dup2(source, target)
@@ -104,14 +104,14 @@ def _become(stream: int, uid: int) -> None:
         os.setresuid(uid, uid, uid)
 
 
-def leave_with(program: Callable[[], int]) -> NoReturn:
-    """In a fork: run this and end with what it returns, nothing of the parent's is run then."""
+def run_and_exit(program: Callable[[], int]) -> NoReturn:
+    """Run `program` in a forked child and exit with its status, skipping the parent's cleanup."""
     status = STATUS_BROKEN
     try:
         status = program()
-    except SystemExit as end:
-        status = end.code if isinstance(end.code, int) else 1
-    except BaseException:  # noqa: BLE001  whatever it is, the test shows it
+    except SystemExit as exit_request:
+        status = exit_request.code if isinstance(exit_request.code, int) else 1
+    except BaseException:  # noqa: BLE001  # the test reports the traceback
         traceback.print_exc()
     finally:
         for stream in (sys.stdout, sys.stderr):
@@ -120,8 +120,8 @@ def leave_with(program: Callable[[], int]) -> NoReturn:
         os._exit(status)
 
 
-class Place:
-    """One daemon's configuration, instance directory and log."""
+class DaemonSetup:
+    """The configuration file, instance directory and log file of one daemon."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class Place:
         nodes: int = 1,
         port: int = 26_500,
         token_ms: int = 1_000,
-        more: str = "",
+        extra: str = "",
     ) -> None:
         self.directory = Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -140,26 +140,32 @@ class Place:
         self.log = self.directory / "log"
         self.config = self.directory / "corosync.conf"
         self.node = node
-        listed = "".join(NODE.format(number=number) for number in range(1, nodes + 1))
-        values = {"port": port, "nodes": listed, "token": token_ms, "log": self.log, "more": more}
+        nodelist = "".join(NODE.format(number=number) for number in range(1, nodes + 1))
+        values = {
+            "port": port,
+            "nodes": nodelist,
+            "token": token_ms,
+            "log": self.log,
+            "more": extra,
+        }
         self.config.write_text(CONFIG.format(to_stderr="no", **values))
 
-    def options(self, *more: str) -> list[str]:
-        where = ["-c", str(self.config), "--instance", str(self.instance)]
-        return [*where, "--node-id", str(self.node), *more]
+    def options(self, *extra: str) -> list[str]:
+        paths = ["-c", str(self.config), "--instance", str(self.instance)]
+        return [*paths, "--node-id", str(self.node), *extra]
 
-    def execute(self, *options: str, uid: int = 0) -> Ran:
-        """`unisonod` by exec, to its end."""
-        who = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"] if uid else []
+    def execute(self, *options: str, uid: int = 0) -> CommandResult:
+        """Run `unisonod` by exec and wait for it to exit."""
+        setpriv = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"] if uid else []
         with subprocess.Popen(
-            [*who, *DAEMON_COMMAND, *self.options(*options)],
+            [*setpriv, *DAEMON_COMMAND, *self.options(*options)],
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         ) as process:  # fmt: skip
             output = process.communicate(timeout=SECONDS_MAX)[0]
-        return Ran(process.returncode, output, process.pid)
+        return CommandResult(process.returncode, output, process.pid)
 
-    def probe(self, *options: str, uid: int = 0) -> Ran:
-        """`unisonod` in a fork, to its end."""
+    def probe(self, *options: str, uid: int = 0) -> CommandResult:
+        """Run `unisonod` in a fork and wait for it to exit."""
         return forked(self.options(*options), uid=uid)
 
     @property
@@ -167,14 +173,14 @@ class Place:
         return self.instance / "unisonod.pid"
 
     def start(self, *, by_exec: bool = False) -> "Daemon":
-        """A daemon in the background, ready, with a new log."""
+        """Start a background daemon with a fresh log and wait until it is ready."""
         self.log.unlink(missing_ok=True)
-        ran = self.execute() if by_exec else self.probe()
-        assert ran.status == 0, (ran, self.log.read_text() if self.log.exists() else "")
+        outcome = self.execute() if by_exec else self.probe()
+        assert outcome.status == 0, (outcome, self.log.read_text() if self.log.exists() else "")
         return Daemon(int(self.pid_file.read_text()))
 
-    def start_in_front(self, *options: str) -> "Daemon":
-        """A daemon in the foreground, a child of ours, ready; started by exec."""
+    def start_foreground(self, *options: str) -> "Daemon":
+        """Start a foreground daemon as a child process, by exec, and wait until it is ready."""
         self.log.unlink(missing_ok=True)
         quiet = subprocess.DEVNULL
         process = subprocess.Popen(
@@ -183,36 +189,38 @@ class Place:
             stdout=quiet,
             stderr=quiet,
         )
-        process.returncode = 0  # this object is not asked again: Daemon waits for the process
+        process.returncode = 0  # Daemon reaps the process, so Popen must not.
         self.await_line("ready to provide service", pid=process.pid)
         return Daemon(process.pid)
 
     def await_line(self, text: str, *, pid: int = 0, count: int = 1) -> None:
-        """Until the log says it, `count` times in all; fails when process `pid` ends before."""
-        end = time.monotonic() + SECONDS_MAX
+        """Wait until the log contains `text` at least `count` times, or process `pid` exits."""
+        deadline = time.monotonic() + SECONDS_MAX
         while not self.log.exists() or self.log.read_text().count(text) < count:
-            assert time.monotonic() < end, self.log.read_text() if self.log.exists() else "no log"
+            assert time.monotonic() < deadline, (
+                self.log.read_text() if self.log.exists() else "no log"
+            )
             if pid and os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
                 break
             time.sleep(0.005)
         assert text in self.log.read_text(), self.log.read_text()
 
     def status(self) -> dict[str, Any]:
-        """What the daemon says of itself."""
+        """Return the daemon's status report."""
         with unisono.blocking.connect(instance=self.instance, protocol="stream") as node:
             return node.status()
 
 
 class Daemon:
-    """A running daemon that this process inherits, or started."""
+    """A running daemon that is a child of this process, directly or by reparenting."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._watch = pidfd_open(pid)
+        self._pidfd = pidfd_open(pid)
 
     @property
     def is_alive(self) -> bool:
-        return not select.select([self._watch], [], [], 0)[0]
+        return not select.select([self._pidfd], [], [], 0)[0]
 
     @property
     def children(self) -> list[int]:
@@ -220,13 +228,13 @@ class Daemon:
             return [int(number) for number in file.read().split()]
 
     def send(self, number: int) -> None:
-        pidfd_send_signal(self._watch, number)
+        pidfd_send_signal(self._pidfd, number)
 
     def wait(self, seconds: float = SECONDS_MAX) -> int:
-        """Exit status, or the negative signal; the process is buried."""
-        ended = select.select([self._watch], [], [], seconds)[0]
+        """Reap the daemon and return its exit status, or the negated signal number."""
+        ended = select.select([self._pidfd], [], [], seconds)[0]
         assert ended, f"process {self.pid} still runs after {seconds} s"
-        os.close(self._watch)
+        os.close(self._pidfd)
         return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
 
     def stop(self, number: int = signal.SIGTERM) -> int:

@@ -1,80 +1,80 @@
-"""What exists: files, processes, descriptors, nameless memory, sockets; to compare twice."""
+"""Snapshots of files, processes, descriptors, memfds and sockets, for detecting leaks."""
 
 import os
 import re
 import stat
 from pathlib import Path
 
-PLACES = ("/tmp", "/dev/shm", "/run", "/var/lib/corosync")
+DIRECTORIES = ("/tmp", "/dev/shm", "/run", "/var/lib/corosync")
 _MEMFD = re.compile(r"/memfd:[^ ]+")
 
 
 def files(*directories: str) -> dict[str, str]:
-    """Each file below these directories, by path: its kind, size and where a link leads."""
-    found = {}
-    for directory in directories or PLACES:
-        for parent, names, others in os.walk(directory):
-            for name in (*names, *others):
+    """Map each path under `directories` to its mode, owner, size and symlink target."""
+    results = {}
+    for directory in directories or DIRECTORIES:
+        for parent, names, file_names in os.walk(directory):
+            for name in (*names, *file_names):
                 path = os.path.join(parent, name)
                 try:
-                    about = os.lstat(path)
-                    leads = os.readlink(path) if stat.S_ISLNK(about.st_mode) else ""
+                    info = os.lstat(path)
+                    target = os.readlink(path) if stat.S_ISLNK(info.st_mode) else ""
                 except FileNotFoundError:
                     continue
-                size = 0 if stat.S_ISDIR(about.st_mode) else about.st_size
-                found[path] = f"{stat.filemode(about.st_mode)} {about.st_uid} {size} {leads}"
+                size = 0 if stat.S_ISDIR(info.st_mode) else info.st_size
+                results[path] = f"{stat.filemode(info.st_mode)} {info.st_uid} {size} {target}"
             names[:] = [name for name in names if not os.path.ismount(os.path.join(parent, name))]
-    return found
+    return results
 
 
 def processes() -> dict[int, str]:
-    """Every process on this island, by pid."""
-    found = {}
+    """Return the name of every process in the sandbox, by PID."""
+    results = {}
     for entry in os.listdir("/proc"):
         if entry.isdecimal():
             try:
-                found[int(entry)] = Path(f"/proc/{entry}/comm").read_text().strip()
+                results[int(entry)] = Path(f"/proc/{entry}/comm").read_text().strip()
             except (FileNotFoundError, ProcessLookupError):
                 continue
-    return found
+    return results
 
 
 def descriptors(pid: int | str = "self") -> list[str]:
-    """What a process has open."""
-    found = []
+    """Return the targets of a process's file descriptors, with long numbers masked."""
+    results = []
     for entry in os.listdir(f"/proc/{pid}/fd"):
         try:
-            found.append(os.readlink(f"/proc/{pid}/fd/{entry}"))
+            results.append(os.readlink(f"/proc/{pid}/fd/{entry}"))
         except FileNotFoundError:
             continue
-    return sorted(re.sub(r"\d{3,}", "N", each) for each in found)
+    return sorted(re.sub(r"\d{3,}", "N", item) for item in results)
 
 
-def nameless_memory() -> list[str]:
-    """Every memfd that a process on this island holds."""
-    found = []
+def memfds() -> list[str]:
+    """Return every memfd that a process in the sandbox has open or mapped."""
+    results = []
     for pid in processes():
         try:
-            found += _MEMFD.findall(" ".join(descriptors(pid)))
-            found += _MEMFD.findall(Path(f"/proc/{pid}/maps").read_text())
+            results += _MEMFD.findall(" ".join(descriptors(pid)))
+            results += _MEMFD.findall(Path(f"/proc/{pid}/maps").read_text())
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
-    return sorted(found)
+    return sorted(results)
 
 
 def sockets() -> int:
-    """Unix sockets in this network namespace."""
+    """Return the number of Unix sockets in this network namespace."""
     return len(Path("/proc/net/unix").read_text().splitlines()) - 1
 
 
-def everything() -> dict[str, object]:
-    """All of it, with as little as possible that changes by itself."""
+def snapshot() -> dict[str, object]:
+    """Return a snapshot of all resources, omitting details that change on their own."""
     return {
         "files": files(),
         "processes": {str(pid): name for pid, name in processes().items()},
         "descriptors": descriptors(),
         "maps": len(Path("/proc/self/maps").read_text().splitlines()),
-        "memory": nameless_memory(),
+        "memory": memfds(),
         "sockets": sockets(),
         "semaphores": Path("/proc/sysvipc/sem").read_text(),
         "segments": Path("/proc/sysvipc/shm").read_text(),

@@ -1,4 +1,4 @@
-"""Limits: memory locking and priority are asked for once; a refusal is told once, and harmless."""
+"""Tests of memory locking and scheduling priority. A failure is logged once and is not fatal."""
 
 import os
 import resource
@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from tests.system.life import listing
-from tests.system.life.daemons import Place, forked
-from tests.system.life.island import NOBODY, inside
-from tests.system.life.strangers import DUMPER_SECONDS_MAX, dumpers
+from tests.system.life.daemons import DaemonSetup, forked
+from tests.system.life.pid_reuse import DUMPER_SECONDS_MAX, dumpers
+from tests.system.life.sandbox import NOBODY, run_in_sandbox
 from unisono._linux.process import raise_priority
 
 pytestmark = pytest.mark.root
@@ -21,28 +21,28 @@ MEMORY = "Could not lock memory:"
 REAL_TIME = "system {\n    sched_rr: yes\n}\n"
 
 
-def _place(*, real_time: bool, owner: int) -> Place:
-    place = Place("/run/one", more=REAL_TIME if real_time else "")
-    place.instance.mkdir(mode=0o755)
-    for path in (place.directory, place.instance):
+def _create_setup(*, real_time: bool, owner: int) -> DaemonSetup:
+    setup = DaemonSetup("/run/one", extra=REAL_TIME if real_time else "")
+    setup.instance.mkdir(mode=0o755)
+    for path in (setup.directory, setup.instance):
         os.chown(path, owner, owner)
-    return place
+    return setup
 
 
-def asked(real_time: bool, uid: int) -> dict[str, Any]:
-    """A daemon of this user whose limits allow nothing: what it told, and how it runs."""
-    os.setpriority(os.PRIO_PROCESS, 0, 0)  # whoever runs the tests may have lowered it
-    place = _place(real_time=real_time, owner=uid)
+def start_with_limits(real_time: bool, uid: int) -> dict[str, Any]:
+    """Start a daemon as `uid`, with zero resource limits unless root, and report how it runs."""
+    os.setpriority(os.PRIO_PROCESS, 0, 0)  # The test runner may have been started with nice.
+    setup = _create_setup(real_time=real_time, owner=uid)
     if uid:
         resource.setrlimit(resource.RLIMIT_MEMLOCK, (0, 0))
         resource.setrlimit(resource.RLIMIT_RTPRIO, (0, 0))
         resource.setrlimit(resource.RLIMIT_NICE, (0, 0))
-    assert forked(place.options(), uid=uid).status == 0
-    pid = int(place.pid_file.read_text())
-    os.seteuid(uid)  # a client trusts its own user's daemon, and root's
-    log_events = place.status()["daemon"]["log_events"]
+    assert forked(setup.options(), uid=uid).status == 0
+    pid = int(setup.pid_file.read_text())
+    os.seteuid(uid)  # A client only trusts a daemon that runs as its own user or as root.
+    log_events = setup.status()["daemon"]["log_events"]
     os.seteuid(0)
-    log = place.log.read_text()
+    log = setup.log.read_text()
     memory = Path(f"/proc/{pid}/status").read_text()
     dumper = _dumper()
     tasks = {int(name) for name in os.listdir(f"/proc/{pid}/task")} - {pid}
@@ -52,7 +52,7 @@ def asked(real_time: bool, uid: int) -> dict[str, Any]:
             log_events.get("priority_refused", 0),
             log_events.get("memory_lock_refused", 0),
         ],
-        "why": [line.partition(": ")[2] for line in log.splitlines() if "Could not" in line],
+        "reasons": [line.partition(": ")[2] for line in log.splitlines() if "Could not" in line],
         "locked": int(memory.partition("VmLck:")[2].split()[0]),
         "main": _policy(pid),
         "nice": os.getpriority(os.PRIO_PROCESS, pid),
@@ -63,12 +63,12 @@ def asked(real_time: bool, uid: int) -> dict[str, Any]:
 
 
 def _dumper() -> list[int]:
-    """The daemon's dumper: it takes its name last, when its limits are in place."""
-    end = time.monotonic() + DUMPER_SECONDS_MAX
-    while not (found := dumpers()):
-        assert time.monotonic() < end, listing.processes()
+    """Wait for the crash dumper, which sets its process name only after applying its limits."""
+    deadline = time.monotonic() + DUMPER_SECONDS_MAX
+    while not (results := dumpers()):
+        assert time.monotonic() < deadline, listing.processes()
         time.sleep(0.01)
-    return sorted(found)
+    return sorted(results)
 
 
 def _policy(task: int) -> int:
@@ -76,30 +76,30 @@ def _policy(task: int) -> int:
 
 
 @pytest.mark.parametrize(
-    ("real_time", "why"), [(False, "nice -15"), (True, "SCHED_RR")], ids=["nice", "real time"]
+    ("real_time", "reason"), [(False, "nice -15"), (True, "SCHED_RR")], ids=["nice", "real time"]
 )
-def test_limits_when_refused_then_each_is_told_once(real_time: bool, why: str) -> None:
-    found = inside(asked, real_time, NOBODY)
-    assert found["log"] == [1, 1]
-    assert found["log_events"] == [1, 1]
-    assert any(why in each for each in found["why"])
-    assert any("RLIMIT_MEMLOCK is 0 bytes" in each for each in found["why"])
-    assert (found["locked"], found["main"], found["nice"]) == (0, os.SCHED_OTHER, 0)
+def test_denied_priority_and_memory_lock_are_logged_once(real_time: bool, reason: str) -> None:
+    results = run_in_sandbox(start_with_limits, real_time, NOBODY)
+    assert results["log"] == [1, 1]
+    assert results["log_events"] == [1, 1]
+    assert any(reason in item for item in results["reasons"])
+    assert any("RLIMIT_MEMLOCK is 0 bytes" in item for item in results["reasons"])
+    assert (results["locked"], results["main"], results["nice"]) == (0, os.SCHED_OTHER, 0)
 
 
 @pytest.mark.parametrize("real_time", [False, True], ids=["nice", "real time"])
-def test_limits_when_granted_then_nothing_is_told(real_time: bool) -> None:
-    found = inside(asked, real_time, 0)
-    assert (found["log"], found["log_events"], found["why"]) == ([0, 0], [0, 0], [])
-    assert found["locked"] > 0
-    assert found["main"] == (os.SCHED_RR if real_time else os.SCHED_OTHER)
-    assert found["nice"] == (0 if real_time else -15)
-    assert found["threads"] == found["dumper"] == [os.SCHED_OTHER]
-    assert min(found["counts"]) >= 1
+def test_granted_priority_and_memory_lock_apply_without_warnings(real_time: bool) -> None:
+    results = run_in_sandbox(start_with_limits, real_time, 0)
+    assert (results["log"], results["log_events"], results["reasons"]) == ([0, 0], [0, 0], [])
+    assert results["locked"] > 0
+    assert results["main"] == (os.SCHED_RR if real_time else os.SCHED_OTHER)
+    assert results["nice"] == (0 if real_time else -15)
+    assert results["threads"] == results["dumper"] == [os.SCHED_OTHER]
+    assert min(results["counts"]) >= 1
 
 
-def late() -> list[object]:
-    """Policies of a thread and of a process that are begun by one with real-time priority."""
+def inherited_policies() -> list[object]:
+    """Return the scheduling policies of a real-time process and of its new thread and child."""
     assert raise_priority(real_time=True) == ""
     policies = [_policy(0)]
     thread = threading.Thread(target=lambda: policies.append(_policy(0)))
@@ -112,5 +112,5 @@ def late() -> list[object]:
     return [*policies]
 
 
-def test_real_time_when_a_thread_or_process_is_begun_later_then_it_does_not_inherit() -> None:
-    assert inside(late) == [os.SCHED_RR, os.SCHED_OTHER, os.SCHED_OTHER]
+def test_new_threads_and_children_do_not_inherit_real_time_priority() -> None:
+    assert run_in_sandbox(inherited_policies) == [os.SCHED_RR, os.SCHED_OTHER, os.SCHED_OTHER]

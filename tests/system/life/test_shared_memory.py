@@ -1,4 +1,4 @@
-"""BB5: /dev/shm may be full, read-only, absent or without execution."""
+"""Tests that the daemon works if /dev/shm is full, read-only, noexec or missing (BB5)."""
 
 import os
 
@@ -6,15 +6,15 @@ import pytest
 
 import unisono.blocking
 from tests.system.life import listing
-from tests.system.life.daemons import Place
-from tests.system.life.island import NO_EXECUTION, READ_ONLY, inside, mount, unmount
+from tests.system.life.daemons import DaemonSetup
+from tests.system.life.sandbox import NOEXEC, READ_ONLY, mount, run_in_sandbox, unmount
 
 pytestmark = pytest.mark.root
 
 
-def _spoil(how: str) -> None:
+def _inject_fault(fault: str) -> None:
     unmount("/dev/shm")
-    match how:
+    match fault:
         case "full":
             mount("tmpfs", "/dev/shm", "size=4k")
             with open("/dev/shm/filler", "wb") as file:
@@ -22,29 +22,29 @@ def _spoil(how: str) -> None:
         case "read-only":
             mount("tmpfs", "/dev/shm", flags=READ_ONLY)
         case "not executable":
-            mount("tmpfs", "/dev/shm", flags=NO_EXECUTION)
+            mount("tmpfs", "/dev/shm", flags=NOEXEC)
         case "absent":
             mount("tmpfs", "/dev")
             for name, minor in (("null", 3), ("urandom", 9)):
                 os.mknod(f"/dev/{name}", 0o20666, os.makedev(1, minor))
 
 
-def lives(how: str) -> list[object]:
-    """Statuses of both modes; whether the recorder ran and a client was served in each."""
-    _spoil(how)
-    place = Place("/run/one")
-    found: list[object] = []
-    for start in (place.start, place.start_in_front):
+def run_with_broken_shm(fault: str) -> list[object]:
+    """For each start mode, report whether the recorder and a client worked, and the exit status."""
+    _inject_fault(fault)
+    setup = DaemonSetup("/run/one")
+    results: list[object] = []
+    for start in (setup.start, setup.start_foreground):
         daemon = start()
-        recorded = len([each for each in listing.nameless_memory() if "unisono" in each])
-        with unisono.blocking.connect(instance=place.instance) as node, node.group("g") as group:
+        recorded = len([item for item in listing.memfds() if "unisono" in item])
+        with unisono.blocking.connect(instance=setup.instance) as node, node.group("g") as group:
             group.send(b"hello")
-            heard = [group.next(timeout=10), group.next(timeout=10)]
-        served = any(isinstance(each, unisono.Message) for each in heard)
-        found.append([recorded >= 2, served, daemon.stop()])
-    return found
+            events = [group.next(timeout=10), group.next(timeout=10)]
+        served = any(isinstance(item, unisono.Message) for item in events)
+        results.append([recorded >= 2, served, daemon.stop()])
+    return results
 
 
-@pytest.mark.parametrize("how", ["full", "read-only", "not executable", "absent"])
-def test_bb5_daemon_when_shared_memory_is_unusable_then_it_starts_and_serves(how: str) -> None:
-    assert inside(lives, how) == [[True, True, 0]] * 2
+@pytest.mark.parametrize("fault", ["full", "read-only", "not executable", "absent"])
+def test_bb5_daemon_serves_clients_without_usable_dev_shm(fault: str) -> None:
+    assert run_in_sandbox(run_with_broken_shm, fault) == [[True, True, 0]] * 2

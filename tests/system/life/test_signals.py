@@ -1,4 +1,4 @@
-"""BB17 and leaving: a signal never kills a member, and SIGTERM ends it before any time-out."""
+"""Tests that non-fatal signals are harmless (BB17) and that SIGTERM causes a clean leave."""
 
 import os
 import signal
@@ -6,89 +6,89 @@ import time
 
 import pytest
 
-from tests.system.life.daemons import Daemon, Place
-from tests.system.life.island import inside
+from tests.system.life.daemons import Daemon, DaemonSetup
 from tests.system.life.load import load
+from tests.system.life.sandbox import run_in_sandbox
 
 pytestmark = pytest.mark.root
-HARMLESS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+NON_FATAL_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 ROUNDS = 20
 TOKEN_MS = 60_000
-"""Whatever is waited for comes long before the others would miss a member."""
-BOTH = "Members[2]: 1 2"
+"""A token timeout long enough that no test can succeed through failure detection."""
+TWO_MEMBERS = "Members[2]: 1 2"
 
 
-def _pair(start: str) -> list[tuple[Place, Daemon]]:
-    """Two daemons that are one ring."""
-    places = [
-        Place(f"/run/n{number}", node=number, nodes=2, token_ms=TOKEN_MS) for number in (1, 2)
+def _start_pair(start: str) -> list[tuple[DaemonSetup, Daemon]]:
+    """Start two daemons and wait until they form a ring."""
+    setups = [
+        DaemonSetup(f"/run/n{number}", node=number, nodes=2, token_ms=TOKEN_MS) for number in (1, 2)
     ]
-    pair = [(place, getattr(place, start)()) for place in places]
-    for place in places:
-        place.await_line(BOTH)
+    pair = [(setup, getattr(setup, start)()) for setup in setups]
+    for setup in setups:
+        setup.await_line(TWO_MEMBERS)
     return pair
 
 
-def harmless(start: str) -> list[object]:
-    """Rings before and after many signals under load, and whether both daemons live."""
-    pair = _pair(start)
-    place, daemon = pair[0]
-    before = [each.status()["daemon"]["ring"] for each, _ in pair]
-    with load(place.instance) as counts:
+def signal_under_load(start: str) -> list[object]:
+    """Send many non-fatal signals under load, and report whether the ring and daemons survive."""
+    pair = _start_pair(start)
+    setup, daemon = pair[0]
+    before = [item.status()["daemon"]["ring"] for item, _ in pair]
+    with load(setup.instance) as counts:
         for _ in range(ROUNDS):
-            for number in HARMLESS:
+            for number in NON_FATAL_SIGNALS:
                 daemon.send(number)
                 time.sleep(0.005)
-    after = [each.status()["daemon"]["ring"] for each, _ in pair]
-    alive = [each.is_alive for _, each in pair]
-    return [before == after, alive, counts["status"], [each.stop() for _, each in pair]]
+    after = [item.status()["daemon"]["ring"] for item, _ in pair]
+    alive = [item.is_alive for _, item in pair]
+    return [before == after, alive, counts["status"], [item.stop() for _, item in pair]]
 
 
-@pytest.mark.parametrize("start", ["start", "start_in_front"])
-def test_bb17_signal_when_it_means_no_end_then_the_daemon_keeps_its_place(start: str) -> None:
-    assert inside(harmless, start) == [True, [True, True], 0, [0, 0]]
+@pytest.mark.parametrize("start", ["start", "start_foreground"])
+def test_bb17_non_fatal_signals_do_not_disturb_the_ring(start: str) -> None:
+    assert run_in_sandbox(signal_under_load, start) == [True, [True, True], 0, [0, 0]]
 
 
-def early() -> list[int]:
-    """Harmless signals all the time while the daemon starts, both modes; then a clean stop."""
-    found = []
-    for number in HARMLESS:
-        place = Place(f"/run/{number}")
-        daemon = Daemon(_start_under_fire(place, number))
-        found.append(daemon.stop())
-    return found
+def signal_during_start_up() -> list[int]:
+    """Flood a starting daemon with each non-fatal signal, stop it and return the exit statuses."""
+    results = []
+    for number in NON_FATAL_SIGNALS:
+        setup = DaemonSetup(f"/run/{number}")
+        daemon = Daemon(_start_while_signalling(setup, number))
+        results.append(daemon.stop())
+    return results
 
 
-def _start_under_fire(place: Place, number: int) -> int:
+def _start_while_signalling(setup: DaemonSetup, number: int) -> int:
     pid = os.fork()
     if pid == 0:
-        end = time.monotonic() + 5.0
-        while time.monotonic() < end and not place.log.exists():
-            _hit(place, number)
+        deadline = time.monotonic() + 5.0
+        while time.monotonic() < deadline and not setup.log.exists():
+            _signal_daemon(setup, number)
         os._exit(0)
-    daemon = place.start()
+    daemon = setup.start()
     os.waitpid(pid, 0)
     return daemon.pid
 
 
-def _hit(place: Place, number: int) -> None:
+def _signal_daemon(setup: DaemonSetup, number: int) -> None:
     try:
-        pid = int(place.pid_file.read_text())
+        pid = int(setup.pid_file.read_text())
         os.kill(pid, number)
     except (OSError, ValueError):
         return
 
 
-def test_bb17_signal_when_it_comes_during_the_start_then_the_daemon_comes_up() -> None:
-    assert inside(early) == [0, 0, 0]
+def test_bb17_non_fatal_signals_do_not_abort_start_up() -> None:
+    assert run_in_sandbox(signal_during_start_up) == [0, 0, 0]
 
 
-def leaving(start: str) -> list[object]:
-    """How a member under load leaves: its status, and what the other one says of it."""
-    pair = _pair(start)
-    (place, daemon), (other, second) = pair
-    with load(other.instance) as counts, load(place.instance) as own:
-        place.await_line("Members")
+def stop_under_load(start: str) -> list[object]:
+    """Stop a member under load, and return its exit status and what its peer observed."""
+    pair = _start_pair(start)
+    (setup, daemon), (other, second) = pair
+    with load(other.instance) as counts, load(setup.instance) as own:
+        setup.await_line("Members")
         status = daemon.stop()
         other.await_line("Members[1]: 2")
     log_events = other.status()["daemon"]["log_events"]
@@ -103,9 +103,9 @@ def leaving(start: str) -> list[object]:
     ]
 
 
-@pytest.mark.parametrize("start", ["start", "start_in_front"])
-def test_sigterm_when_under_load_then_left_before_any_time_out_and_not_failed(start: str) -> None:
-    status, tokens_lost, text, others_client, _ = inside(leaving, start)
+@pytest.mark.parametrize("start", ["start", "start_foreground"])
+def test_sigterm_under_load_leaves_the_ring_cleanly(start: str) -> None:
+    status, tokens_lost, text, others_client, _ = run_in_sandbox(stop_under_load, start)
     assert status == 0
     assert tokens_lost == 0
     assert "Members left: 1" in text

@@ -1,4 +1,4 @@
-"""The state directory: missing, full, read-only or gone, and the ring sequence is never lost."""
+"""Tests of ring sequence persistence with a missing, full or read-only state directory."""
 
 import os
 import resource
@@ -10,19 +10,19 @@ from typing import Any
 
 import pytest
 
-from tests.system.life.daemons import Place, forked
-from tests.system.life.island import AGAIN, READ_ONLY, inside, mount, unmount
+from tests.system.life.daemons import DaemonSetup, forked
+from tests.system.life.sandbox import READ_ONLY, REMOUNT, mount, run_in_sandbox, unmount
 from unisono._base.ids import NodeId
 from unisono._engine.daemon.ring_id_file import RING_SEQ_LAYOUT, RingIdFile, RingIdFileError
 
 pytestmark = pytest.mark.root
 STATE = Path("/run/state")
 SIZE = "size=16k,mode=755"
-BOTH = "Members[2]: 1 2"
+TWO_MEMBERS = "Members[2]: 1 2"
 
 
 def _fill(directory: Path) -> Path:
-    """Take all the space that is left."""
+    """Fill the directory's file system and return the filler file."""
     filler = directory / "filler"
     with filler.open("wb", buffering=0) as file, suppress(OSError):
         while True:
@@ -30,8 +30,8 @@ def _fill(directory: Path) -> Path:
     return filler
 
 
-def _spoil(directory: Path, how: str) -> None:
-    match how:
+def _inject_fault(directory: Path, fault: str) -> None:
+    match fault:
         case "missing":
             return
         case "full":
@@ -45,28 +45,28 @@ def _spoil(directory: Path, how: str) -> None:
             directory.write_text("")
 
 
-def refused(how: str, *, is_default: bool) -> list[list[object]]:
-    """Start in both modes: status and last line each."""
+def start_with_fault(fault: str, *, is_default: bool) -> list[list[object]]:
+    """Start the daemon in both modes and return each exit status and last line of output."""
     if is_default:
-        _spoil(STATE, how)
-        directory = STATE / "below" if how == "missing" else STATE
-        place = Place("/run/one", more=f"system {{\n    state_dir: {directory}\n}}\n")
-        ways = [["-c", str(place.config), "--node-id", "1", *more] for more in ([], ["-f"])]
+        _inject_fault(STATE, fault)
+        directory = STATE / "below" if fault == "missing" else STATE
+        setup = DaemonSetup("/run/one", extra=f"system {{\n    state_dir: {directory}\n}}\n")
+        variants = [["-c", str(setup.config), "--node-id", "1", *extra] for extra in ([], ["-f"])]
     else:
-        place = Place("/run/one")
-        place.instance = STATE if how != "missing" else STATE / "below"
-        _spoil(STATE, how)
-        ways = [place.options(), place.options("-f")]
-    ran = [forked(way) for way in ways]
-    return [[each.status, each.output.splitlines()[-1]] for each in ran]
+        setup = DaemonSetup("/run/one")
+        setup.instance = STATE if fault != "missing" else STATE / "below"
+        _inject_fault(STATE, fault)
+        variants = [setup.options(), setup.options("-f")]
+    outcome = [forked(method) for method in variants]
+    return [[item.status, item.output.splitlines()[-1]] for item in outcome]
 
 
-def refused_by_default(how: str) -> list[list[object]]:
-    return refused(how, is_default=True)
+def start_with_bad_state_dir(fault: str) -> list[list[object]]:
+    return start_with_fault(fault, is_default=True)
 
 
-def refused_as_instance(how: str) -> list[list[object]]:
-    return refused(how, is_default=False)
+def start_with_bad_instance_dir(fault: str) -> list[list[object]]:
+    return start_with_fault(fault, is_default=False)
 
 
 REMEDY_SPACE = "No space left on device; free up space on its file system"
@@ -74,7 +74,7 @@ REMEDY_WRITABLE = "Read-only file system; make its file system writable"
 
 
 @pytest.mark.parametrize(
-    ("how", "status", "text"),
+    ("fault", "status", "text"),
     [
         ("missing", 16, "run `mkdir -p /run/state/below` as root, or set system.state_dir"),
         ("a file", 16, "state directory /run/state cannot be created (File exists)"),
@@ -82,16 +82,16 @@ REMEDY_WRITABLE = "Read-only file system; make its file system writable"
         ("read-only", 21, f"ring sequence in /run/state/ringid_1: {REMEDY_WRITABLE}"),
     ],
 )
-def test_state_directory_when_unusable_then_refused_with_a_remedy(
-    how: str, status: int, text: str
+def test_unusable_state_directory_error_suggests_a_remedy(
+    fault: str, status: int, text: str
 ) -> None:
-    for answer, line in inside(refused_by_default, how):
-        assert answer == status
+    for actual_status, line in run_in_sandbox(start_with_bad_state_dir, fault):
+        assert actual_status == status
         assert text in line
 
 
 @pytest.mark.parametrize(
-    ("how", "status", "text"),
+    ("fault", "status", "text"),
     [
         ("missing", 16, "/run/state/below: No such file or directory; create its directory"),
         ("a file", 16, "/run/state: /run/state is not a directory"),
@@ -99,91 +99,91 @@ def test_state_directory_when_unusable_then_refused_with_a_remedy(
         ("read-only", 17, f"cannot write /run/state/unisonod.pid: {REMEDY_WRITABLE}"),
     ],
 )
-def test_instance_directory_when_unusable_then_refused_with_a_remedy(
-    how: str, status: int, text: str
+def test_unusable_instance_directory_error_suggests_a_remedy(
+    fault: str, status: int, text: str
 ) -> None:
-    for answer, line in inside(refused_as_instance, how):
-        assert answer == status
+    for actual_status, line in run_in_sandbox(start_with_bad_instance_dir, fault):
+        assert actual_status == status
         assert text in line
 
 
-# -- while it runs -------------------------------------------------------------------------------
+# -- Failures while the daemon is running. ---------------------------------------------------------
 
 
-def _stored(place: Place) -> int:
-    return int.from_bytes((place.instance / "ringid_1").read_bytes(), sys.byteorder)
+def _stored(setup: DaemonSetup) -> int:
+    return int.from_bytes((setup.instance / "ringid_1").read_bytes(), sys.byteorder)
 
 
-def _used(place: Place) -> list[int]:
-    """The sequences of the rings that the log tells of."""
-    found = []
-    for line in place.log.read_text().splitlines():
+def _logged_sequences(setup: DaemonSetup) -> list[int]:
+    """Return the ring sequence numbers that appear in the log."""
+    results = []
+    for line in setup.log.read_text().splitlines():
         if "A new membership (" in line:
-            found.append(int(line.partition("(")[2].partition(")")[0].split(".")[1], 16))
-    return found
+            results.append(int(line.partition("(")[2].partition(")")[0].split(".")[1], 16))
+    return results
 
 
-def runs_out(how: str) -> dict[str, Any]:
-    """Node 1's directory becomes unusable; then node 2 comes, and node 1 forms a ring with it."""
-    first, second = (Place(f"/run/n{n}", node=n, nodes=2) for n in (1, 2))
+def fail_while_running(fault: str) -> dict[str, Any]:
+    """Make node 1's directory unusable, then start node 2 so that a new ring forms."""
+    first, second = (DaemonSetup(f"/run/n{n}", node=n, nodes=2) for n in (1, 2))
     first.instance.mkdir(mode=0o755)
     mount("tmpfs", str(first.instance), SIZE)
     daemon = first.start()
-    match how:
+    match fault:
         case "full":
             filler = _fill(first.instance)
         case "read-only":
-            # The daemon writes on the mount below, which cannot change; one above it can.
+            # A mount with open files cannot become read-only, but a bind mount on top of it can.
             mount("", str(first.instance), source=str(first.instance))
-            mount("", str(first.instance), flags=READ_ONLY | AGAIN)
+            mount("", str(first.instance), flags=READ_ONLY | REMOUNT)
         case "gone":
             unmount(str(first.instance), lazily=True)
             first.instance.rmdir()
     other = second.start()
-    first.await_line(BOTH, pid=daemon.pid)
-    match how:
+    first.await_line(TWO_MEMBERS, pid=daemon.pid)
+    match fault:
         case "full":
             filler.unlink()
         case "read-only":
             unmount(str(first.instance))
             first.await_line("Ring sequence stored in")
         case "gone":
-            return {"log": first.log.read_text(), "ends": [daemon.stop(), other.stop()]}
-    log, used, kept = first.log.read_text(), _used(first), _stored(first)
+            return {"log": first.log.read_text(), "statuses": [daemon.stop(), other.stop()]}
+    log, used, kept = first.log.read_text(), _logged_sequences(first), _stored(first)
     daemon.send(signal.SIGKILL)
     daemon.wait()
     again = first.start()
-    first.await_line(BOTH)
+    first.await_line(TWO_MEMBERS)
     return {
-        "log": log, "kept": kept, "used": used, "again": _used(first),
-        "left": sorted(os.listdir(first.instance)), "ends": [again.stop(), other.stop()],
+        "log": log, "kept": kept, "used": used, "again": _logged_sequences(first),
+        "left": sorted(os.listdir(first.instance)), "statuses": [again.stop(), other.stop()],
     }  # fmt: skip
 
 
-@pytest.mark.parametrize("how", ["full", "read-only"])
-def test_state_directory_when_it_fails_while_running_then_the_node_goes_on_and_no_sequence_is_lost(
-    how: str,
+@pytest.mark.parametrize("fault", ["full", "read-only"])
+def test_write_failure_at_run_time_loses_no_ring_sequence(
+    fault: str,
 ) -> None:
-    found = inside(runs_out, how)
-    told = found["log"].count("cannot store the ring sequence")
-    assert told == (1 if how == "read-only" else 0)
-    assert max(found["used"]) == found["kept"]
-    assert min(found["again"]) > max(found["used"])
-    assert found["ends"] == [0, 0]
-    assert [name for name in found["left"] if name.startswith(".")] == []
+    results = run_in_sandbox(fail_while_running, fault)
+    errors = results["log"].count("cannot store the ring sequence")
+    assert errors == (1 if fault == "read-only" else 0)
+    assert max(results["used"]) == results["kept"]
+    assert min(results["again"]) > max(results["used"])
+    assert results["statuses"] == [0, 0]
+    assert [name for name in results["left"] if name.startswith(".")] == []
 
 
-def test_state_directory_when_it_vanishes_while_running_then_told_and_the_node_goes_on() -> None:
-    found = inside(runs_out, "gone")
-    assert found["log"].count("cannot store the ring sequence") == 1
-    assert found["ends"] == [0, 0]
+def test_daemon_logs_and_survives_removal_of_state_directory() -> None:
+    results = run_in_sandbox(fail_while_running, "gone")
+    assert results["log"].count("cannot store the ring sequence") == 1
+    assert results["statuses"] == [0, 0]
 
 
-# -- the store itself ----------------------------------------------------------------------------
+# -- Tests of RingIdFile. --------------------------------------------------------------------------
 
 
-def full_store() -> list[object]:
-    """A store without space, first without its file."""
+def store_on_full_disk() -> list[object]:
+    """Store sequence numbers on a full file system, before and after the file exists."""
     STATE.mkdir()
     mount("tmpfs", str(STATE), SIZE)
     store = RingIdFile(str(STATE), NodeId(1))
@@ -200,14 +200,14 @@ def full_store() -> list[object]:
     return [*before, store.load()]
 
 
-def test_ring_store_when_there_is_no_space_then_only_the_first_sequence_needs_some() -> None:
-    text, kept, names, stored = inside(full_store)
+def test_only_first_ring_sequence_write_needs_free_space() -> None:
+    text, kept, names, stored = run_in_sandbox(store_on_full_disk)
     assert "No space left on device; free up space" in text
     assert (kept, names, stored) == (0, ["filler"], 44)
 
 
-def half_store() -> list[object]:
-    """The kernel takes three bytes of a new file and no more."""
+def store_with_size_limit() -> list[object]:
+    """Store a sequence number with the file size limited to three bytes."""
     STATE.mkdir()
     store = RingIdFile(str(STATE), NodeId(1))
     resource.setrlimit(resource.RLIMIT_FSIZE, (3, 3))
@@ -218,35 +218,35 @@ def half_store() -> list[object]:
     return []
 
 
-def test_ring_store_when_it_is_written_half_then_not_put_in_place() -> None:
-    text, kept, names = inside(half_store)
+def test_partial_write_does_not_create_ring_id_file() -> None:
+    text, kept, names = run_in_sandbox(store_with_size_limit)
     assert "cannot store the ring sequence" in text
     assert (kept, names) == (0, [])
 
 
-CUTS_MAKING = ("open", "pwrite", "fsync", "close", "replace")
-CUTS_IN_PLACE = ("open", "pwrite", "fsync", "close")
-POWER_CUT = 77
+CREATE_CALLS = ("open", "pwrite", "fsync", "close", "replace")
+OVERWRITE_CALLS = ("open", "pwrite", "fsync", "close")
+CRASH_STATUS = 77
 
 
 def _store_until(directory: Path, call: str, number: int, *, half: bool) -> None:
-    """Store 44 in a process that ends at the `number`th `call`, before or half way through it."""
-    genuine = getattr(os, call)
+    """Store 44, but exit before or midway through the `number`th use of the system call `call`."""
+    original = getattr(os, call)
     left = number
 
-    def cut(*given: Any, **how: Any) -> Any:
+    def crashing_call(*args: Any, **kwargs: Any) -> Any:
         nonlocal left
         left -= 1
         if left:
-            return genuine(*given, **how)
+            return original(*args, **kwargs)
         if half and call == "pwrite" and not (directory / "ringid_1").exists():
-            genuine(given[0], given[1][:3], given[2])
-        elif half:  # eight bytes in place lie in one sector, which a disk writes whole or not
+            original(args[0], args[1][:3], args[2])
+        elif half:  # An eight-byte overwrite is within one sector, so it is atomic.
             with suppress(OSError):
-                genuine(*given, **how)
-        os._exit(POWER_CUT)
+                original(*args, **kwargs)
+        os._exit(CRASH_STATUS)
 
-    setattr(os, call, cut)
+    setattr(os, call, crashing_call)
     try:
         RingIdFile(str(directory), NodeId(1)).store(44)
     finally:
@@ -257,11 +257,11 @@ def _store_until(directory: Path, call: str, number: int, *, half: bool) -> None
 @pytest.mark.parametrize(
     ("call", "number", "stored"),
     [
-        *((call, number, 0) for call in CUTS_MAKING for number in (1, 2)),
-        *((call, 1, 40) for call in CUTS_IN_PLACE),
+        *((call, number, 0) for call in CREATE_CALLS for number in (1, 2)),
+        *((call, 1, 40) for call in OVERWRITE_CALLS),
     ],
 )
-def test_ring_store_when_the_power_is_cut_anywhere_then_old_or_new_and_never_torn(
+def test_ring_sequence_write_is_atomic_across_crashes(
     tmp_path: Path, call: str, number: int, stored: int, half: bool
 ) -> None:
     store = RingIdFile(str(tmp_path), NodeId(1))
@@ -272,7 +272,7 @@ def test_ring_store_when_the_power_is_cut_anywhere_then_old_or_new_and_never_tor
         _store_until(tmp_path, call, number, half=half)
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if number == 1:
-        assert status == POWER_CUT, "the cut was not made"
+        assert status == CRASH_STATUS, "the crash was not injected"
     assert store.load() in (stored, 44)
     assert not store.is_corrupt
     store.store(48)
@@ -281,25 +281,25 @@ def test_ring_store_when_the_power_is_cut_anywhere_then_old_or_new_and_never_tor
     store.close()
 
 
-def test_ring_store_when_the_sequence_leaves_no_next_one_then_damaged(tmp_path: Path) -> None:
+def test_maximum_ring_sequence_is_treated_as_corrupt(tmp_path: Path) -> None:
     store = RingIdFile(str(tmp_path), NodeId(1))
     store.path.write_bytes(RING_SEQ_LAYOUT.pack(2**64 - 1))
     assert (store.load(), store.is_corrupt) == (0, True)
 
 
-def lives_killed() -> list[int]:
-    """The sequences of one node's rings over lives that were killed at any moment."""
-    place = Place("/run/one")
+def kill_repeatedly() -> list[int]:
+    """Kill and restart a daemon repeatedly, and return the ring sequence numbers that it used."""
+    setup = DaemonSetup("/run/one")
     used: list[int] = []
     for _ in range(8):
-        daemon = place.start()
-        used += _used(place)
+        daemon = setup.start()
+        used += _logged_sequences(setup)
         daemon.send(signal.SIGKILL)
         daemon.wait()
     return used
 
 
-def test_ring_sequence_when_the_daemon_was_killed_again_and_again_then_it_only_grows() -> None:
-    used = inside(lives_killed)
+def test_ring_sequence_increases_across_kills() -> None:
+    used = run_in_sandbox(kill_repeatedly)
     assert len(used) >= 8
     assert used == sorted(set(used))

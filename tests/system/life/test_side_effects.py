@@ -1,4 +1,4 @@
-"""BB3: the version, the help, the test and every command make, change and remove nothing."""
+"""Tests that read-only commands have no side effects on the file system (BB3)."""
 
 import json
 import os
@@ -8,12 +8,12 @@ import sys
 import pytest
 
 from tests.system.life import listing
-from tests.system.life.daemons import Daemon, Place
-from tests.system.life.island import ROOT, inside
+from tests.system.life.daemons import Daemon, DaemonSetup
+from tests.system.life.sandbox import ROOT, run_in_sandbox
 from unisono._cli.main import COMMANDS
 
 pytestmark = pytest.mark.root
-WATCHED = """
+AUDIT_SCRIPT = """
 import json, os, sys
 from importlib import import_module
 found = []
@@ -46,62 +46,61 @@ COMMAND = "unisono._cli.main:main"
 SIMULATOR = "unisono.testing._simulator.main:main"
 
 
-def _watch(program: str, *arguments: str) -> list[object]:
-    """Exit status of a command, and everything it made, changed or removed."""
-    ran = subprocess.run(
-        [sys.executable, "-B", "-c", WATCHED, "-", program, *arguments],
+def _audit(program: str, *arguments: str) -> list[object]:
+    """Run a command under an audit hook, and return its exit status and side effects."""
+    outcome = subprocess.run(
+        [sys.executable, "-B", "-c", AUDIT_SCRIPT, "-", program, *arguments],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20, cwd=ROOT,
     )  # fmt: skip
-    assert ran.stderr.endswith("]]\n") or ran.stderr.endswith("[]]\n"), ran.stderr
-    return json.loads(ran.stderr.splitlines()[-1])
+    assert outcome.stderr.endswith("]]\n") or outcome.stderr.endswith("[]]\n"), outcome.stderr
+    return json.loads(outcome.stderr.splitlines()[-1])
 
 
-def commands() -> dict[str, object]:
-    """Every command that only looks, without a daemon, beside one, and after it."""
-    place = Place("/run/one")
-    where = ["--instance", str(place.instance)]
-    found: dict[str, object] = {}
+def audit_commands() -> dict[str, object]:
+    """Audit every read-only command before, during and after a daemon's run."""
+    setup = DaemonSetup("/run/one")
+    instance_options = ["--instance", str(setup.instance)]
+    results: dict[str, object] = {}
 
-    def look(when: str) -> None:
+    def audit_all(phase: str) -> None:
         before = listing.files()
         for option in ("-v", "-h", "-t"):
-            found[f"{when}: unisonod {option}"] = _watch(DAEMON, *place.options(option))
+            results[f"{phase}: unisonod {option}"] = _audit(DAEMON, *setup.options(option))
         for name in ("status", "blackbox"):
-            found[f"{when}: {name}"] = _watch(COMMAND, name, *where)
-        found[f"{when}: files"] = [0, sorted(before.items() ^ listing.files().items())]
+            results[f"{phase}: {name}"] = _audit(COMMAND, name, *instance_options)
+        results[f"{phase}: files"] = [0, sorted(before.items() ^ listing.files().items())]
 
-    look("before")
+    audit_all("before")
     for name, command in COMMANDS.items():
         if not command.program:
-            found[f"{name} --help"] = _watch(COMMAND, name, "--help")
-    found["sim --help"] = _watch(SIMULATOR, "--help")
-    found["version"] = _watch(COMMAND, "version")
-    daemon = place.start()
-    look("beside")
-    found["beside: second"] = [place.probe("-f").status, []]
+            results[f"{name} --help"] = _audit(COMMAND, name, "--help")
+    results["sim --help"] = _audit(SIMULATOR, "--help")
+    results["version"] = _audit(COMMAND, "version")
+    daemon = setup.start()
+    audit_all("beside")
+    results["beside: second"] = [setup.probe("-f").status, []]
     assert daemon.is_alive
     dumper = Daemon(daemon.children[0])
     daemon.send(9)
     daemon.wait()
-    dumper.wait()  # it has written its dump then
-    look("after")
-    return found
+    dumper.wait()  # The dumper exits after writing the dump.
+    audit_all("after")
+    return results
 
 
-def test_bb3_command_when_it_only_looks_then_it_touches_nothing() -> None:
-    found = inside(commands)
-    assert {name: changes for name, (_, changes) in found.items() if changes} == {}
-    statuses = {name: status for name, (status, _) in found.items()}
+def test_bb3_read_only_commands_have_no_side_effects() -> None:
+    results = run_in_sandbox(audit_commands)
+    assert {name: changes for name, (_, changes) in results.items() if changes} == {}
+    statuses = {name: status for name, (status, _) in results.items()}
     failed = {name: status for name, status in statuses.items() if status}
     assert failed.pop("beside: second") == 18
     assert all(name.split(": ")[1] in {"status", "blackbox"} for name in failed), failed
     assert statuses["beside: status"] == 0
 
 
-def test_bb3_watch_when_something_is_made_then_it_is_noticed(tmp_path) -> None:
-    """The watch itself: a key is a file, and is seen."""
+def test_bb3_audit_hook_detects_file_creation(tmp_path) -> None:
     key = tmp_path / "key"
-    status, found = _watch(COMMAND, "keygen", "-k", str(key))
+    status, results = _audit(COMMAND, "keygen", "-k", str(key))
     assert status == 0
-    assert any(str(key.parent) in each for each in found)
+    assert any(str(key.parent) in item for item in results)
     assert os.path.exists(key)

@@ -1,31 +1,31 @@
-"""Old names: names in shared directories that a program could make of its own name and a pid."""
+"""Squat on the predictable paths that a program might derive from its name and PID."""
 
 import os
 
 from tests.system.life import listing
-from tests.system.life.island import NOBODY
+from tests.system.life.sandbox import NOBODY
 
 PROGRAMS = ("unisonod", "unisono", "python3")
 KINDS = ("file", "link", "directory", "pipe")
-FORMS = (
+PATH_TEMPLATES = (
     "/dev/shm/{program}-{pid}",
     "/dev/shm/{program}.{pid}.blackbox",
     "/tmp/{program}-{pid}",
     "/tmp/{program}.{pid}.blackbox",
 )
 VICTIM = "/run/victim"
-"""Where the links lead."""
+"""The target of the planted symlinks."""
 
 
-def occupy(kind: str, pids: int) -> dict[str, str]:
-    """Take them all, for each pid up to `pids`, as a user without rights; what is there then."""
+def squat(kind: str, pids: int) -> dict[str, str]:
+    """Create every predictable path for PIDs up to `pids` as user nobody, and return a listing."""
     os.setegid(NOBODY)
     os.seteuid(NOBODY)
     try:
-        for form in FORMS:
+        for template in PATH_TEMPLATES:
             for program in PROGRAMS:
                 for pid in range(pids + 1):
-                    _make(kind, form.format(program=program, pid=pid))
+                    _make(kind, template.format(program=program, pid=pid))
     finally:
         os.seteuid(0)
         os.setegid(0)
