@@ -58,7 +58,7 @@ static void read_all(uint8_t *into, size_t size) {
     }
 }
 
-static const uint8_t *exchange(int expected_kind) { /* send the frame and return the response body */
+static const uint8_t *exchange(int expected_kind) { /* send the frame and return the response */
     size_t size = used;
     used = 0, put(size, 4);
     if (write(stream, out, size) != (ssize_t)size) fail("cannot send the request");
@@ -84,7 +84,7 @@ int main(int argc, char **argv) {
     if (argc != 4) fail("usage: ais_client SOCKET NAME VALUE");
     strncpy(address.sun_path, argv[1], sizeof address.sun_path - 1);
     stream = socket(AF_UNIX, SOCK_STREAM, 0);
-    if (connect(stream, (struct sockaddr *)&address, sizeof address)) fail("cannot connect to the daemon");
+    if (connect(stream, (struct sockaddr *)&address, sizeof address)) fail("cannot connect");
     struct ucred daemon; /* any process could be listening, so check its UID */
     struct stat run_dir; /* root makes the daemon's user the owner of this directory */
     socklen_t size = sizeof daemon;
@@ -106,7 +106,7 @@ int main(int argc, char **argv) {
     call();
     begin(REQUEST, 3), put(READ, 2), put(handle, 8);
     put(1, 4), put(0, 4), put(0, 8), put(NEVER, 8); /* one range: section, offset, size */
-    const uint8_t *data = call();          /* count, length, data */
+    const uint8_t *data = call();                    /* count, length, data */
     printf("%.*s\n", (int)get(data + 4, 4), data + 8);
     return 0;
 }

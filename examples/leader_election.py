@@ -26,9 +26,8 @@ class Candidate:
             self.predecessors = set(view.members) - {self.me}
         self.predecessors -= view.left.keys()
         if view.joined.get(min(view.members)) is unisono.Reason.NODEUP:
-            self.predecessors |= (
-                view.joined.keys()
-            )  # on a merge, the lowest member's side is senior
+            # On a merge, the lowest member's side is senior.
+            self.predecessors |= view.joined.keys()
         return not self.predecessors
 
 

@@ -65,7 +65,7 @@ def _wait(daemon: Daemon, output_file: Any, number: int) -> int:
 
 
 def interrupt_start_up(method: str, mode: str, seed: int) -> dict[str, Any]:
-    """Signal a starting daemon after random delays, and return the exit statuses and any problems."""
+    """Signal a starting daemon after random delays; return exit statuses and problems."""
     rng = random.Random(seed)
     statuses: Counter[str] = Counter()
     problems: list[str] = []
