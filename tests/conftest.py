@@ -178,7 +178,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
             )
 
         def _assign_work_unit(self, node: Any) -> None:
-            """Schedule the `LONGEST` files first. xdist orders the rest by their number of tests."""
+            """Schedule the `LONGEST` files first. xdist orders the rest by size."""
             if first := next((file for file in LONGEST if file in self.workqueue), ""):
                 self.workqueue.move_to_end(first, last=False)
             super()._assign_work_unit(node)
@@ -217,7 +217,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """Provide a temporary directory with a short path, since socket paths are limited to 107 bytes."""
+    """Provide a temporary directory with a short path, as socket paths have at most 107 bytes."""
     with tempfile.TemporaryDirectory(prefix="unisono-") as directory:
         yield Path(directory)
 

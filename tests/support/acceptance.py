@@ -39,7 +39,7 @@ def _has_same_source(commit: str) -> bool:
 def passed(
     results: Path, has_same_source: Callable[[str], bool] = _has_same_source
 ) -> dict[str, bool]:
-    """Map each test that has passed to whether it ran on the current source, oldest result first."""
+    """Map each passed test to whether it ran on the current source, oldest result first."""
     lines = [json.loads(line) for line in results.read_text().splitlines()]
     same = {commit: has_same_source(commit) for commit in {line["commit"] for line in lines}}
     tests: dict[str, bool] = {}

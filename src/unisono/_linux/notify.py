@@ -21,7 +21,7 @@ class Notifier:
     __slots__ = ("_address", "watchdog_seconds")
 
     def __init__(self, environ: MutableMapping[str, str]) -> None:
-        """Read the manager's variables and remove them from `environ`, to hide them from children."""
+        """Read the manager's variables and remove them from `environ`, so children lack them."""
         self._address = environ.pop(_SOCKET, "")
         pid = environ.pop(_WATCHDOG_PID, "")
         microseconds = environ.pop(_WATCHDOG_US, "")

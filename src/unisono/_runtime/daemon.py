@@ -96,7 +96,7 @@ class RunningDaemon:
 
         Args:
             stop: Called on SIGTERM, SIGINT, SIGQUIT or an uncaught exception.
-            hang_up: Called on SIGHUP.
+            on_sighup: Called on SIGHUP.
         """
         loop = asyncio.get_running_loop()
 

@@ -88,7 +88,7 @@ class Endpoint:
                 self.path.unlink()
 
     def connect(self, timeout_seconds: float) -> socket.socket:
-        """Return a connected blocking socket with a timeout. Raise OSError if nothing is listening."""
+        """Return a connected blocking socket with a timeout, or raise OSError."""
         stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             # With a Python-level timeout, connect() would fail immediately if the backlog is full.

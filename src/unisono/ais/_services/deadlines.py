@@ -48,7 +48,7 @@ class Deadlines:
         return END
 
     def is_due(self, now: int) -> bool:
-        """Return True if a deadline may be due. This is cheap enough to call for every operation."""
+        """Return True if a deadline may be due. It is cheap enough to call per operation."""
         return bool(self._heap) and self._heap[0][0] <= now
 
     def take_due(self, now: int) -> Key | None:

@@ -152,7 +152,7 @@ class Event(NamedTuple):
 
 
 class EventDelivered(NamedTuple):
-    """A notification that delivers an event, once per handle, to its first matching subscription."""
+    """A notification that delivers an event once per handle, to the first matching subscription."""
 
     handle: int
     subscription: int

@@ -6,5 +6,6 @@ Invariants:  equal states apply equal operations in equal order; an operation co
              often it is sent; without quorum no operation counts and no state is trusted; an empty
              state is a new one only when nobody is missing who could have another.
 Must not:    call an operation certain before the group's `commit` has.
-See also:    `unisono.replicated._aio.replica` runs it; corosync exec/sync.c stops its services meanwhile, too.
+See also:    `unisono.replicated._aio.replica` runs it;
+             corosync exec/sync.c stops its services meanwhile, too.
 """

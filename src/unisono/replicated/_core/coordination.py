@@ -1,6 +1,7 @@
 """Coordination: locks and barriers as one replicated object, shared by all programs of a cluster.
 
-Interface:   commands for `unisono.replicated._aio.locks`; `find_holder`, `find_token`, `count_opened`,
+Interface:   commands for `unisono.replicated._aio.locks`;
+             `find_holder`, `find_token`, `count_opened`,
              `is_waiting` to read.
 Invariants:  who comes first gets the lock first; tokens only grow, also when the object begins
              anew, as far as clocks are right; whoever has left the group holds nothing.

@@ -117,7 +117,7 @@ def knet_checkers(*, is_fault_free: bool, has_clear: bool) -> list[Checker]:
     """Return new checkers for the knet transport's guarantees.
 
     Args:
-        is_calm: Whether the run is free of network faults and daemon failures.
+        is_fault_free: Whether the run is free of network faults and daemon failures.
         has_clear: Whether any packets are sent without an HMAC.
     """
     checkers: list[Checker] = [] if has_clear else [Authenticity()]
