@@ -154,7 +154,7 @@ def test_full_table_evicts_expired_entries() -> None:
         note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
     line = note(rejected, "10.9.9.9:5405", 31)
     assert line is not None and line.startswith("Invalid digest from 10.9.9.9:5405 ")
-    assert "others" not in line
+    assert "from other sources" not in line
 
 
 def test_active_entry_is_not_evicted() -> None:
@@ -163,7 +163,7 @@ def test_active_entry_is_not_evicted() -> None:
         note(rejected, f"10.1.{n // 250}.{n % 250}:5405")
     note(rejected, "10.1.0.0:5405", 20)
     line = note(rejected, "10.9.9.9:5405", 31)
-    assert line is not None and "others" not in line
+    assert line is not None and "from other sources" not in line
 
 
 def test_line_over_budget_is_logged_in_next_period() -> None:
