@@ -3,7 +3,10 @@
 import pytest
 
 from tests.mutants import results
+from tests.mutants.ais import AIS, AIS_GROUP
 from tests.mutants.catalogue import MUTANTS, PACKAGES
+from tests.mutants.cuts import CUTS
+from tests.mutants.fencing import RULES
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.search import CRASH_KINDS, run_with_mutant
 from unisono._engine.totem.timers import Timers
@@ -13,6 +16,13 @@ RECORDED = {result.mutant: result for result in results.load()}
 
 def test_mutant_names_are_unique() -> None:
     assert len(MUTANTS) == sum(map(len, PACKAGES.values()))
+
+
+def test_every_mutant_applies() -> None:
+    """A stale snippet raises SnippetMismatch. Only the long tests run the mutated code."""
+    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CUTS, *RULES):
+        with mutant.applied():
+            pass
 
 
 def test_every_mutant_has_a_recorded_result() -> None:
