@@ -41,8 +41,8 @@ class CommandParser(argparse.ArgumentParser):
         *,
         usage_status: int = EXIT_USAGE,
     ) -> None:
-        self.statuses = {**statuses}
-        """The meaning of each exit status."""
+        self.statuses = dict(sorted(statuses.items()))
+        """The meaning of each exit status, in ascending order."""
         self._usage_status = usage_status
         rows = [
             _fill(text, initial_indent=f"  {status:<5}", subsequent_indent=" " * 7)

@@ -57,7 +57,7 @@ def parser() -> CommandParser:
         "Unless an address is given, the request is multicast to all hosts.",
         {
             0: "success (for status: the VM is on)",
-            EXIT_FAILED: "failed",
+            EXIT_FAILED: "the action failed",
             EXIT_OFF: "the VM is off (status only)",
         },
     )

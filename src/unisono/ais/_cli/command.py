@@ -31,7 +31,7 @@ def parser() -> CommandParser:
         "and locks that are shared across the cluster.",
         {
             0: "success; for `may`, the operation is allowed",
-            EXIT_FAILED: "failed",
+            EXIT_FAILED: "the action failed",
             EXIT_DENIED: "for `may`, the operation is denied",
         },
     )
