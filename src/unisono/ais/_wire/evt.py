@@ -51,7 +51,9 @@ class Filter(NamedTuple):
     """
 
     kind: FilterKind
+    """How `data` is compared with the pattern."""
     data: bytes = b""
+    """The prefix, suffix or exact value to match. `FilterKind.PASS_ALL` ignores it."""
 
 
 class OpenChannel(NamedTuple):

@@ -92,14 +92,17 @@ class Principal(NamedTuple):
     """
 
     node: int
+    """The ID of the node on which the client runs."""
     uid: int
     """The effective user ID at the time of connection."""
     gid: int
+    """The effective group ID at the time of connection."""
     realm: int = 0
     """The set of nodes on which the same ID denotes the same user."""
     user: bytes = b""
     """The user name, if the realm compares names rather than IDs."""
     group: bytes = b""
+    """The name of the primary group, if the realm compares names rather than IDs."""
     groups: tuple[int, ...] = ()
     """The supplementary group IDs."""
     pid: int = 0
