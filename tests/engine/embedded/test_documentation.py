@@ -59,11 +59,11 @@ def test_tutorial_cluster_loses_majority_when_two_members_exit(
             stack.enter_context(Program(str(script), str(number))) for number in (1, 2, 3)
         )
         for program in (one, two, three):
-            program.expect("3 members")
+            program.expect("members: 3")
         three.process.send_signal(signal.SIGINT)
-        one.expect("2 members")
+        one.expect("members: 2")
         two.process.kill()
-        one.expect("1 members (no majority)")
+        one.expect("members: 1 (no majority)")
 
 
 @pytest.mark.long
