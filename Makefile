@@ -62,7 +62,7 @@ format: dev
 	$(BIN)/ruff check --fix .
 
 test: dev
-	@echo 'about a minute and a half on two idle cores'
+	@echo 'under a minute on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup

@@ -26,7 +26,8 @@ FRAMES = {
     FrameKind.GOODBYE: ("daemon", "record `Goodbye`; the daemon then closes the connection"),
 }
 FLAGS = (
-    identity.Right, identity.CredentialFlag, ckpt.CheckpointFlag, ckpt.Update, evt.ChannelFlag,
+    identity.Right, identity.CredentialFlag, ckpt.CheckpointFlag, ckpt.CreationFlag,
+    evt.ChannelFlag,
     msg.QueueFlag, msg.GroupTrack, lck.LockFlag, clm.Track,
 )  # fmt: skip
 """The enumerations whose values are combined as bit flags in integer fields."""

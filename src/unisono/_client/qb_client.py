@@ -480,8 +480,8 @@ class SocketClient(QbClient):
     __slots__ = (
         "_control_fd",
         "_control_path",
-        "_event",
-        "_request",
+        "_event_socket",
+        "_request_socket",
         "_sent",
         "_sent_counts",
         "_sockets",
@@ -500,19 +500,19 @@ class SocketClient(QbClient):
             self._control_fd = os.open(self._control_path, os.O_RDWR | os.O_CLOEXEC)
             for _ in range(2):
                 self._sockets.append(datagram_socket(reply.message_bytes_max))
-            self._request, self._event = self._sockets
+            self._request_socket, self._event_socket = self._sockets
             # Connect before binding, so that only the daemon can ever send to these addresses.
-            self._request.connect(abstract_address(f"{base}-request"))
-            self._request.bind(abstract_address(f"{base}-response"))
-            self._event.connect(abstract_address(f"{base}-event-tx"))
-            self._event.bind(abstract_address(f"{base}-event"))
+            self._request_socket.connect(abstract_address(f"{base}-request"))
+            self._request_socket.bind(abstract_address(f"{base}-response"))
+            self._event_socket.connect(abstract_address(f"{base}-event-tx"))
+            self._event_socket.bind(abstract_address(f"{base}-event"))
         except OSError:
             self.close()
             raise
 
     def fileno(self) -> int:
         """Return the event socket's descriptor, which does not report the daemon's exit."""
-        return self._event.fileno()
+        return self._event_socket.fileno()
 
     def liveness_fileno(self) -> int:
         """Return the setup socket's descriptor."""
@@ -535,7 +535,7 @@ class SocketClient(QbClient):
             self._sent += 1
             self._sent_counts.clear()
         try:
-            sendmsg = self._request.sendmsg
+            sendmsg = self._request_socket.sendmsg
             self._sent_counts.extend(map(sendmsg, (pieces,), _NO_ANCILLARY, _SEND_FLAGS))
         except BlockingIOError:
             self._check_alive()
@@ -554,7 +554,7 @@ class SocketClient(QbClient):
         self._check_open()
         try:
             for _ in range(_EVENTS_PER_READ_MAX[0]):
-                self.events.extend(map(self._event.recv, (self.message_bytes_max,)))
+                self.events.extend(map(self._event_socket.recv, (self.message_bytes_max,)))
         except BlockingIOError:
             if not self.events:
                 self._check_alive()
@@ -564,13 +564,13 @@ class SocketClient(QbClient):
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
         """Return the next reply datagram, or None on timeout."""
         self._check_open()
-        reply = self._receive(self._request)
+        reply = self._receive(self._request_socket)
         if reply is None and timeout_seconds > 0:
             poll = select.poll()
-            poll.register(self._request, select.POLLIN)
+            poll.register(self._request_socket, select.POLLIN)
             poll.register(self._stream, 0)
             poll.poll(timeout_seconds * 1_000)
-            reply = self._receive(self._request)
+            reply = self._receive(self._request_socket)
         if reply is None:
             self._check_alive()
         return reply

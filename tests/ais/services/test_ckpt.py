@@ -15,6 +15,7 @@ from unisono.ais._services.context import RequestError
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
+    CreationFlag,
     DeleteSection,
     GetCheckpointStatus,
     Iterate,
@@ -33,16 +34,15 @@ from unisono.ais._wire.ckpt import (
     SetRetention,
     Synchronize,
     TrackSections,
-    Update,
     Write,
 )
 from unisono.ais._wire.identity import ALL_RIGHTS, Entry
 from unisono.ais._wire.objects import END, Close, Done, Kind, Unlink
 
 READ, WRITE, BOTH, ALL = 1, 2, 3, 7
-ATTRIBUTES = CheckpointAttributes(Update.ALL_REPLICAS, 500, 3 * SECOND, 5, 100, 10)
+ATTRIBUTES = CheckpointAttributes(CreationFlag.ALL_REPLICAS, 500, 3 * SECOND, 5, 100, 10)
 SINGLE = ATTRIBUTES._replace(sections_max=1, size=100)
-LOCATED = ATTRIBUTES._replace(update=Update.ACTIVE_REPLICA | Update.COLLOCATED)
+LOCATED = ATTRIBUTES._replace(update=CreationFlag.ACTIVE_REPLICA | CreationFlag.COLLOCATED)
 
 
 def create(client: Client, attributes: CheckpointAttributes = ATTRIBUTES, **more: Any) -> int:
@@ -225,7 +225,7 @@ def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
     client = cluster.connect()
     create(client)
     for change in (
-        {"update": Update.ACTIVE_REPLICA},
+        {"update": CreationFlag.ACTIVE_REPLICA},
         {"size": 499},
         {"sections_max": 6},
         {"section_bytes_max": 101},

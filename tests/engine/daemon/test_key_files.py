@@ -190,8 +190,9 @@ def test_mismatched_public_key_error_shows_the_correct_one(
     with pytest.raises(ConfigError) as caught:
         load_static_keys(level_2, NODES, NodeId(2))
     assert str(caught.value) == (
-        f"nodelist.node.ust_pubkey of node 2 is not the public key of {level_2.private_key_file}, "
-        f"which is {security.encode_public_key(public(SECRETS[NodeId(1)]))}"
+        "nodelist.node.ust_pubkey of node 2 does not match the private key in "
+        f"{level_2.private_key_file}: "
+        f"expected {security.encode_public_key(public(SECRETS[NodeId(1)]))}"
     )
 
 

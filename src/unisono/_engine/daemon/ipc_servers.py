@@ -106,7 +106,7 @@ class IpcServers:
             for service, server in self._servers.items()
         }
 
-    def descriptors(self) -> dict[str, int]:
+    def descriptor_usage(self) -> dict[str, int]:
         """Return the number of descriptors that clients hold, and their combined limit."""
         budget = self.clients.budget
         return {"held": budget.limit - budget.free, "limit": budget.limit}

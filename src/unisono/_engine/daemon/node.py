@@ -345,7 +345,7 @@ class Node:
             "ring_slowed": self._core.readers.level > 0,
             "unread": self._client_backlogs(),
             "clients": self._ipc.counts(),
-            "client_descriptors": self._ipc.descriptors(),
+            "client_descriptors": self._ipc.descriptor_usage(),
             "ring_counters": dict(totem.counters),
             "transport": {
                 "kind": self._settings.transport.kind,

@@ -167,8 +167,8 @@ def load_static_keys(
     for node in nodes:
         if node.node_id == local_id and node.public_key != public:
             raise ConfigError(
-                f"nodelist.node.ust_pubkey of node {local_id} is not the public key of {path}, "
-                f"which is {encode_public_key(public)}"
+                f"nodelist.node.ust_pubkey of node {local_id} does not match the private key "
+                f"in {path}: expected {encode_public_key(public)}"
             )
         if not _is_usable(private_key, node.public_key):
             raise ConfigError(

@@ -45,8 +45,8 @@ _MILLISECOND_NS: Final = 1_000_000
 def first_ring_seq() -> int:
     """Return an initial ring sequence that exceeds those of earlier incarnations.
 
-    The wall clock in milliseconds replaces a state file. This works because forming a ring takes
-    more milliseconds than it adds to the sequence.
+    The wall clock in milliseconds replaces a state file. This works because the ring sequence
+    grows by less than one per millisecond.
     """
     return time.time_ns() // _MILLISECOND_NS
 

@@ -1,7 +1,7 @@
 """Static membership: all members use the same peer list, with one entry per member.
 
-The list is part of the key derivation, so members with different lists cannot communicate. This
-keeps majorities of different lists apart.
+The list is part of the key derivation, so members with different lists cannot communicate, and
+therefore cannot count towards each other's quorum.
 """
 
 from hashlib import sha256

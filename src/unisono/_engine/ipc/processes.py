@@ -30,7 +30,7 @@ class ClientProcesses:
         """Each process's pidfd and the uid that it is charged to."""
 
     @property
-    def descriptors(self) -> int:
+    def descriptor_count(self) -> int:
         """The number of open pidfds, which is one per monitored process."""
         return len(self._descriptors)
 

@@ -55,7 +55,7 @@ def parse(text: str, file: str) -> Node:
     """Parse a file into a tree; raise ConfigErrors at the first syntax error."""
     if len(text) > CONFIG_BYTES_MAX:
         raise ConfigErrors(
-            [f"{file}: found {len(text)} characters; allowed: at most {CONFIG_BYTES_MAX}"]
+            [f"{file}: file is too large: {len(text)} characters (maximum {CONFIG_BYTES_MAX})"]
         )
     return _Parser(text, file).read()
 

@@ -107,7 +107,7 @@ class Core:
         self._handled = 0
         """The number of frames from the last read that have been processed."""
         self._last_number = 0
-        self._confirmed = 0
+        self._confirmed_up_to = 0
         self._pending: dict[int, Any] = {}
         """The requests that have no response yet, by number."""
         self._abandoned: set[int] = set()
@@ -427,8 +427,8 @@ class Core:
         if self._last_number - done > _UNCONFIRMED_MAX:
             non_blocking = [number for number, item in self._pending.items() if not may_block(item)]
             done = min(non_blocking, default=self._last_number + 1) - 1
-        if done > self._confirmed and self.lost is None:
-            self._confirmed = done
+        if done > self._confirmed_up_to and self.lost is None:
+            self._confirmed_up_to = done
             self._output += encode_frame(FrameKind.CONFIRMED, sequence=done)
 
 

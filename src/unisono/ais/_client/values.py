@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB, MIB
 from unisono._linux.wall_clock import wall_time
-from unisono.ais._wire.ckpt import CheckpointAttributes, Update
+from unisono.ais._wire.ckpt import CheckpointAttributes, CreationFlag
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.msg import PRIORITIES, QueueAttributes
 from unisono.ais._wire.objects import END
@@ -42,7 +42,7 @@ def table(
     size = min(size, sections * section_bytes)
     retention = nanoseconds(keep)
     return CheckpointAttributes(
-        Update.ALL_REPLICAS, size, retention, sections, section_bytes, key_bytes
+        CreationFlag.ALL_REPLICAS, size, retention, sections, section_bytes, key_bytes
     )
 
 

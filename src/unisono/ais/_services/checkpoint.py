@@ -13,11 +13,15 @@ from unisono.ais._limits import (
 )
 from unisono.ais._services.collection import Object
 from unisono.ais._services.context import RequestError
-from unisono.ais._wire.ckpt import CheckpointAttributes, SectionFilter, Update
+from unisono.ais._wire.ckpt import CheckpointAttributes, CreationFlag, SectionFilter
 from unisono.ais._wire.objects import END
 
-_REPLICAS: Final = int(Update.COLLOCATED | Update.ALL_REPLICAS)
-_POLICIES: Final = (Update.ALL_REPLICAS, Update.ACTIVE_REPLICA, Update.ACTIVE_REPLICA_WEAK)
+_REPLICAS: Final = int(CreationFlag.COLLOCATED | CreationFlag.ALL_REPLICAS)
+_POLICIES: Final = (
+    CreationFlag.ALL_REPLICAS,
+    CreationFlag.ACTIVE_REPLICA,
+    CreationFlag.ACTIVE_REPLICA_WEAK,
+)
 
 _FAST_SCAN_SECTIONS: Final = 1_000
 """The section count up to which searching for a free name is always fast enough."""
@@ -62,7 +66,7 @@ class Checkpoint(Object):
     @property
     def is_collocated(self) -> bool:
         """Whether the data is accessible only while a replica is active."""
-        return self.attributes.update & _REPLICAS == Update.COLLOCATED
+        return self.attributes.update & _REPLICAS == CreationFlag.COLLOCATED
 
 
 def check_attributes(attributes: CheckpointAttributes) -> None:

@@ -22,7 +22,7 @@ from unisono.ais._services.collection import Collection, Handle, Handlers, Serie
 from unisono.ais._services.context import Context, RequestError
 from unisono.ais._services.policy import is_same
 from unisono.ais._wire import ckpt as wire
-from unisono.ais._wire.ckpt import CheckpointFlag, Update
+from unisono.ais._wire.ckpt import CheckpointFlag, CreationFlag
 from unisono.ais._wire.identity import ConnectionId, Right
 from unisono.ais._wire.messages import DONE, DONE_RESPONSE
 from unisono.ais._wire.objects import END, Done, Kind, Opened, Quota, Response, add_duration
@@ -203,7 +203,7 @@ class Checkpoints(Collection[Checkpoint]):
     def synchronize(self, connection: ConnectionId, request: wire.Synchronize) -> Done:
         """Succeed without further work: total order implies that earlier writes are applied."""
         checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
-        if checkpoint.attributes.update & Update.ALL_REPLICAS:
+        if checkpoint.attributes.update & CreationFlag.ALL_REPLICAS:
             raise RequestError(
                 CsError.BAD_OPERATION,
                 "cannot synchronize a checkpoint whose writes are already synchronous",
@@ -430,7 +430,7 @@ class Checkpoints(Collection[Checkpoint]):
     def _resolve_section(
         self, connection: ConnectionId, handle: int, name: bytes
     ) -> tuple[Checkpoint, Section]:
-        """Resolve a writable section that may be deleted or expire."""
+        """Look up a section in order to delete it or set its expiry time."""
         checkpoint, _ = self._resolve(connection, handle, CheckpointFlag.WRITE)
         if not name:
             raise RequestError(

@@ -53,7 +53,7 @@ class Handle:
     flags: int
     """The service-specific open flags."""
     rights: int
-    """The permissions that the handle needs. It is closed if the policy stops granting them."""
+    """The required permissions. The handle is closed if the policy stops granting them."""
 
 
 @event

@@ -141,11 +141,15 @@ class Channels(Collection[Channel]):
                 f"event exceeds the maximum size ({AIS_EVENT_BYTES_MAX} bytes) or retention "
                 f"time ({AIS_RETENTION_NS_MAX} ns)",
             )
-        if len(claim) > AIS_PATTERN_BYTES_MAX or len(audience) > AIS_PATTERNS_MAX:
+        if len(claim) > AIS_PATTERN_BYTES_MAX:
             raise RequestError(
                 CsError.INVALID_PARAM,
-                f"publisher name of {len(claim)} bytes (maximum {AIS_PATTERN_BYTES_MAX}) or "
-                f"audience of {len(audience)} entries (maximum {AIS_PATTERNS_MAX}) is too long",
+                f"publisher name is too long: {len(claim)} bytes (maximum {AIS_PATTERN_BYTES_MAX})",
+            )
+        if len(audience) > AIS_PATTERNS_MAX:
+            raise RequestError(
+                CsError.INVALID_PARAM,
+                f"too many audience entries: {len(audience)} (maximum {AIS_PATTERNS_MAX})",
             )
         principal, context = self.principal_of(connection), self.context
         if retention:

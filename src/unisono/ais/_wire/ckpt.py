@@ -19,7 +19,7 @@ class CheckpointFlag(IntEnum):
     CREATE = 4
 
 
-class Update(IntEnum):
+class CreationFlag(IntEnum):
     """Checkpoint creation flags: exactly one update mode, optionally combined with COLLOCATED."""
 
     ALL_REPLICAS = 1

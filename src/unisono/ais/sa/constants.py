@@ -4,7 +4,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._wire.ckpt import CheckpointFlag, SectionFilter, Update
+from unisono.ais._wire.ckpt import CheckpointFlag, CreationFlag, SectionFilter
 from unisono.ais._wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
 from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
@@ -43,10 +43,10 @@ CONSTANTS: Final[dict[str, int | bytes]] = {
     "SA_CLM_NODE_JOINED": Change.JOINED,
     "SA_CLM_NODE_LEFT": Change.LEFT,
     "SA_CLM_NODE_RECONFIGURED": Change.RECONFIGURED,
-    "SA_CKPT_WR_ALL_REPLICAS": Update.ALL_REPLICAS,
-    "SA_CKPT_WR_ACTIVE_REPLICA": Update.ACTIVE_REPLICA,
-    "SA_CKPT_WR_ACTIVE_REPLICA_WEAK": Update.ACTIVE_REPLICA_WEAK,
-    "SA_CKPT_CHECKPOINT_COLLOCATED": Update.COLLOCATED,
+    "SA_CKPT_WR_ALL_REPLICAS": CreationFlag.ALL_REPLICAS,
+    "SA_CKPT_WR_ACTIVE_REPLICA": CreationFlag.ACTIVE_REPLICA,
+    "SA_CKPT_WR_ACTIVE_REPLICA_WEAK": CreationFlag.ACTIVE_REPLICA_WEAK,
+    "SA_CKPT_CHECKPOINT_COLLOCATED": CreationFlag.COLLOCATED,
     "SA_CKPT_CHECKPOINT_READ": CheckpointFlag.READ,
     "SA_CKPT_CHECKPOINT_WRITE": CheckpointFlag.WRITE,
     "SA_CKPT_CHECKPOINT_CREATE": CheckpointFlag.CREATE,

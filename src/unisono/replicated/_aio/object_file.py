@@ -280,8 +280,9 @@ class LogWriter:
         machine = self._machine
         if stored.log and (change := machine.find_difference(stored.program, machine.program)):
             raise UsageError(
-                "cannot replay the object file's log, which other code wrote "
-                f"({change.partition(':')[0]}): run the old code once more and shut it down cleanly"
+                "cannot replay the object file's log, because a different version of the class "
+                f"wrote it ({change.partition(':')[0]}): run that version once more and shut it "
+                "down cleanly"
             )
         machine.load(iter(stored.records))
         self._core.resume(stored.saved, stored.log)

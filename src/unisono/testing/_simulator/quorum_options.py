@@ -17,7 +17,7 @@ _TWO_NODES: Final = 2
 
 
 def draw_quorum(random: Random, nodes: Sequence[NodeId]) -> QuorumSettings:
-    """Choose quorum options, usually with wait_for_all, which the others need to be safe."""
+    """Choose quorum options. Most are only safe with wait_for_all, so it is usually set."""
     if random.random() < PLAIN_CHANCE:
         return QuorumSettings()
     wait_for_all = random.random() < 0.7

@@ -35,7 +35,7 @@ def two_links(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> Wo
 # -- up and down -----------------------------------------------------------------------------------
 
 
-def test_new_links_are_idle_and_prefer_best_link() -> None:
+def test_new_links_start_down() -> None:
     world = two_links()
     assert world.links.deadline is None and world.links.take_probes() == []
     assert world.links.chosen() == (0,) and not world.links.any_up

@@ -47,7 +47,8 @@ class Link:
     ) -> None:
         """Create a stopped link.
 
-        Exactly one end sets `pings_second`; on an idle link, it lets the other end ping first.
+        Exactly one end sets `pings_second`. On an idle link, that end waits for the other
+        end to ping first.
         """
         self.config = config
         self.interval_ns = max(config.ping_interval_ns, MS)

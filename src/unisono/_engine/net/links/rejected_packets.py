@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from unisono._base.status import RejectionStatus
 
 LOG_INTERVAL_NS: Final = 30 * SECOND
-"""The minimum interval between lines per source and reason, and the age at which entries expire."""
+"""The minimum interval between log lines per source and reason. Older entries may be evicted."""
 STATUS_RETENTION_NS: Final = 60 * SECOND
 """How long an entry remains visible in the status."""
 
