@@ -21,6 +21,7 @@ from unisono._base.config.settings import (
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
+from unisono._engine.net.ust.channel import Channel
 
 PORT = 26505
 KEY = bytes(range(1, 251))
@@ -74,15 +75,16 @@ async def test_crashed_node_is_removed_without_token_loss(ring):
     await ring.until_agreed(1, 2, 3)
 
 
-def is_gone(ring: SecureRing, number: int, peer: int) -> bool:
-    """Return True if node `number` knows that `peer` has stopped."""
-    peers = {
-        each["node"]: each for each in ring.nodes[number].status_report()["transport"]["peers"]
-    }
-    return bool(peers[peer]["gone"])
+async def test_clean_stop_notifies_the_peers(ring, monkeypatch):
+    """Watch for the event: a reordered packet can clear the peer's `gone` flag afterwards."""
+    departures = []
+    mark_gone = Channel._mark_gone
 
+    def record_departure(channel, now):
+        departures.append(channel.node)
+        mark_gone(channel, now)
 
-async def test_clean_stop_notifies_the_peers(ring):
+    monkeypatch.setattr(Channel, "_mark_gone", record_departure)
     ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1)
@@ -91,7 +93,7 @@ async def test_clean_stop_notifies_the_peers(ring):
     await ring.until_agreed(1, 2)
     # The shutdown notice may arrive after the new ring has formed, so wait for it before closing
     # the sockets.
-    await ring.until(lambda: all(is_gone(ring, number, 3) for number in (1, 2)))
+    await ring.until(lambda: departures == [3, 3])
     ring.nodes[3].close()
     for number in (1, 2):  # the failure detector was not needed
         assert ring.nodes[number].counters.of(LogEvent.PEER_GONE) == 0
