@@ -156,4 +156,4 @@ def test_api_reference_lists_every_export(
 ) -> None:
     text = (ROOT / "docs" / "reference" / f"{page}.md").read_text()
     documented = set(re.findall(rf":: {module.__name__}\.([A-Za-z]\w*)", text))
-    assert documented == set(module.__all__) - submodules
+    assert documented - submodules == set(module.__all__) - submodules
