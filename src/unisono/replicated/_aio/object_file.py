@@ -13,6 +13,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -75,17 +76,20 @@ class ObjectFile:
         self._wal_bytes = 0
         """Approximate size of the write-ahead log since the last checkpoint."""
         try:
-            self._database = sqlite3.connect(
-                self._path, isolation_level=None, check_same_thread=False, timeout=0
-            )
-            self._database.execute("PRAGMA locking_mode = EXCLUSIVE")
-            self._database.execute("PRAGMA journal_mode = WAL")
-            # Commits do not fsync; sync() does. SQLite syncs by itself before a checkpoint.
-            self._database.execute("PRAGMA synchronous = NORMAL")
-            self._database.execute("PRAGMA wal_autocheckpoint = 0")
-            self._database.execute(f"PRAGMA cache_size = -{PAGE_CACHE_KIB}")
-            self._database.executescript(_TABLES)
-            self._wal_fd = os.open(f"{self._path}-wal", os.O_RDONLY | os.O_CLOEXEC)
+            with ExitStack() as on_error:
+                self._database = sqlite3.connect(
+                    self._path, isolation_level=None, check_same_thread=False, timeout=0
+                )
+                on_error.callback(self._database.close)
+                self._database.execute("PRAGMA locking_mode = EXCLUSIVE")
+                self._database.execute("PRAGMA journal_mode = WAL")
+                # Commits do not fsync; sync() does. SQLite syncs by itself before a checkpoint.
+                self._database.execute("PRAGMA synchronous = NORMAL")
+                self._database.execute("PRAGMA wal_autocheckpoint = 0")
+                self._database.execute(f"PRAGMA cache_size = -{PAGE_CACHE_KIB}")
+                self._database.executescript(_TABLES)
+                self._wal_fd = os.open(f"{self._path}-wal", os.O_RDONLY | os.O_CLOEXEC)
+                on_error.pop_all()
             forks.watch(self)
         except sqlite3.Error as error:
             hint = " (is another process using it?)" if "locked" in str(error) else ""
