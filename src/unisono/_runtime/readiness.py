@@ -63,7 +63,7 @@ class Readiness:
         self._keepalive_timer: asyncio.TimerHandle | None = None
 
     def watch(self, is_ready: "asyncio.Future[str]") -> None:
-        """Report readiness when `is_ready` resolves, and start sending watchdog keep-alive messages."""
+        """Report readiness when `is_ready` resolves, and start pinging the watchdog."""
         is_ready.add_done_callback(self._on_ready)
         self._timeout_timer = self._loop.call_later(READY_TIMEOUT_SECONDS, self._on_timeout)
         self._send_keepalive()

@@ -607,10 +607,8 @@ class Cluster:
     def _describe_blocked_tasks(self, loop: VirtualLoop) -> str:
         """Return the source location at which each of the user's tasks is blocked."""
         tasks = sorted(asyncio.all_tasks(loop), key=hash)
-        locations = {task.get_name(): waiting_location(task) for task in tasks}
-        return "\n".join(
-            f"{name} waits at {location}" for name, location in locations.items() if location
-        )
+        locations = [(task.get_name(), waiting_location(task)) for task in tasks]
+        return "\n".join(f"{name} waits at {location}" for name, location in locations if location)
 
     def _validate_node(self, node: int) -> NodeId:
         if node not in self._world.nodes:

@@ -89,6 +89,11 @@ class _Task(asyncio.Task[Any]):
         self._ordinal = ordinal
         super().__init__(coroutine, **kwargs)
 
+    def set_name(self, value: object) -> None:
+        # Python 3.13 calls this with None for every unnamed task from a task factory.
+        if value is not None:
+            super().set_name(value)
+
     def __hash__(self) -> int:
         return self._ordinal
 

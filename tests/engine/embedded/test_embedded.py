@@ -37,7 +37,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 FORKING = """
-import asyncio, os, sys, unisono
+import asyncio, gc, os, sys, unisono
 
 def sockets():
     with os.scandir("/proc/self/fd") as entries:
@@ -54,7 +54,18 @@ async def main(listen):
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         await group.commit(b"the parent goes on")
 
-asyncio.run(main(sys.argv[1]))
+async def run(*arguments):
+    try:
+        await main(*arguments)
+    except SystemExit as request:
+        # Only the child gets here. On recent Pythons it cannot return to the parent's event loop.
+        status = request.code
+    else:
+        return
+    gc.collect()
+    os._exit(status)
+
+asyncio.run(run(*sys.argv[1:]))
 """
 
 
