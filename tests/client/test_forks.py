@@ -17,6 +17,7 @@ from unisono._linux import forks
 PARENT_AND_CHILD = """
 import asyncio, os, sys, threading
 import unisono, unisono.blocking
+from tests.support.forked import exit_in_child
 
 def in_child(act):
     child = os.fork()
@@ -59,7 +60,7 @@ async def in_loop():
         await group.send(b"parent")
         assert (await group.next(60)).data == b"parent"
 
-in_threads() if sys.argv[2] == "threads" else asyncio.run(in_loop())
+in_threads() if sys.argv[2] == "threads" else asyncio.run(exit_in_child(in_loop()))
 """
 
 

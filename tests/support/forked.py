@@ -3,6 +3,7 @@
 Tests of start-up behaviour, such as which modules get imported, need a new interpreter instead.
 """
 
+import gc
 import io
 import os
 import runpy
@@ -11,7 +12,7 @@ import subprocess
 import sys
 import traceback
 import warnings
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from typing import Any, NoReturn
 
 DESCRIPTORS_MAX = 1 << 16
@@ -87,3 +88,18 @@ def _run(arguments: list[str]) -> int:
         status = 1
     sys.stdout.flush()
     return status
+
+
+async def exit_in_child(main: Awaitable[None]) -> None:
+    """Await `main`, in which a forked child calls `sys.exit` to unwind its `with` blocks.
+
+    Up to Python 3.13 the child goes on to clean up the event loop, like any exiting program. On
+    later versions it could hang there, because asyncio forgets the running loop at a fork.
+    """
+    try:
+        await main
+    except SystemExit as request:
+        if sys.version_info < (3, 14):
+            raise
+        gc.collect()
+        os._exit(request.code if isinstance(request.code, int) else 1)

@@ -37,7 +37,8 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 FORKING = """
-import asyncio, gc, os, sys, unisono
+import asyncio, os, sys, unisono
+from tests.support.forked import exit_in_child
 
 def sockets():
     with os.scandir("/proc/self/fd") as entries:
@@ -54,18 +55,7 @@ async def main(listen):
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         await group.commit(b"the parent goes on")
 
-async def run(*arguments):
-    try:
-        await main(*arguments)
-    except SystemExit as request:
-        # Only the child gets here. On recent Pythons it cannot return to the parent's event loop.
-        status = request.code
-    else:
-        return
-    gc.collect()
-    os._exit(status)
-
-asyncio.run(run(*sys.argv[1:]))
+asyncio.run(exit_in_child(main(*sys.argv[1:])))
 """
 
 

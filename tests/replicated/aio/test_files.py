@@ -178,7 +178,8 @@ def test_missing_files_on_other_nodes_are_logged(
 
 
 FORKING = """
-import asyncio, gc, os, signal, sys
+import asyncio, os, signal, sys
+from tests.support.forked import exit_in_child
 import unisono
 from unisono.replicated import Dict
 
@@ -199,18 +200,7 @@ async def main(listen, file):
             os.kill(os.getpid(), signal.SIGKILL)
         print(*carts)
 
-async def run(*arguments):
-    try:
-        await main(*arguments)
-    except SystemExit as request:
-        # Only the child gets here. On recent Pythons it cannot return to the parent's event loop.
-        status = request.code
-    else:
-        return
-    gc.collect()
-    os._exit(status)
-
-asyncio.run(run(*sys.argv[1:]))
+asyncio.run(exit_in_child(main(*sys.argv[1:])))
 """
 
 
