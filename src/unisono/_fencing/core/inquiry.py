@@ -96,8 +96,7 @@ class Inquiry:
                 is_quorate=is_quorate,
                 is_known=bool(known) or records.is_known(self.target),
                 is_ambiguous=len(candidates) > 1
-                or len(without_uuid)
-                > 1  # without UUIDs, two VMs cannot be told from one that migrates
+                or len(without_uuid) > 1  # without UUIDs, two VMs look like one that is migrating
                 or any(reply.is_ambiguous for reply in replies.values()),
                 was_stopped_everywhere=self._was_stopped_everywhere,
                 was_stopped=self._was_stopped,

@@ -1,4 +1,4 @@
-"""Replication: the same state in all members of a process group, whoever comes, goes or is cut off.
+"""The replication protocol, which keeps a state identical on all members of a process group.
 
 Interface:   `replica.ReplicaCore`: the group's events in, messages out; of a `State`.
              `replicated_object.Replicated`: objects whose commands run in all copies.
