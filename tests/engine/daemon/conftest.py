@@ -16,8 +16,8 @@ import pytest
 
 import unisono._cli.main  # preloaded, so that forked programs need not import it
 import unisono._engine.daemon.main  # noqa: F401  likewise
-from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
+from tests.support.loopback import LOOP
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.load import load as load_configuration
 from unisono._base.config.settings import (

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, PORT, Ring
-from tests.engine.daemon.loopback import LOOP
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import (
     KNET,
     KnetSettings,

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.engine.daemon.loopback import LOOP
+from tests.support.loopback import LOOP
 from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.reload_interface import ConfigurationRead

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 from tests.support.cases import one_in
+from tests.support.loopback import LOOP
 from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60

@@ -8,7 +8,7 @@ import pytest
 
 import unisono
 from tests.engine.daemon.conftest import LONG_TIMEOUTS
-from tests.engine.daemon.loopback import LOOP
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import WatchdogSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
-from tests.engine.daemon.loopback import LOOP
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import (
     UST,
     LinkSettings,

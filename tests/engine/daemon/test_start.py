@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.engine.daemon.conftest import SECONDS_MAX, Host
-from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
+from tests.support.loopback import LOOP
 
 
 def read_until(process: subprocess.Popen, text: str) -> str:

@@ -1,7 +1,6 @@
 """Helpers that run clusters of embedded members on unique loopback addresses."""
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
@@ -9,17 +8,17 @@ from pathlib import Path
 from typing import Any
 
 import unisono
+from tests.support.loopback import LOOP
 
 PORT = 27_118
 SECONDS_MAX = 60
-_worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _networks = count(1)
 
 
 def unique_addresses(number: int) -> list[str]:
     """Return `number` addresses that no other test uses, in node ID order."""
     network = next(_networks)
-    return [f"127.{18 + _worker}.{network}.{host}:{PORT}" for host in range(1, number + 1)]
+    return [f"{LOOP}.{network}.{host}:{PORT}" for host in range(1, number + 1)]
 
 
 @asynccontextmanager

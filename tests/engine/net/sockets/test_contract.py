@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
 from tests.support.cases import examples
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId

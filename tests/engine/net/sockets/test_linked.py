@@ -11,10 +11,10 @@ import time
 
 import pytest
 
-from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, Nanos, NodeId

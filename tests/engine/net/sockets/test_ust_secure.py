@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.stub_machine import secure_transport
 from tests.engine.net.sockets.test_contract import Inbox
+from tests.support.loopback import LOOP
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import UsageError
