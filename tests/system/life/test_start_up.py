@@ -187,7 +187,10 @@ def fill_disk_during_start_up() -> list[object]:
     setup.instance.mkdir(mode=0o755)
     mount("tmpfs", str(setup.instance), "size=64k,mode=755")
     pid, output_file = _launch(setup, "fork")
-    setup.await_line("Initializing transport")
+    deadline = time.monotonic() + SECONDS_MAX
+    while not any(setup.instance.rglob("ringid_*")):  # creating the file does need space
+        assert time.monotonic() < deadline
+        time.sleep(0.001)
     with (setup.instance / "filler").open("wb", buffering=0) as file, suppress(OSError):
         while True:
             file.write(bytes(size))
