@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from unisono._client.aio.group import Group
     from unisono._client.aio.node import Node, connect
     from unisono._engine.embedded.node import embedded
+    from unisono.replicated._aio.events import Synced, Waiting
     from unisono.replicated._aio.replica import Replica, replicate
-    from unisono.replicated._core.state import Synced, Waiting
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -62,7 +62,7 @@ else:
             ),
             "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
-            "unisono.replicated._core.state": ("Synced", "Waiting"),
+            "unisono.replicated._aio.events": ("Synced", "Waiting"),
             "unisono.sam": (),
         },
     )

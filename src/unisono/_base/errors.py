@@ -213,6 +213,20 @@ class Diverged(UnisonoError):
     """
 
 
+class StorageError(UnisonoError):
+    """A data directory or backup cannot be used, or the local replica cannot write to its disk.
+
+    The message names the cause and the remedy. Stored data is never discarded to get past this
+    error.
+
+    Example:
+        >>> try:
+        ...     carts = await node.replicated("carts", replicated.Dict)
+        ... except replicated.StorageError as error:
+        ...     print("cannot use the data directory:", error)
+    """
+
+
 REASON_RING_CHANGED: Final = "the ring changed before every member had received the message"
 _REASON_NO_QUORUM: Final = "the message was ordered in a partition without quorum"
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono._base.errors import Diverged, LockLost
+    from unisono._base.errors import Diverged, LockLost, StorageError
     from unisono.replicated._aio.locks import Barrier, Leader, Leadership, Lock
     from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
     from unisono.replicated._core.replicated_object import Change, Replicated, command
@@ -24,7 +24,7 @@ else:
         globals(),
         {
             "unisono.replicated._aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
-            "unisono._base.errors": ("Diverged", "LockLost"),
+            "unisono._base.errors": ("Diverged", "LockLost", "StorageError"),
             "unisono.replicated._core.collection_types": ("Counter", "Dict", "Queue", "Set"),
             "unisono.replicated._core.replicated_object": ("Change", "Replicated", "command"),
         },
@@ -43,5 +43,6 @@ __all__ = [
     "Queue",
     "Replicated",
     "Set",
+    "StorageError",
     "command",
 ]

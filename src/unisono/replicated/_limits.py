@@ -36,3 +36,5 @@ HISTORY_BATCHES_MAX: Final = 64
 """Number of batches whose effects are kept to identify the command that caused a divergence."""
 CHANGES_UNREAD_MAX: Final = 100_000
 """Maximum number of unread changes per `changes()` iterator before it fails."""
+SESSIONS_MAX: Final = 1_024
+"""Number of clients whose last request is remembered. The longest absent is discarded."""

@@ -218,6 +218,14 @@ class Node:
         start_coordination(self, name, nodes)
         return opening
 
+    async def _member_name(self) -> str:
+        """Return the name under which replicas on this node appear in the list of voters."""
+        return f"node{self.node_id}"
+
+    async def _count_nodes(self) -> int:
+        """Return the number of configured nodes."""
+        return len((await self.status())["nodes"])
+
     async def _close_objects(self) -> None:
         """Close all replicated objects cleanly, so that later versions can read their files."""
         for obj in sorted(self._objects, key=lambda obj: obj.name):

@@ -9,10 +9,14 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from unisono._base.values import BatchEvent, Member
+from unisono.replicated._protocol.storage import Contents, Transaction
 
 
 class OrderedGroup(Protocol):
     """A joined process group. See `unisono.Group` for the semantics of each method."""
+
+    _on_lost: Callable[[], object]
+    """Called when the connection to the daemon is lost, before the group reconnects."""
 
     @property
     def me(self) -> Member:
@@ -47,12 +51,22 @@ class GroupProvider(Protocol):
         """Return the daemon's status."""
         ...
 
+    @property
+    def protocol(self) -> str:
+        """The IPC protocol in use: "stream" or "qb"."""
+        ...
+
+    async def _member_name(self) -> str:
+        """Return the name under which replicas on this node appear in the list of voters."""
+        ...
+
+    async def _count_nodes(self) -> int:
+        """Return the number of configured nodes."""
+        ...
+
 
 class ObjectGroup(OrderedGroup, Protocol):
     """The group of a replicated object."""
-
-    _on_lost: Callable[[], object]
-    """Called when the connection to the daemon is lost, before the group reconnects."""
 
     async def leave(self) -> None:
         """Leave the group."""
@@ -84,4 +98,29 @@ class ObjectHost(GroupProvider, Protocol):
 
     def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[ObjectGroup]:
         """Return a context manager that joins and leaves the group `name`."""
+        ...
+
+
+class Store(Protocol):
+    """A replica's durable storage. `unisono.replicated._protocol.storage` defines the contents."""
+
+    @property
+    def location(self) -> str:
+        """Where the data is, for messages."""
+        ...
+
+    async def open(self) -> Contents:
+        """Lock and verify the store, creating it if necessary. Raises StorageError."""
+        ...
+
+    async def write(self, transaction: Transaction) -> None:
+        """Make a transaction durable.
+
+        Raises:
+            StorageError: If that failed. The caller may try the same transaction again.
+        """
+        ...
+
+    async def close(self) -> None:
+        """Wait for any write in progress and release the store. This is idempotent."""
         ...

@@ -25,7 +25,7 @@ from unisono._linux import forks
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
 from unisono.replicated._aio.interfaces import ObjectHost
-from unisono.replicated._aio.replica import ReplicaDriver, Watch, count_nodes
+from unisono.replicated._aio.old_replica import ReplicaDriver, Watch, count_nodes
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine, Failure, encode_writer
 from unisono.replicated._core.coordination import GROUP

@@ -1,0 +1,306 @@
+"""The asyncio driver that connects a `ReplicaCore` to its process group, store and timer."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+from unisono._base.errors import StorageError, UsageError
+from unisono._base.limits import MIB
+from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
+from unisono._linux.entropy import random_bytes
+from unisono._linux.wall_clock import wall_time
+from unisono.replicated._aio.events import Synced, Waiting, Watch
+from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replicated._protocol.client import CommitCallback
+from unisono.replicated._protocol.configuration import ProcessId
+from unisono.replicated._protocol.executor import StateMachine
+from unisono.replicated._protocol.replica import Established, ReplicaCore
+from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
+from unisono.replicated._protocol.storage import Contents, Transaction
+
+LOG: Final = logging.getLogger("unisono")
+WRITE_RETRY_SECONDS: Final = 1.0
+LOAD_STEPS_PER_ITERATION: Final = 16
+"""The number of chunks or entries that are loaded before the event loop gets control again."""
+FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
+"""The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
+
+
+class ReplicaDriver:
+    """Runs one replica. Create it, then keep `run` open for as long as it should take part."""
+
+    def __init__(
+        self,
+        settings: ReplicaSettings,
+        machine: StateMachine,
+        *,
+        store: Store | None = None,
+        watch: Watch | None = None,
+        needs_ring_quorum: bool = False,
+    ) -> None:
+        """Create the driver.
+
+        Args:
+            settings: The replica's settings. `is_durable` must be True exactly if there is a store.
+            machine: The state machine, in its initial state.
+            store: The replica's store, not yet open.
+            watch: Called with each event of the group and of the replica.
+            needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
+        """
+        assert settings.is_durable == (store is not None)
+        self.core = ReplicaCore(settings, machine, random_bytes, wall_time)
+        self.storage_error: StorageError | None = None
+        """The error of the last write, while the store is refusing writes."""
+        self.on_status: Callable[[], object] = lambda: None
+        """Called when `is_synced` or `storage_error` has changed."""
+        self.stopped = asyncio.Event()
+        self.me: ProcessId = (0, 0)
+        self._store = store
+        self._watch: Watch = watch or (lambda event: None)
+        self._needs_ring_quorum = needs_ring_quorum
+        self._loop = asyncio.get_running_loop()
+        self._members: tuple[ProcessId, ...] = ()
+        self._was_synced = False
+        self._is_closing = False
+        self._may_send = asyncio.Event()
+        self._may_write = asyncio.Event()
+        self._has_space = asyncio.Event()
+        self._tick_due = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica takes part in an established view."""
+        return self.core.is_synced and not self.stopped.is_set()
+
+    def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
+        """Submit operations, and call `callback` right after the last one has been executed here.
+
+        An empty operation does not reach the state machine, so it can serve as a read barrier.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            UsageError: If the replica has stopped.
+        """
+        if self.stopped.is_set():
+            raise UsageError("cannot submit operations: the replica has stopped")
+        self.core.client.submit(operations, callback)
+        self._may_send.set()
+
+    async def wait_for_space(self) -> None:
+        """Wait until the buffer of pending operations has room, or the replica has stopped."""
+        while self.core.client.is_full:
+            self._has_space.clear()
+            await self._has_space.wait()
+
+    def poll(self) -> None:
+        """Act on the core's output. Call this after calling one of its methods directly."""
+        core = self.core
+        while core.events:
+            event = core.events.popleft()
+            if isinstance(event, Established):
+                behind = tuple(
+                    each.process for each in event.record.participants if each.was_behind
+                )
+                self._log_view(event)
+                self._watch(Synced(behind, event.received_bytes))
+            else:
+                self._watch(Waiting(event.missing, event.reason))
+        if core.is_synced != self._was_synced:
+            self._was_synced = core.is_synced
+            self.on_status()
+        self._may_send.set()
+        self._has_space.set()
+        if core.state.writes.is_dirty:
+            self._may_write.set()
+
+    def _log_view(self, event: Established) -> None:
+        record = event.record
+        voters = ", ".join(voter.name for voter in record.configuration.voters)
+        LOG.debug("Joined view %d; voters: %s", record.number, voters)
+        has_history = any(each.was_behind for each in record.participants)
+        if record.is_forced and has_history and not self.core.settings.is_mergeable:
+            LOG.warning(
+                "No majority of the former voters was left; continuing with the most recent "
+                "data of %s",
+                voters,
+            )
+
+    def on_daemon_lost(self) -> None:
+        """Leave the view now, because the group's `Gap` arrives only after it has reconnected."""
+        self._handle(Gap(0))
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def run(self, node: GroupProvider, name: str | bytes) -> AsyncGenerator[None, None]:
+        """Load the store, join the group `name` and replicate for the duration of the block.
+
+        If the replica fails, the block is cancelled and the error is raised.
+        """
+        try:
+            if self._store is not None:
+                await self._load(self._store)
+            async with asyncio.TaskGroup() as tasks:
+                if self._store is not None:
+                    tasks.create_task(self._write(self._store))
+                async with node.group(name, rings=True) as group:
+                    self.me = group.me
+                    group._on_lost = self.on_daemon_lost
+                    running = [
+                        tasks.create_task(self._receive(group)),
+                        tasks.create_task(self._send(group)),
+                    ]
+                    try:
+                        yield
+                    finally:
+                        for task in running:
+                            task.cancel()
+                self._is_closing = True
+                self._may_write.set()
+        except BaseExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        finally:
+            self._stop()
+            if self._store is not None:
+                await self._store.close()
+
+    def _stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.stopped.is_set():
+            self.stopped.set()
+            self.core.client.abandon()
+            self._has_space.set()
+            self.on_status()
+
+    async def _load(self, store: Store) -> None:
+        contents = await store.open()
+        for step, _ in enumerate(self.core.state.load(contents), 1):
+            if step % LOAD_STEPS_PER_ITERATION == 0:
+                await asyncio.sleep(0)
+        self._check_contents(contents, store.location)
+
+    def _check_contents(self, contents: Contents, location: str) -> None:
+        """Report a store that cannot vote, and refuse one for which waiting could not help."""
+        settings = self.core.settings
+        problem = ""
+        if contents.damage:
+            problem = f"is damaged ({contents.damage})"
+        elif contents.is_rolled_back:
+            problem = "has lost recent writes"
+        if problem and settings.size == 1:
+            raise StorageError(
+                f"{location} {problem}, and there is no other member to repair it from: restore a "
+                "backup, or force a new cluster from what is left"
+            )
+        if problem:
+            LOG.error("%s %s; it will be repaired from the other members", location, problem)
+        elif contents.is_copy:
+            LOG.warning("%s is a copy; this member will not vote until it has recovered", location)
+        for configuration in () if settings.is_mergeable else self.core.state.configurations[-1:]:
+            voters = len(configuration.voters)
+            if settings.size == 1 < voters:
+                raise StorageError(
+                    f"{location} belongs to a cluster with {voters} voters and cannot be opened by "
+                    "one member alone: use `unisono store` to inspect it or to force a new cluster"
+                )
+
+    # -- tasks -------------------------------------------------------------------------------------
+
+    async def _receive(self, group: OrderedGroup) -> None:
+        receive = self.core.receive
+        async for event in group.batches():
+            if type(event) is Batch:
+                for data in event.payloads:
+                    receive(data, event.sender, is_safe=not event.transitional)
+                self.poll()
+            else:
+                self.me = group.me
+                self._handle(event)
+        self._stop()  # the group was left or its node was closed
+
+    def _handle(self, event: BatchEvent) -> None:
+        match event:
+            case View(members=members, quorate=quorate):
+                is_paused = quorate is False and self._needs_ring_quorum
+                self._members = () if is_paused else tuple(members)
+                self.core.on_members(self.me, self._members)
+            case Ring():
+                # Members may have delivered different messages even if none has left the group.
+                self.core.on_members(self.me, self._members)
+            case Gap():
+                self._members = ()
+                self.core.on_gap()
+            case _:
+                return
+        self._watch(event)
+        self.poll()
+
+    async def _send(self, group: OrderedGroup) -> None:
+        core = self.core
+        while not self.stopped.is_set():
+            self._may_send.clear()
+            if self._tick_due:
+                self._tick_due = False
+                core.tick()
+                self.poll()
+            if core.state.can_execute:
+                core.execute()
+                self.poll()
+                await asyncio.sleep(0)
+            if messages := core.take_messages():
+                await group.send_many(messages)
+            requests, is_safe = core.take_requests()
+            if requests:
+                await group.send_many(requests, safe=is_safe)
+            if self._timer is None and core.needs_tick:
+                self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
+            await self._may_send.wait()
+
+    def _on_timer(self) -> None:
+        self._timer, self._tick_due = None, True
+        self._may_send.set()
+
+    async def _write(self, store: Store) -> None:
+        core = self.core
+        while not self._is_closing:
+            self._may_write.clear()
+            if transaction := core.take_transaction():
+                if not await self._write_with_retries(store, transaction):
+                    return
+                core.on_stored()
+                self.poll()
+            else:
+                await self._may_write.wait()
+        try:
+            for transaction in core.close(FINAL_CHECKPOINT_BYTES_MAX):
+                await store.write(transaction)
+        except StorageError as error:  # everything that was acknowledged is already on disk
+            LOG.warning("Failed to write the final checkpoint: %s", error)
+
+    async def _write_with_retries(self, store: Store, transaction: Transaction) -> bool:
+        """Write a transaction, withdrawing while it fails. Return False if closed before then."""
+        while True:
+            try:
+                await store.write(transaction)
+            except StorageError as error:
+                is_first, self.storage_error = self.storage_error is None, error
+                if is_first:
+                    LOG.error("Replica suspended until it can write again: %s", error)
+                    self.core.suspend()
+                    self.poll()
+                    self.on_status()
+                if self._is_closing:
+                    return False
+                await asyncio.sleep(WRITE_RETRY_SECONDS)
+            else:
+                if self.storage_error is not None:
+                    LOG.warning("%s accepts writes again; rejoining the cluster", store.location)
+                    self.storage_error = None
+                    self.on_status()
+                return True

@@ -1,0 +1,62 @@
+"""The set of voters, and the one definition of a majority."""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
+
+ProcessId: TypeAlias = tuple[int, int]
+"""A node ID and a process ID, as reported by the process group."""
+
+
+def majority(count: int) -> int:
+    """Return the smallest number that is more than half of `count`."""
+    return count // 2 + 1
+
+
+class Voter(NamedTuple):
+    """A member whose acknowledgements and reports count towards a quorum."""
+
+    id: bytes
+    """The member's random ID. A member that may have lost data takes a new one."""
+    name: str
+    """The member's address or node name, which a replacement on the same host inherits."""
+
+
+class Configuration(Struct, frozen=True, array_like=True):
+    """The voters of a cluster. It changes only through view records in the log."""
+
+    cluster: bytes
+    """The random cluster ID, or empty for restored data that is waiting to be bootstrapped."""
+    voters: tuple[Voter, ...]
+    size: int
+    """The intended number of voters. Spare members are promoted until it is reached."""
+    declared_size: int
+    """The size in the voters' own settings, kept to notice when an operator changes them."""
+    is_durable: bool
+    """Whether an entry must be on the disks of a majority before it is committed."""
+    token_base: int
+    """The offset from log indexes to fencing tokens. It grows whenever entries may have been lost."""
+    predecessor: bytes = b""
+    """The ID of the cluster from whose data this one was created, if any."""
+
+    def has_majority(self, members: Collection[bytes]) -> bool:
+        """Return True if the given member IDs include a majority of the voters."""
+        return sum(voter.id in members for voter in self.voters) >= majority(len(self.voters))
+
+    def majority_index(self, indexes: Mapping[bytes, int]) -> int:
+        """Return the highest log index that a majority of the voters has reached."""
+        reached = sorted([indexes.get(voter.id, 0) for voter in self.voters])
+        return reached[-majority(len(reached))]
+
+
+def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes]) -> bool:
+    """Return True if the members are a majority in each configuration (joint consensus)."""
+    return all(configuration.has_majority(members) for configuration in configurations)
+
+
+class Reconfiguration(NamedTuple):
+    """An operator's request to change the voters, by name."""
+
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()

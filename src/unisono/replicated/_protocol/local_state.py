@@ -1,0 +1,260 @@
+"""A replica's own state, and the writes that make it durable.
+
+Every change to the log, the commit index or the view numbers goes through `LocalState`, which
+enforces that a committed entry is never replaced. Changes take effect in memory immediately and
+reach the store in the same order, several per transaction (group commit).
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from unisono._base.errors import StorageError
+from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._protocol.executor import Executor, SnapshotReceiver, StateMachine
+from unisono.replicated._protocol.log import (
+    DIGEST_BYTES,
+    ENTRY_OVERHEAD_BYTES,
+    Entry,
+    Log,
+    Position,
+    ViewRecord,
+    decode_view_record,
+)
+from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
+from unisono.replicated._protocol.storage import Contents, InstallSnapshot, Metadata, Transaction
+from unisono.replicated._protocol.write_queue import WriteQueue
+
+
+class LocalState:
+    """The identity, log, commit index and state machine of one replica."""
+
+    def __init__(
+        self, settings: ReplicaSettings, machine: StateMachine, random_bytes: Callable[[int], bytes]
+    ) -> None:
+        self._settings = settings
+        self._tuning = settings.tuning
+        self._random_bytes = random_bytes
+        self.member = random_bytes(MEMBER_ID_BYTES)
+        self.copy_of = b""
+        self.view = 0
+        """The highest view number that this replica has promised."""
+        self.normal_view = 0
+        """The last view whose initial log this replica adopted."""
+        self.log = Log()
+        self.commit = 0
+        self.executor = Executor(machine)
+        self.is_damaged = False
+        """Whether the log and the state machine are unusable until a peer sends a snapshot."""
+        self.retained_bytes = self._tuning.retained_bytes_max
+        """The size of the executed entries to keep in memory for other replicas."""
+        self.writes = WriteQueue(settings)
+        self.cluster = b""
+        """The ID of the cluster that the log belongs to, or empty if there is none yet."""
+        self._stored: Metadata | None = None
+        self._writing: Metadata | None = None
+
+    # -- start-up ----------------------------------------------------------------------------------
+
+    def load(self, contents: Contents) -> Iterator[None]:
+        """Recover from the store, yielding between steps so that the caller can do other work."""
+        metadata = contents.metadata
+        self.is_damaged = bool(contents.damage)
+        if metadata is None:
+            return
+        self.view, self.normal_view = metadata.view, metadata.normal_view
+        self.cluster = metadata.cluster
+        # A store that may be out of date could break promises made under its ID, so it keeps the
+        # random ID from __init__ and joins as a new member.
+        if not (contents.is_rolled_back or contents.is_copy):
+            self.member, self.copy_of = metadata.member, metadata.copy_of
+        elif not (contents.is_rolled_back or self.is_damaged):
+            self.copy_of = metadata.member
+        if self.is_damaged:
+            self.log = Log(metadata.head)
+            return
+        if contents.snapshot is not None:
+            yield from self._load_snapshot(contents.snapshot, contents.chunks)
+        for entry in contents.entries:
+            self.log.append(entry)
+            self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+            self.advance_commit(min(entry.index, metadata.commit))
+            self.execute()
+            yield
+
+    def _load_snapshot(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> Iterator[None]:
+        receiver, assembler = self.executor.machine.begin_restore(), RecordAssembler()
+        for chunk in chunks:
+            self.writes.snapshot_bytes += len(chunk)
+            for record in assembler.feed(chunk):
+                receiver.add(record)
+            yield
+        self._restore(header, receiver)
+
+    def renew_identity(self) -> None:
+        """Stop voting under the current ID, because entries acknowledged with it may be missing."""
+        self.member = self._random_bytes(MEMBER_ID_BYTES)
+
+    # -- the log -----------------------------------------------------------------------------------
+
+    @property
+    def configurations(self) -> tuple[Configuration, ...]:
+        """The configurations in force: the last committed one and all that follow it in the log."""
+        if self.is_damaged:
+            return ()
+        committed = self.executor.configuration
+        configurations = [] if committed is None else [committed]
+        for entry in self.log.between(self.executor.position.index, self.log.head.index):
+            if not entry.client:
+                record = decode_view_record(entry.data)
+                if record.is_forced or entry.index <= self.commit:
+                    configurations.clear()
+                if record.configuration not in configurations[-1:]:
+                    configurations.append(record.configuration)
+        return tuple(configurations)
+
+    def append(self, entry: Entry) -> None:
+        """Add an entry, replacing any uncommitted entries from its index onwards.
+
+        Raises:
+            StorageError: If that would replace a committed entry.
+        """
+        if entry.index <= self.commit:
+            raise _conflict(self.commit)
+        self.log.append(entry)
+        self.writes.append(entry)
+        if not entry.client:
+            self.cluster = decode_view_record(entry.data).configuration.cluster
+
+    def adopt(self, entries: Iterable[Entry]) -> None:
+        """Add another replica's entries, and keep the rest of the log unless it conflicts.
+
+        Truncating unconditionally could discard entries that were committed with this replica's
+        acknowledgement (Vanlightly, "Paper: VR Revisited - State Transfer").
+        """
+        for entry in entries:
+            if entry.index > self.log.base.index and not self.log.contains(entry.position):
+                self.append(entry)
+
+    def promise(self, view: int) -> None:
+        """Record that this replica will take part in no other view numbered `view` or lower."""
+        self.view = view
+        self.writes.is_dirty = True
+
+    def start_view(self, position: Position, record: ViewRecord) -> None:
+        """Continue the log at `position`, which it must contain, with the record of a new view."""
+        self.append(record.to_entry(position))
+        self.normal_view = record.number
+
+    def advance_commit(self, index: int) -> None:
+        """Record that the entries up to `index` are committed."""
+        self.commit = max(self.commit, index)
+
+    @property
+    def can_execute(self) -> bool:
+        """Whether there are committed entries that have not been executed."""
+        return self.executor.position.index < self.commit
+
+    def execute(self) -> None:
+        """Execute a bounded number of committed entries."""
+        executor, log, budget = self.executor, self.log, self._tuning.execute_bytes
+        while executor.position.index < self.commit and budget > 0:
+            entry = log[executor.position.index + 1]
+            budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+            executor.execute(entry)
+        if log.size > self.retained_bytes * 5 // 4:
+            log.trim(self.retained_bytes, executor.position.index)
+
+    def execute_all(self) -> None:
+        """Execute all committed entries."""
+        while self.can_execute:
+            self.execute()
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def install(self, header: SnapshotHeader, receiver: SnapshotReceiver, chunks: int) -> None:
+        """Replace the state and the log with a peer's snapshot, whose chunks have been staged.
+
+        Raises:
+            StorageError: If the snapshot lacks operations that were committed here.
+        """
+        if not (self.is_damaged or self.executor.is_covered_by(header)):
+            raise _conflict(self.commit)
+        self.writes.install(InstallSnapshot(header, chunks, discards_log=True))
+        self.is_damaged = False
+        self.cluster = header.configuration.cluster if header.configuration else b""
+        self._restore(header, receiver)
+
+    def _restore(self, header: SnapshotHeader, receiver: SnapshotReceiver) -> None:
+        self.log, self.commit = Log(header.position), header.position.index
+        self.executor.restore(header, receiver)
+
+    def merge(self, header: SnapshotHeader, records: Iterable[bytes]) -> None:
+        """Absorb another partition's snapshot. The result supersedes both logs."""
+        # The donor has appended a view record since its snapshot, so skip that index too.
+        index = max(self.log.head.index, header.position.index + 1) + 1
+        position = Position(index, self._random_bytes(DIGEST_BYTES))
+        self.executor.merge(header, iter(records), position)
+        self.log, self.commit, self.normal_view = Log(position), index, self.view
+        if self._settings.is_durable:
+            header, records = self.executor.snapshot()
+            self.writes.replace(header, cut_into_chunks(records, self._tuning.chunk_bytes))
+
+    def begin_checkpoint(self) -> None:
+        """Start replacing the stored log with a snapshot, a few chunks per transaction."""
+        if not self.is_damaged:
+            header, records = self.executor.snapshot()
+            self.writes.begin_checkpoint(header, cut_into_chunks(records, self._tuning.chunk_bytes))
+
+    # -- durability --------------------------------------------------------------------------------
+
+    @property
+    def is_promise_stored(self) -> bool:
+        """Whether the latest promise would survive a restart."""
+        if not self._settings.is_durable:
+            return True
+        return self._stored is not None and self._stored.view == self.view
+
+    @property
+    def stored_index(self) -> int:
+        """The last durable index of the current view, or 0 if its record is not durable yet."""
+        stored = self._stored
+        return stored.head.index if stored and stored.normal_view == self.normal_view else 0
+
+    @property
+    def is_commit_stored(self) -> bool:
+        """Whether the store has the commit index, or is about to."""
+        latest = self._writing or self._stored
+        return latest is None or latest.commit == self.commit
+
+    def take_transaction(self) -> Transaction | None:
+        """Return the next transaction, or None if there is none or one is still being written."""
+        if self._writing is not None or not self._settings.is_durable:
+            return None
+        if self.writes.needs_checkpoint:
+            self.begin_checkpoint()
+        if not self.writes.is_dirty:
+            return None
+        self._writing = Metadata(
+            self.member,
+            self.copy_of,
+            self.cluster,
+            self.view,
+            self.normal_view,
+            self.log.head,
+            self.commit,
+        )
+        return Transaction(self._writing, self.writes.take())
+
+    def on_stored(self) -> None:
+        """Record that the last transaction is durable."""
+        self._stored, self._writing = self._writing, None
+        self.writes.on_stored()
+
+
+def _conflict(commit: int) -> StorageError:
+    return StorageError(
+        f"this replica has committed entries (up to index {commit}) that the other members lack, "
+        "which happens if their disks were rolled back. Its data is unchanged. Keep a backup of "
+        "it, then either clear its data directory or force a new cluster from it"
+    )

@@ -1,0 +1,151 @@
+"""The messages that replicas multicast to their group, named as in Viewstamped Replication.
+
+Each message is a MessagePack array whose first element is its tag. The tags include the protocol
+version, so replicas of different versions drop each other's messages.
+"""
+
+from enum import IntEnum
+from typing import Annotated, Final, TypeAlias
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from unisono._base.errors import WireError
+from unisono._base.limits import NODES_MAX
+from unisono.replicated._protocol.configuration import Configuration, ProcessId
+from unisono.replicated._protocol.log import Position, ViewRecord
+
+PROTOCOL_VERSION: Final = 1
+ID_BYTES: Final = 8
+"""The size of client, view and transfer IDs."""
+MEMBER_ID_BYTES: Final = 16
+"""The size of member and cluster IDs."""
+_TAG: Final = 16 * PROTOCOL_VERSION
+
+Number: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+
+
+class _Message(Struct, frozen=True, array_like=True):
+    pass
+
+
+class Request(_Message, tag=_TAG, frozen=True):
+    """An operation. Its place in the group's order is its log index, so there is no PREPARE."""
+
+    view_id: bytes
+    number: Number
+    data: bytes
+
+
+class PrepareOk(_Message, tag=_TAG + 1, frozen=True):
+    """A participant's acknowledgement of the entries that it has received and stored."""
+
+    view_id: bytes
+    received: Position
+    stored: Number
+
+
+class StartViewChange(_Message, tag=_TAG + 2, frozen=True):
+    """A proposal for a new view. Its sender is the primary, which alone may start that view."""
+
+    view_id: bytes
+    number: Number
+
+
+class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
+    """A replica's report on its state, sent once its promise for the new view is durable."""
+
+    view_id: bytes
+    client: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+    member: bytes
+    copy_of: bytes
+    name: str
+    size: Annotated[int, Meta(ge=1, le=NODES_MAX)]
+    """The number of voters according to the replica's own settings."""
+    is_durable: bool
+    is_mergeable: bool
+    has_safe_delivery: bool
+    cluster: bytes
+    normal_view: Number
+    head: Position
+    commit: Number
+    configurations: tuple[Configuration, ...]
+    """The last committed configuration, followed by any uncommitted ones."""
+    is_damaged: bool
+    """Whether the replica has lost the log that `head` describes."""
+    has_caught_up: bool
+    """Whether it has just fetched the committed entries in order to join."""
+
+
+class StartView(_Message, tag=_TAG + 4, frozen=True):
+    """The primary's decision. Participants adopt the log up to `position` and append `record`."""
+
+    view_id: bytes
+    record: ViewRecord
+    position: Position
+    donor: ProcessId
+    """A participant that has that log."""
+    uses_safe_delivery: bool
+    rejected: tuple[tuple[ProcessId, str], ...]
+    """The replicas that can never join this cluster, each with the reason."""
+
+
+class GetState(_Message, tag=_TAG + 5, frozen=True):
+    """A request for the entries that follow the sender's log, or else for a snapshot."""
+
+    transfer: bytes
+    donor: ProcessId
+    known: tuple[Position, ...]
+    """Positions in the sender's log, latest first. Empty if it needs a snapshot."""
+    until: Position | None
+    """The end of the log that a new view starts from, or None for committed entries only."""
+    view: Number
+    """With `until=None`, a view whose record the donor must have executed before it responds."""
+
+
+class Part(IntEnum):
+    """The content of a `NewState` message."""
+
+    HEADER = 0
+    SNAPSHOT = 1
+    ENTRIES = 2
+    END = 3
+
+
+class NewState(_Message, tag=_TAG + 6, frozen=True):
+    """One chunk of the response to `GetState`."""
+
+    transfer: bytes
+    sequence: Number
+    part: Part
+    data: bytes
+
+
+class MoreState(_Message, tag=_TAG + 7, frozen=True):
+    """Flow control for a state transfer: the number of chunks that the recipient has consumed."""
+
+    transfer: bytes
+    consumed: Number
+
+
+Message: TypeAlias = (
+    Request
+    | PrepareOk
+    | StartViewChange
+    | DoViewChange
+    | StartView
+    | GetState
+    | NewState
+    | MoreState
+)
+
+encode_message: Final = msgpack.encode
+_decode: Final = msgpack.Decoder(Message).decode
+
+
+def decode_message(data: bytes | memoryview) -> Message:
+    """Decode a message. Raises WireError if it is malformed."""
+    try:
+        message: Message = _decode(data)
+    except (DecodeError, UnicodeError, RecursionError) as error:
+        raise WireError(f"invalid replication message of {len(data)} bytes: {error}") from error
+    return message

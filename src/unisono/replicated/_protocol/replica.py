@@ -1,0 +1,541 @@
+"""The replica: normal operation, view changes and recovery.
+
+`ReplicaCore` is a state machine without I/O. Its owner passes it the group's events in order, sends
+what `take_messages` returns, and writes what `take_transaction` returns. Safety does not depend on
+timing, and it depends on the group only for the meaning of safe delivery.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple, TypeAlias
+
+from unisono._base.errors import StorageError, WireError
+from unisono.replicated._protocol.active_view import ActiveView
+from unisono.replicated._protocol.client import Client
+from unisono.replicated._protocol.configuration import ProcessId, Reconfiguration
+from unisono.replicated._protocol.executor import StateMachine
+from unisono.replicated._protocol.local_state import LocalState
+from unisono.replicated._protocol.log import ViewRecord, make_entry
+from unisono.replicated._protocol.messages import (
+    ID_BYTES,
+    MEMBER_ID_BYTES,
+    DoViewChange,
+    GetState,
+    Message,
+    MoreState,
+    NewState,
+    PrepareOk,
+    Request,
+    StartView,
+    StartViewChange,
+    decode_message,
+    encode_message,
+)
+from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._protocol.storage import Transaction
+from unisono.replicated._protocol.transfer import Donation, Fetch, Trailer
+from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
+
+STAGNANT_ROUNDS_MAX: Final = 8
+"""How many fetches may fail to narrow the gap before a replica joins anyway, pausing the writers."""
+
+
+class Established(NamedTuple):
+    """An event: this replica is in sync with a new view and can commit operations."""
+
+    record: ViewRecord
+    received_bytes: int
+    """The size of the state transfers that this replica needed."""
+
+
+Event: TypeAlias = Established | Blocked
+
+
+class ReplicaCore:
+    """One replica of a state machine."""
+
+    def __init__(
+        self,
+        settings: ReplicaSettings,
+        machine: StateMachine,
+        random_bytes: Callable[[int], bytes],
+        wall_time_ns: Callable[[], int],
+    ) -> None:
+        """Create an empty replica. If it has a store, call `state.load` before anything else."""
+        self.settings = settings
+        self.state = LocalState(settings, machine, random_bytes)
+        self.client = Client(random_bytes(ID_BYTES))
+        self.events: deque[Event] = deque()
+        """Events for the owner to consume."""
+        self.counters: Counter[str] = Counter()
+        self.view: ActiveView | None = None
+        self.blocked: Blocked | None = None
+        """The reason why the current view change cannot complete, if known."""
+        self.is_suspended = False
+        """Whether the replica has withdrawn until its disk catches up."""
+        self.reconfiguration: Reconfiguration | None = None
+        """The change of voters to make in any view that this replica starts."""
+        self._tuning = settings.tuning
+        self._random_bytes = random_bytes
+        self._wall_time_ns = wall_time_ns
+        self._me: ProcessId = (0, 0)
+        self._members: frozenset[ProcessId] = frozenset()
+        self._unresponsive: set[ProcessId] = set()
+        """The members for which a view change does not wait."""
+        self._outbox: list[Message] = []
+        self._view_change: ViewChange | None = None
+        self._highest_view = 0
+        self._start: StartView | None = None
+        """The latest view, whether or not this replica takes part in it."""
+        self._fetch: Fetch | None = None
+        self._donations: dict[ProcessId, Donation] = {}
+        self._catch_up = _CatchUp()
+        self._stalled_ticks = 0
+        self._retries = 0
+        """The number of views proposed after a timeout since one was last established."""
+        self._join_delay = 0
+        """The ticks to wait before asking to join. It grows while the replica keeps dropping out."""
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica takes part in an established view."""
+        return self.view is not None and self.view.is_established and not self.state.is_damaged
+
+    # -- membership --------------------------------------------------------------------------------
+
+    def on_members(self, me: ProcessId, members: Iterable[ProcessId]) -> None:
+        """Handle a change of the group or its ring. With no members, the replica waits."""
+        self._me, self._members = me, frozenset(members)
+        self._unresponsive &= self._members
+        self._donations = {
+            process: donation
+            for process, donation in self._donations.items()
+            if process in self._members
+        }
+        if self._fetch is not None and self._fetch.donor not in self._members:
+            self._end_fetch()
+        self._leave_view()
+        self._retries = 0
+        self.propose_view()
+
+    def on_gap(self) -> None:
+        """Handle the loss of the connection to the daemon, with any messages that it held."""
+        view = self.view
+        if view and view.uses_safe_delivery and not view.record.configuration.is_durable:
+            # Those messages counted as acknowledged, so this is amnesia. As in Michael et al.,
+            # "Recovering Shared Objects Without Stable Storage", the replica votes again only after
+            # a majority has recorded its new incarnation.
+            self.state.renew_identity()
+        self.on_members(self._me, ())
+
+    def _leave_view(self) -> None:
+        self.view = self._view_change = self._start = self.blocked = None
+        self._stalled_ticks = 0
+        self.state.retained_bytes = max(self.state.retained_bytes, self._tuning.retained_bytes_max)
+        if self._fetch is not None and self._fetch.until is not None:
+            self._end_fetch()  # its uncommitted entries are valid only for the view that chose them
+        if self.settings.is_mergeable and not self.state.is_damaged:
+            self.state.advance_commit(self.state.log.head.index)
+            self.state.execute_all()
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def receive(self, data: bytes | memoryview, sender: ProcessId, *, is_safe: bool) -> None:
+        """Handle a message. `is_safe` is False if it was delivered while the ring was breaking up.
+
+        Raises:
+            StorageError: If this replica's data cannot be reconciled with the cluster's.
+        """
+        try:
+            message = decode_message(data)
+        except WireError:
+            self.counters["malformed_messages"] += 1
+            return
+        if type(message) is Request:
+            self._on_request(message, sender, is_safe=is_safe)
+        elif sender in self._members:
+            self._unresponsive.discard(sender)
+            self._dispatch(message, sender)
+
+    def _dispatch(self, message: Message, sender: ProcessId) -> None:
+        match message:
+            case PrepareOk():
+                self._on_prepare_ok(message, sender)
+            case StartViewChange():
+                self._on_start_view_change(message, sender)
+            case DoViewChange() if self._view_change and message.view_id == self._view_change.id:
+                self._view_change.reports[sender] = message
+                self._try_to_start_view()
+            case StartView():
+                self._on_start_view(message, sender)
+            case GetState() if message.donor == self._me:
+                self._donations[sender] = Donation(message, self._tuning)
+            case MoreState() if donation := self._donations.get(sender):
+                if donation.id == message.transfer:
+                    donation.on_consumed(message.consumed)
+            case NewState():
+                self._on_new_state(message, sender)
+            case _:
+                pass
+
+    def take_messages(self) -> list[bytes]:
+        """Return the protocol messages to multicast next, with agreed delivery."""
+        state, messages = self.state, self._outbox
+        view_change = self._view_change
+        if view_change and not view_change.has_reported and state.is_promise_stored:
+            view_change.has_reported = True
+            messages.append(self._report(view_change.id))
+        if self.view and (
+            ack := self.view.take_acknowledgement(state.log.head, state.stored_index)
+        ):
+            messages.append(ack)
+        if self._fetch and not self._is_disk_behind and (credit := self._fetch.take_credit()):
+            messages.append(credit)
+        for process, donation in [*self._donations.items()]:
+            messages += donation.take(state)
+            if donation.is_finished:
+                del self._donations[process]
+        self._outbox = []
+        return [*map(encode_message, messages)]
+
+    def take_requests(self) -> tuple[list[bytes], bool]:
+        """Return the requests to multicast next, and whether they need safe delivery."""
+        view = self.view
+        if view is None or not view.is_established:
+            return [], False
+        return [*map(encode_message, self.client.take_requests(view.id))], view.uses_safe_delivery
+
+    # -- normal operation --------------------------------------------------------------------------
+
+    def _on_request(self, request: Request, sender: ProcessId, *, is_safe: bool) -> None:
+        view, state = self.view, self.state
+        if view is None or request.view_id != view.id or sender not in view.participants:
+            return
+        client = view.participants[sender].client
+        state.append(make_entry(state.log.head, client, request.number, sender, request.data))
+        if is_safe:
+            view.on_safe_delivery(state.log.head.index)
+        # The sender has seen the view record commit, or it would not have sent a request.
+        self._commit(max(view.commit_index, view.first_index))
+        if state.writes.backlog_bytes > self._tuning.backlog_bytes_max:
+            self.suspend()
+
+    def _on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
+        view, log = self.view, self.state.log
+        if view is None or message.view_id != view.id or sender not in view.participants:
+            return
+        if log.contains(message.received):
+            view.on_received(sender, message.received.index)
+            view.on_stored(sender, min(message.stored, message.received.index))
+            self._commit(view.commit_index)
+        elif message.received.index >= log.base.index:
+            self.counters["log_mismatches"] += 1
+            self.propose_view()
+
+    def _commit(self, index: int) -> None:
+        if index > self.state.commit:
+            self._stalled_ticks = 0
+            self.state.advance_commit(index)
+            self.execute()
+
+    def execute(self) -> None:
+        """Execute some committed entries. Call this again while `state.can_execute` is True."""
+        state, view = self.state, self.view
+        state.execute()
+        if view is None or state.executor.position.index < view.first_index:
+            return
+        session = state.executor.sessions[self.client.id]
+        if view.is_established:
+            self.client.acknowledge(session)
+            return
+        view.is_established = True
+        self._retries = 0
+        record = view.record
+        present = {participant.member for participant in record.participants}
+        if not record.lagging and all(each.id in present for each in record.configuration.voters):
+            state.retained_bytes = self._tuning.retained_bytes
+        self.events.append(Established(record, self._catch_up.received_bytes))
+        self._catch_up = _CatchUp()
+        self.client.start_view(session)
+
+    # -- view changes ------------------------------------------------------------------------------
+
+    def propose_view(self) -> None:
+        """Ask all replicas to start a view change. The current view continues until they do."""
+        if self._me in self._members and not self.is_suspended:
+            number = max(self.state.view, self._highest_view) + 1
+            self._outbox = [each for each in self._outbox if type(each) is not StartViewChange]
+            self._outbox.append(StartViewChange(self._random_bytes(ID_BYTES), number))
+            self._stalled_ticks = 0
+
+    def _on_start_view_change(self, message: StartViewChange, sender: ProcessId) -> None:
+        self._highest_view = max(self._highest_view, message.number)
+        if message.number <= self.state.view or self.is_suspended:
+            return
+        self._leave_view()
+        self.counters["view_changes"] += 1
+        self.state.promise(message.number)
+        self._view_change = ViewChange(message.view_id, message.number, sender, self._members)
+
+    def _report(self, view_id: bytes) -> DoViewChange:
+        state, settings = self.state, self.settings
+        return DoViewChange(
+            view_id=view_id,
+            client=self.client.id,
+            member=state.member,
+            copy_of=state.copy_of,
+            name=settings.name,
+            size=settings.size,
+            is_durable=settings.is_durable,
+            is_mergeable=settings.is_mergeable,
+            has_safe_delivery=settings.has_safe_delivery,
+            cluster=state.cluster,
+            normal_view=state.normal_view,
+            head=state.log.head,
+            commit=state.commit,
+            configurations=state.configurations,
+            is_damaged=state.is_damaged,
+            has_caught_up=self._catch_up.is_done,
+        )
+
+    def _try_to_start_view(self) -> None:
+        """Decide once every responsive member has reported. Only the primary's decision counts."""
+        view_change = self._view_change
+        if view_change is None or view_change.has_decided:
+            return
+        if view_change.members - view_change.reports.keys() - self._unresponsive:
+            return
+        cluster = self._random_bytes(MEMBER_ID_BYTES)
+        proposal = Proposal(cluster, self._wall_time_ns() // 1_000, self.reconfiguration)
+        decision = view_change.decide(
+            proposal, self._tuning.join_entries_max, is_mergeable=self.settings.is_mergeable
+        )
+        if isinstance(decision, Blocked):
+            if decision != self.blocked:
+                self.blocked = decision
+                self.events.append(decision)
+            return
+        view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
+        if view_change.primary == self._me:
+            self._outbox.append(decision)
+
+    def _on_start_view(self, start: StartView, sender: ProcessId) -> None:
+        view_change = self._view_change
+        if view_change is None or (start.view_id, sender) != (view_change.id, view_change.primary):
+            return
+        for process, reason in start.rejected:
+            if process == self._me:
+                raise StorageError(reason)
+        self._unresponsive = {*self._members} - view_change.reports.keys()
+        self._view_change, self._start, self.blocked = None, start, None
+        self._stalled_ticks = 0
+        self._synchronize()
+
+    # -- state transfer ----------------------------------------------------------------------------
+
+    def _synchronize(self) -> None:
+        """Enter the latest view, or fetch what is needed to do so."""
+        start, state = self._start, self.state
+        if start is None or self._fetch is not None:
+            return
+        is_participant = any(each.client == self.client.id for each in start.record.participants)
+        if is_participant and not state.is_damaged and state.log.contains(start.position):
+            state.start_view(start.position, start.record)
+            self.view = ActiveView(start, state.configurations)
+            return
+        known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
+        until = start.position if is_participant else None
+        transfer = self._random_bytes(ID_BYTES)
+        request = GetState(transfer, start.donor, known, until, start.record.number)
+        if self.settings.is_mergeable and not is_participant:
+            self._finish_catching_up()  # states are merged only while all writers are paused
+            return
+        self._catch_up.is_done = False
+        self._fetch = Fetch(request, state, self.settings)
+        self._outbox.append(request)
+
+    def _on_new_state(self, message: NewState, sender: ProcessId) -> None:
+        if self.view is not None and not self.view.is_established:
+            self._stalled_ticks = 0  # a participant is fetching the view's log
+        fetch = self._fetch
+        if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
+            return
+        self._catch_up.received_bytes += len(message.data)
+        self.counters["received_bytes"] += len(message.data)
+        try:
+            trailer = fetch.receive(message)
+        except WireError:
+            self.counters["failed_transfers"] += 1
+            self._end_fetch()
+            return  # the retry timer starts over
+        if trailer is not None:
+            self.counters["received_snapshots"] += fetch.has_snapshot
+            self._end_fetch()
+            self._on_fetched(fetch, trailer)
+
+    def _on_fetched(self, fetch: Fetch, trailer: Trailer) -> None:
+        self._stalled_ticks = 0
+        self.state.execute()
+        start = self._start
+        if fetch.has_merged:
+            self._leave_view()
+            self.propose_view()
+        elif start is not None:
+            is_participant = any(
+                each.client == self.client.id for each in start.record.participants
+            )
+            if is_participant or fetch.has_snapshot or self._catch_up.should_continue(trailer):
+                self._synchronize()
+            else:
+                self._finish_catching_up()
+
+    def _finish_catching_up(self) -> None:
+        self._catch_up.is_done, self._catch_up.wait_ticks = True, self._join_delay
+        self._join_delay = min(
+            2 * self._join_delay + self._tuning.eviction_ticks, self._tuning.backoff_ticks_max
+        )
+        if not self._catch_up.wait_ticks:
+            self.propose_view()
+
+    def _end_fetch(self) -> None:
+        self._fetch = None
+        self.state.writes.is_receiving = False
+
+    def discard_state(self) -> None:
+        """Replace the state machine's contents, which are known to be wrong, with a peer's."""
+        self.state.is_damaged = True
+        self._end_fetch()
+        self.propose_view()
+
+    # -- the store ---------------------------------------------------------------------------------
+
+    @property
+    def _is_disk_behind(self) -> bool:
+        return self.state.writes.backlog_bytes > self._tuning.backlog_bytes_max // 4
+
+    def take_transaction(self) -> Transaction | None:
+        """Return the next transaction to write, if any. Call `on_stored` once it is durable."""
+        return self.state.take_transaction()
+
+    def on_stored(self) -> None:
+        """Handle the completion of a transaction."""
+        self.state.on_stored()
+        if self.view is not None:
+            self.view.on_stored(self._me, self.state.stored_index)
+            self._commit(self.view.commit_index)
+        elif self.is_suspended and not self._is_disk_behind:
+            self.is_suspended = False
+            self.propose_view()
+
+    def suspend(self) -> None:
+        """Withdraw from the cluster until the disk has caught up, or accepts writes again."""
+        self.is_suspended = True
+        self._end_fetch()
+        self._leave_view()
+
+    # -- timeouts ----------------------------------------------------------------------------------
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether any timeout is running. An idle replica needs no timer."""
+        state = self.state
+        if self._donations or not state.is_commit_stored:
+            return True
+        if not self.is_synced:
+            return bool(self._members) and not self.is_suspended
+        return bool(self.client.pending or self._join_delay) or state.commit < state.log.head.index
+
+    def tick(self) -> None:
+        """Advance all timeouts by `TICK_SECONDS`."""
+        if not self.state.is_commit_stored:
+            self.state.writes.is_dirty = True
+        for process, donation in [*self._donations.items()]:
+            donation.idle_ticks += 1
+            if donation.idle_ticks > self._tuning.backoff_ticks_max:
+                del self._donations[process]
+        self._stalled_ticks += 1
+        if self._fetch is not None:
+            self._tick_fetch(self._fetch)
+        if self.view is not None:
+            self._tick_view(self.view)
+        elif self._view_change is not None:
+            self._tick_view_change(self._view_change)
+        elif self._catch_up.wait_ticks:
+            self._catch_up.wait_ticks -= 1
+            if not self._catch_up.wait_ticks:
+                self.propose_view()
+        elif self._fetch is None:
+            self._retry_if_stalled()
+
+    def _tick_fetch(self, fetch: Fetch) -> None:
+        fetch.idle_ticks += not self._is_disk_behind
+        if fetch.idle_ticks > self._retry_ticks:
+            self._end_fetch()
+
+    def _tick_view(self, view: ActiveView) -> None:
+        state = self.state
+        if view.is_established:
+            self._join_delay = max(self._join_delay - 1, 0)
+        if not (self.client.pending or state.commit < state.log.head.index or state.is_damaged):
+            self._stalled_ticks = 0
+        elif self._stalled_ticks >= self._tuning.eviction_ticks:
+            needs_quorum = not self.settings.is_mergeable
+            late = view.find_evictable(state.log.head.index, needs_quorum=needs_quorum)
+            if late and self._me not in late:
+                self._unresponsive |= late
+                self.propose_view()
+            else:
+                self._retry_if_stalled()
+
+    def _tick_view_change(self, view_change: ViewChange) -> None:
+        silent = view_change.members - view_change.reports.keys()
+        if self._stalled_ticks >= self._tuning.eviction_ticks and view_change.reports:
+            self._unresponsive |= silent
+            self._try_to_start_view()
+        # With every report in and no quorum, only a change of membership can help.
+        if silent or self.blocked is None:
+            self._retry_if_stalled()
+
+    @property
+    def _retry_ticks(self) -> int:
+        return min(self._tuning.retry_ticks << self._retries, self._tuning.backoff_ticks_max)
+
+    def _retry_if_stalled(self) -> None:
+        if self._stalled_ticks >= self._retry_ticks:
+            self._retries += self._retry_ticks < self._tuning.backoff_ticks_max
+            self.propose_view()
+
+    # -- shutdown ----------------------------------------------------------------------------------
+
+    def close(self, checkpoint_bytes_max: int) -> Iterator[Transaction]:
+        """Leave the cluster and yield the last transactions. Each must be written before the next.
+
+        A small state is checkpointed, so that the next release of the application need not replay
+        operations that it may no longer understand.
+        """
+        self.on_members(self._me, ())
+        state = self.state
+        state.execute_all()
+        state.writes.is_dirty |= not state.is_commit_stored
+        if state.writes.log_bytes and state.writes.snapshot_bytes <= checkpoint_bytes_max:
+            state.begin_checkpoint()
+        while transaction := state.take_transaction():
+            yield transaction
+            state.on_stored()
+
+
+class _CatchUp:
+    """The progress of a replica that fetches committed entries before it asks to join."""
+
+    def __init__(self) -> None:
+        self.received_bytes = 0
+        self.is_done = False
+        self.wait_ticks = 0
+        self._remaining = 0
+        self._stagnant_rounds = 0
+
+    def should_continue(self, trailer: Trailer) -> bool:
+        """Return True if another fetch is worthwhile before joining."""
+        self._stagnant_rounds += 0 < self._remaining <= trailer.remaining
+        self._remaining = trailer.remaining
+        return trailer.remaining > 0 and self._stagnant_rounds < STAGNANT_ROUNDS_MAX
