@@ -39,6 +39,8 @@ class Configuration(Struct, frozen=True, array_like=True):
     """The offset from log indexes to fencing tokens. It grows whenever entries may have been lost."""
     predecessor: bytes = b""
     """The ID of the cluster from whose data this one was created, if any."""
+    removed: tuple[str, ...] = ()
+    """The names that an operator has removed, oldest first. They are not promoted automatically."""
 
     def has_majority(self, members: Collection[bytes]) -> bool:
         """Return True if the given member IDs include a majority of the voters."""

@@ -2,12 +2,16 @@
 
 Any choice is safe, because the old voters must commit it first. The policy only aims to keep `size`
 working voters: a member that lost its data or its host is replaced as soon as a spare has caught up.
+
+A member that an operator has removed is not such a spare, because it is probably about to be switched
+off. It votes again only if the operator adds it, or configures the voters with a larger size.
 """
 
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
+from unisono._base.limits import NODES_MAX
 from unisono.replicated._protocol.configuration import Configuration, Reconfiguration, Voter
 from unisono.replicated._protocol.messages import DoViewChange
 
@@ -44,8 +48,11 @@ def plan_configuration(
     }
     planned = _follow_settings(current, [present[each] for each in voter_ids & present.keys()])
     if request is not None and (requested := _grant(request, voters, spares)):
-        planned = replace(planned, voters=requested, size=len(requested))
+        size = planned.size if len(requested) == len(voters) else len(requested)
+        removed = _update_removed(planned.removed, request)
+        planned = replace(planned, voters=requested, size=size, removed=removed)
     else:
+        spares = {name: spare for name, spare in spares.items() if name not in planned.removed}
         planned = replace(planned, voters=_repair(voters, present, spares, planned.size))
     can_commit = planned.has_majority({report.member for report in participants})
     return planned if can_commit else current
@@ -57,7 +64,13 @@ def _follow_settings(current: Configuration, voters: Collection[DoViewChange]) -
     if len(sizes) != 1 or current.declared_size in sizes:
         return current
     (size,) = sizes
-    return replace(current, size=size, declared_size=size)
+    removed = () if size > current.declared_size else current.removed
+    return replace(current, size=size, declared_size=size, removed=removed)
+
+
+def _update_removed(removed: tuple[str, ...], request: Reconfiguration) -> tuple[str, ...]:
+    names = dict.fromkeys((*removed, *request.remove))
+    return tuple(name for name in names if name not in request.add)[-NODES_MAX:]
 
 
 def _grant(

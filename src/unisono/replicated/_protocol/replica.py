@@ -75,6 +75,8 @@ class ReplicaCore:
         """Whether the replica has withdrawn until its disk catches up."""
         self.reconfiguration: Reconfiguration | None = None
         """The change of voters to make in any view that this replica starts."""
+        self.peers: dict[ProcessId, DoViewChange] = {}
+        """The latest report of each process in the group. It is kept only to inform operators."""
         self._tuning = settings.tuning
         self._random_bytes = random_bytes
         self._wall_time_ns = wall_time_ns
@@ -107,6 +109,7 @@ class ReplicaCore:
         """Handle a change of the group or its ring. With no members, the replica waits."""
         self._me, self._members = me, frozenset(members)
         self._unresponsive &= self._members
+        self.peers = {key: each for key, each in self.peers.items() if key in self._members}
         self._donations = {
             process: donation
             for process, donation in self._donations.items()
@@ -164,7 +167,7 @@ class ReplicaCore:
             case StartViewChange():
                 self._on_start_view_change(message, sender)
             case DoViewChange() if self._view_change and message.view_id == self._view_change.id:
-                self._view_change.reports[sender] = message
+                self._view_change.reports[sender] = self.peers[sender] = message
                 self._try_to_start_view()
             case StartView():
                 self._on_start_view(message, sender)
