@@ -1,95 +1,89 @@
-"""Who runs another version of a class is told what differs."""
+"""Class fingerprints: which changes are compatible, and how the others are reported."""
 
 import re
+from enum import Enum
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.replicated import Dict, Replicated, command
-from unisono.replicated._core.plain_values import decode, encode, pack
+from unisono.replicated import Replicated, command
 from unisono.replicated._core.program import describe_program, find_difference
 
-SOURCE = '''
-class Stock(Replicated{version}):
-    """What there is."""
-
-    LIMIT = 5
-
-    def __init__(self):
-        self.items = {{}}
-
+SOURCE = """
+class Stock(Replicated, version=1):
     @command
-    def add(self, name, count=1):
-        """Add some."""
-        self.items[name] = [each for each in range(count)]
+    def add(self, name: str, count=1, unit=Unit.BOX, note=object()):
+        self.items[name] = count
 
-    @property
-    def total(self):
-        return len(self.items)
-'''
+    def label(self, default=object()):
+        return "pieces"
+"""
 
 
-def describe(source: str = SOURCE, version: str = "") -> bytes:
-    names: dict[str, Any] = {"Replicated": Replicated, "command": command, "Dict": Dict}
-    exec(source.format(version=version), names)  # noqa: S102  # our own text
-    return describe_program(names["Stock"])
+class Unit(Enum):
+    BOX = 1
+    CRATE = 2
+
+
+def describe(source: str = SOURCE, *, is_merged: bool = False) -> bytes:
+    names: dict[str, Any] = {"Replicated": Replicated, "command": command, "Unit": Unit}
+    exec(source, names)  # noqa: S102  # the source is defined above
+    return describe_program(names.popitem()[1], is_merged=is_merged)
+
+
+@in_one_test(
+    ("old", "new"),
+    [
+        ("object()", "object( )"),
+        ("name: str", "name: 'str | None'"),
+        ("= count", "= int(count)"),
+        ("pieces", "items"),
+        ("def label(self,", "def describe(self, language,"),
+    ],
+)
+def test_fingerprint_ignores_everything_but_command_signatures(old: str, new: str) -> None:
+    for source in (SOURCE, SOURCE.replace(", version=1", "")):
+        assert old in source
+        assert describe(source) == describe(source.replace(old, new))
+
+
+def test_fingerprint_is_stable() -> None:
+    """It is stored with the object, so it must not change with Python or with Unisono."""
+    assert describe() == (
+        b"\x94\xa5Stock\x01\xc2\x81\xa3add\x94\x93\xa4name\xc4\x00\xa0\x93\xa5count\xc4\x01\x01\xa0"
+        b"\x93\xa4unit\xc4\x00\xa8Unit.BOX\x93\xa4note\xc4\x00\xa6object"
+    )
+
+
+def test_commands_may_be_added_and_removed() -> None:
+    extended = describe(SOURCE.replace("def label", "@command\n    def label"))
+    assert extended != describe()
+    assert find_difference(describe(), extended) == find_difference(extended, describe()) == ""
 
 
 @in_one_test(
     ("old", "new", "text"),
     [
-        ("Add some.", "Add something.", ""),
-        ("return len(self.items)", "return len(self.items)  # all", ""),
-        ("count=1", "count=2", r"Stock\.add differs"),
-        ("count=1", "number=1", r"Stock\.add differs"),
-        ("range(count)", "range(count + 1)", r"Stock\.add differs"),
-        ("range(count)]", "range(count) if each]", r"Stock\.add differs"),
-        ("len(self.items)", "len(self.items) + 1", r"Stock\.total differs"),
-        ("LIMIT = 5", "LIMIT = 6", r"Stock\.LIMIT differs"),
-        ("def total", "def sum", r"Stock\.sum differs"),
-        ("(Replicated", "(Dict", "Stock has different base classes"),
+        ("count=1", "count=2", r"Stock\.add takes \(name, count=2, .* uses \(name, count=1, "),
+        ("count=1", "count=1.0", r"Stock\.add .*version=2"),
+        ("count=1", "count", r"Stock\.add"),
+        ("Unit.BOX", "Unit.CRATE", r"Stock\.add .*unit=<Unit.CRATE>"),
+        ("name: str", "title", r"Stock\.add"),
+        ("note=object()", "note=object(), packs=1", r"Stock\.add"),
+        ("note=object()", "*note", r"Stock\.add .*\*note"),
+        ("version=1", "version=2", "uses version 1 of Stock, but this process runs version 2"),
+        (", version=1", "", "this process runs Stock without a version"),
+        ("class Stock", "class Store", "used for a Stock, not a Store"),
     ],
 )
-def test_class_when_changed_then_it_is_another_version_if_it_does_something_else(
-    old: str, new: str, text: str
-) -> None:
-    assert old in SOURCE
-    found = find_difference(describe(), describe(SOURCE.replace(old, new)))
-    assert re.match(text or "$", found)
+def test_incompatible_change_is_reported(old: str, new: str, text: str) -> None:
+    assert re.search(text, find_difference(describe(), describe(SOURCE.replace(old, new))))
 
 
-def test_class_when_it_has_a_version_then_only_that_counts() -> None:
-    changed = SOURCE.replace("count=1", "count=2")
-    one, two = describe(version=", version=1"), describe(changed, ", version=1")
-    assert find_difference(one, two) == ""
-    found = find_difference(one, describe(version=", version=2"))
-    assert found.startswith(
-        "the other replicas run version 1 of Stock, but this process runs version 2 of Stock: stop"
-    )
-    found = find_difference(describe(), one)
-    assert found.startswith(
-        "the other replicas run Stock without a version, but this process runs version 1"
-    )
+def test_write_modes_must_match() -> None:
+    assert "without writes='always'" in find_difference(describe(), describe(is_merged=True))
 
 
-def test_class_when_python_differs_then_parameters_count() -> None:
-    def compiled_by(minor: int, source: str) -> bytes:
-        python, *rest = decode(describe(source))
-        return encode(pack([[python[0], minor], *rest]))
-
-    other_code = SOURCE.replace("len(self.items)", "len(self.items) + 1")
-    assert find_difference(compiled_by(11, SOURCE), compiled_by(12, other_code)) == ""
-    other_parameters = SOURCE.replace("count=1", "number=1")
-    assert find_difference(compiled_by(11, SOURCE), compiled_by(12, other_parameters))
-
-
-def test_program_when_it_is_none_then_is_refused() -> None:
-    assert "not a replicated object" in find_difference(b"", describe())
-    python, parts, _ = decode(describe())
-    nameless = encode(pack([python, parts, [1]]))
-    assert "not a replicated object" in find_difference(describe(), nameless)
-
-
-def test_program_when_replicas_speak_otherwise_then_is_refused() -> None:
-    (number, *python), *rest = decode(describe())
-    other = encode(pack([[number - 1, *python], *rest]))
-    assert "different version of Unisono" in find_difference(describe(), other)
+def test_malformed_fingerprint_is_reported() -> None:
+    bad_default = describe().replace(b"\xc4\x01\x01", b"\xc4\x01\xc1")
+    for program in (b"", b"\x91\x01", describe().replace(b"Stock", b"\xfftock"), bad_default):
+        assert "not a replicated object" in find_difference(program, describe())

@@ -1,49 +1,56 @@
-"""Command batch: the calls of one writer as they travel, those of one command behind each other.
+"""Batches of command calls from one writer.
 
-Interface:   `CommandBatch.add` for who writes; `split_runs` for who carries them out.
-Invariants:  calls keep their order; what cannot travel is refused when it is added.
+Consecutive calls of the same command form a run, whose arguments share one flat list. That is
+cheaper to encode and decode than a list per call, and lets a replica execute a run in bulk.
 """
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
 from typing import Any, Final, TypeAlias
 
+from msgspec import Raw
+
 from unisono._base.errors import WireError
 from unisono.replicated._core.plain_values import ATOMS, encode, pack
 
 Run: TypeAlias = list[Any]
-"""Name of a command, number of its arguments, and those of all calls in one list. A call without
-arguments has None there."""
+"""`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
+all the calls. If the width is 0, `arguments` holds one None per call."""
 
 COMMAND_BYTES: Final = 40
-"""What a command takes besides long arguments, about."""
+"""The estimated size of a call, not counting strings, bytes and containers."""
 
 
 class CommandBatch:
-    """Calls that travel together."""
+    """A sequence of calls that are sent as one operation."""
 
     __slots__ = ("_arguments", "_name", "_width", "runs", "size", "waiting")
 
     def __init__(self) -> None:
         self.runs: list[Run] = []
+        """The calls, ready for `encode`."""
         self.size = 0
-        """About how many bytes they take."""
+        """The approximate encoded size, in bytes."""
         self.waiting: list[Any] = []
-        """Of each call, who waits for its result; added by the owner."""
+        """One waiter per call, appended by the batch's owner."""
         self._name = ""
         self._width = 0
         self._arguments: list[Any] = []
 
     def add(self, name: str, arguments: tuple[Any, ...]) -> None:
-        """One more call. UsageError for an argument that is not plain: then there is none."""
+        """Append a call. Mutable arguments are captured as they are now.
+
+        Raises:
+            UsageError: If an argument is not a plain value. The batch is then unchanged.
+        """
         size = COMMAND_BYTES
         for each in arguments:
             kind = type(each)
-            if kind is str:
+            if kind is str or kind is bytes:
                 size += len(each)
-            elif kind not in ATOMS or kind is bytes:
-                arguments = tuple(map(pack, arguments))
-                size += len(encode(arguments))
+            elif kind not in ATOMS:
+                arguments = tuple([Raw(encode(pack(argument))) for argument in arguments])
+                size = COMMAND_BYTES + sum(map(len, arguments))
                 break
         width = len(arguments)
         if name != self._name or width != self._width:
@@ -53,27 +60,32 @@ class CommandBatch:
         self.size += size
 
     def divide(self) -> Iterator[tuple[list[Run], Any]]:
-        """Each call alone, with who waits for it."""
+        """Yield each call as the runs of a batch of its own, together with its waiter."""
         for (name, arguments), waiting in zip(split_runs(self.runs), self.waiting, strict=True):
             yield [[name, len(arguments), [*arguments] or [None]]], waiting
 
 
 def check_runs(runs: Any) -> list[Run]:
-    """What somebody has sent; WireError, ValueError or TypeError unless a batch has such runs."""
-    for name, width, arguments in runs:
-        is_run = type(name) is str and type(width) is int and type(arguments) is list
-        if not is_run or not 0 <= width <= len(arguments) or len(arguments) % (width or 1):
-            raise WireError("malformed batch: wrong number of command arguments")
-    return list(runs)
+    """Validate and return decoded runs. Raises WireError if they are malformed."""
+    if type(runs) is not list or not all(map(_is_run, runs)):
+        raise WireError("malformed batch: expected runs of [command, width, arguments]")
+    return runs
+
+
+def _is_run(run: Any) -> bool:
+    if type(run) is not list or [*map(type, run)] != [str, int, list]:
+        return False
+    _, width, arguments = run
+    return 0 <= width <= len(arguments) and not len(arguments) % (width or 1)
 
 
 def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:
-    """The arguments of each call."""
+    """Return the arguments of each call in a run."""
     return zip(*[iter(arguments)] * width, strict=True) if width else repeat((), len(arguments))
 
 
 def split_runs(runs: list[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """All calls in their order."""
+    """Yield the command name and the arguments of each call, in order."""
     for name, width, arguments in runs:
         for each in split_run(width, arguments):
             yield name, each

@@ -1,132 +1,188 @@
-"""Plain values: what replicated objects consist of and what their commands take, and its JSON.
+"""Plain values, the contents of replicated objects, and their MessagePack encoding.
 
-Interface:   `encode`, `decode`; `copy_plain`; ATOMS, the types that need no copy.
-Invariants:  a value comes back equal and of the same type, dicts in their order; equal values give
-             equal bytes; what cannot travel is refused where it is given.
-Must not:    pickle: what a member sends never runs code here.
+`decode(encode(pack(value)))` reproduces a value exactly, including its types and the order of its
+dicts. The encoding is canonical and independent of the Python version, so it can be hashed and
+stored. Decoding never executes code.
+
+Three extension types cover what MessagePack lacks:
+
+1. A tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
+2. An integer outside the 64-bit range: big-endian two's complement.
+3. A string with lone surrogates: UTF-8 that encodes them like any other code point.
 """
 
-from binascii import Error as Base64Error
-from binascii import a2b_base64, b2a_base64
-from json import JSONDecoder, JSONEncoder
+from collections.abc import Iterator, Sequence
+from itertools import chain
 from types import NoneType
 from typing import Any, Final
+from zlib import crc32
+
+from msgspec import DecodeError, msgpack
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
-"""Values of these types never change."""
-_AS_THEY_ARE: Final = ATOMS - {bytes}
-_BYTES: Final = "$b"
-_TUPLE: Final = "$t"
-_DICT: Final = "$d"
-_INT: Final = "$i"
-"""An object with one of these as its only key is a value that JSON does not have."""
-_DECIMAL_BITS: Final = 2_048
-"""Python may refuse to write or read longer integers in decimal digits; in others it never does."""
-_ALLOWED: Final = "None, bool, int, float, str, bytes, and lists, tuples and dicts of these"
+"""The plain types that are not containers. Their values are immutable."""
+DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
+"""The nesting depth that `decode` accepts: a value, plus the message or record around it."""
+
+_TUPLE: Final = 1
+_BIG_INT: Final = 2
+_SURROGATES: Final = 3
+_NATIVE_INTS: Final = range(-(2**63), 2**64)
+_PLAIN_TYPES: Final = ATOMS | {list, tuple, dict}
+_SUPPORTED: Final = "None, bool, int, float, str, bytes, and lists, tuples and dicts of these"
+
+are_atom_types: Final = ATOMS.issuperset
+"""`are_atom_types(map(type, values))` checks many values without running any Python code."""
 
 
 class PlainList(list[Any]):
-    """A list within a replicated object."""
+    """The base class of a list inside a replicated object. It is encoded as a list."""
 
     __slots__ = ()
 
 
 class PlainDict(dict[Any, Any]):
-    """A dict within a replicated object."""
+    """The base class of a dict inside a replicated object. It is encoded as a dict."""
 
     __slots__ = ()
 
 
-_CONTAINERS: Final = (list, tuple, dict)
+def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
+    if type(value) in ATOMS:
+        return value
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {copy_plain(key, depth): copy_plain(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else copy_plain(each, depth)
+            for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else copy_plain(each, depth) for each in value]
+    return tuple(items) if type(value) is tuple else items
 
 
 def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
-    """The value in what JSON has; UsageError for what is not plain."""
-    kind = type(value)
-    if kind in _AS_THEY_ARE:
+    """Return a deep copy for `encode`, with tuples marked. Raises UsageError if it is not plain."""
+    if type(value) in ATOMS:
         return value
-    if kind is bytes:
-        return {_BYTES: b2a_base64(value, newline=False).decode("ascii")}
-    _check(value, depth)
-    if kind is tuple:
-        return {_TUPLE: [pack(each, depth - 1) for each in value]}
-    if isinstance(value, list):
-        return [pack(each, depth - 1) for each in value]
-    is_json = all(type(key) is str for key in value)
-    if is_json and not (len(value) == 1 and next(iter(value)).startswith("$")):
-        return {key: pack(each, depth - 1) for key, each in value.items()}
-    return {_DICT: [[pack(key, depth - 1), pack(each, depth - 1)] for key, each in value.items()]}
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {copy_plain(key, depth): pack(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else pack(each, depth) for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else pack(each, depth) for each in value]
+    return msgpack.Ext(_TUPLE, encode(items)) if type(value) is tuple else items
 
 
-def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
-    """An equal value that shares nothing which can change; UsageError for what is not plain."""
+def check_container(value: Any, depth: int) -> None:
+    """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
     kind = type(value)
-    if kind in ATOMS:
-        return value
-    _check(value, depth)
-    if kind is tuple:
-        return tuple(copy_plain(each, depth - 1) for each in value)
-    if isinstance(value, list):
-        return [copy_plain(each, depth - 1) for each in value]
-    return {copy_plain(key, depth - 1): copy_plain(each, depth - 1) for key, each in value.items()}
-
-
-def _check(value: Any, depth: int) -> None:
-    """UsageError unless it is a container that can travel."""
-    kind = type(value)
-    if kind not in _CONTAINERS and not isinstance(value, PlainList | PlainDict):
-        what = f"{kind.__name__} cannot be replicated"
+    if kind not in _PLAIN_TYPES and not isinstance(value, (PlainList, PlainDict)):
+        problem = f"{kind.__name__} cannot be replicated"
         if isinstance(value, set | frozenset):
-            what += " because its order differs between processes (use dict.fromkeys instead)"
-        raise UsageError(f"{what}; supported types are {_ALLOWED}")
-    if not depth:
+            problem += " because its order differs between processes (use dict.fromkeys instead)"
+        raise UsageError(f"{problem}; supported types are {_SUPPORTED}")
+    if depth <= 0:
         raise UsageError(f"containers are nested too deeply (maximum depth {PLAIN_DEPTH_MAX})")
 
 
-def _unpack(found: dict[str, Any]) -> Any:
-    if len(found) == 1:
-        ((tag, content),) = found.items()
-        if tag == _BYTES:
-            return a2b_base64(content)
-        if tag == _TUPLE:
-            return tuple(content)
-        if tag == _DICT:
-            return dict(content)
-        if tag == _INT:
-            return int(content, 16)
-    return found
+class _Escaped:
+    """An extension value that, unlike `msgpack.Ext`, can be a dict key."""
+
+    def __init__(self, code: int, data: bytes) -> None:
+        self.extension = msgpack.Ext(code, data)
 
 
-_encode: Final = JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
-_decode: Final = JSONDecoder(object_hook=_unpack).decode
+_encode: Final = msgpack.Encoder(enc_hook=lambda escaped: escaped.extension).encode
 
 
 def encode(packed: Any) -> bytes:
-    """What `pack` gave, as bytes."""
+    """Encode a result of `pack`, or lists and dicts of such results.
+
+    The argument is not validated. A tuple that has not been packed is encoded as a list.
+    """
     try:
-        text = _encode(packed)
-    except ValueError:  # an integer of thousands of digits
-        text = _encode(_pack_long(packed))
-    return text.encode("utf-8", "surrogatepass")
+        return _encode(packed)
+    except (OverflowError, UnicodeEncodeError):
+        return _encode(_escape(packed))
 
 
-def _pack_long(packed: Any) -> Any:
-    """The same, with long integers in hexadecimal digits."""
-    if type(packed) is int and packed.bit_length() > _DECIMAL_BITS:
-        return {_INT: hex(packed)}
+def _escape(packed: Any) -> Any:
+    """Replace big integers and strings with surrogates by extension values."""
+    if type(packed) is int and packed not in _NATIVE_INTS:
+        return _Escaped(_BIG_INT, packed.to_bytes(packed.bit_length() // 8 + 1, signed=True))
+    if type(packed) is str:
+        try:
+            packed.encode()
+        except UnicodeEncodeError:
+            return _Escaped(_SURROGATES, packed.encode("utf-8", "surrogatepass"))
     if isinstance(packed, dict):
-        return {key: _pack_long(each) for key, each in packed.items()}
+        return {_escape(key): _escape(each) for key, each in packed.items()}
     if isinstance(packed, list | tuple):
-        return [_pack_long(each) for each in packed]
+        return tuple(map(_escape, packed))
     return packed
 
 
-def decode(data: bytes) -> Any:
-    """The value again; WireError."""
+def digest_trace(trace: list[Any], previous: int = 0) -> int:
+    """Return the CRC-32 of a journal trace, continuing from the digest `previous`."""
+    return crc32(encode(trace), previous)
+
+
+def _decode_extension(code: int, data: memoryview) -> Any:
+    if code == _BIG_INT:
+        return int.from_bytes(data, signed=True)
+    if code == _SURROGATES:
+        return str(data, "utf-8", "surrogatepass")
+    if code != _TUPLE:
+        raise ValueError(f"unknown extension type {code}")
+    items = _decode(data)
+    if type(items) is not list:
+        raise ValueError("a tuple must contain an array")
+    return tuple(items)
+
+
+_decode: Final = msgpack.Decoder(ext_hook=_decode_extension).decode
+
+
+def decode(data: bytes | memoryview) -> Any:
+    """Decode a plain value. Raises WireError if `data` is anything else."""
     try:
-        return _decode(str(data, "utf-8", "surrogatepass"))
-    except (ValueError, TypeError, RecursionError, Base64Error) as reason:
-        raise WireError(f"cannot decode a value of {len(data)} bytes: {reason}") from reason
+        value = _decode(data)
+        _validate(value)
+    except (DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+    return value
+
+
+def _validate(value: Any) -> None:
+    """Reject what msgspec lets through: timestamps, and nesting up to the recursion limit."""
+    for depth, (_, kinds) in enumerate(walk_levels([value])):
+        if not kinds <= _PLAIN_TYPES:
+            raise ValueError("timestamps are not supported")
+        if depth == DECODED_DEPTH_MAX and not kinds <= ATOMS:
+            raise ValueError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+
+
+def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type]]]:
+    """Yield `values`, then their items and keys, and so on, each with the set of their types.
+
+    This is several times faster than recursion, because the atoms are handled by built-ins.
+    """
+    while True:
+        kinds = set(map(type, values))
+        yield values, kinds
+        if kinds <= ATOMS:
+            return
+        if not kinds.isdisjoint(ATOMS):
+            values = [each for each in values if type(each) not in ATOMS]
+        dicts = [each.values() for each in values if isinstance(each, dict)]
+        values = [*chain(*values, *dicts)]

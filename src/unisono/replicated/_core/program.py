@@ -1,151 +1,147 @@
-"""Program: what a class of replicated objects does, as bytes that others can compare.
+"""Class fingerprints, which decide whether two processes can share a replicated object.
 
-Interface:   `describe_program`; `find_difference` between two descriptions; `name_class`;
-             `find_commands` of a class, `list_common_commands` of several descriptions.
-Invariants:  a class with a version is its version; of others, every method counts, without comments
-             and docstrings. Two versions of Python compile differently: then parameters count.
+A fingerprint holds a class's name, its declared version and the signatures of its commands. It is
+stored with the object, so it must not depend on the Python version or on the process. Method
+bodies, annotations and read-only methods are left out; a command whose behaviour differs between
+replicas is caught by comparing the digests of its effects.
+
+Arguments are sent by position and each replica fills in its own defaults. A call therefore means
+the same everywhere only if the order of the parameters and their defaults are the same. A release
+may add or remove commands, but needs a new version to change a signature.
 """
 
 import inspect
-import sys
 from collections.abc import Callable, Iterable
-from hashlib import sha256
-from types import CodeType, FunctionType
-from typing import Any, Final
+from enum import Enum
+from typing import Any
 
-from unisono._base.errors import WireError
-from unisono.replicated._core.plain_values import ATOMS, decode, encode, pack
+from msgspec import DecodeError, Struct, msgpack
+
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.plain_values import decode, encode, pack
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
-_WHAT_TO_DO: Final = (
-    "stop all processes, then start the same code everywhere. Rolling upgrades require a "
-    "versioned class: class {}(Replicated, version=1)"
-)
-DIGEST_CHARS: Final = 16
-_MERGED: Final = "writes='always'"
-_FORMAT: Final = 3
-"""Of what replicas of an object say to each other, and of operations in its file."""
+
+class Parameter(Struct, frozen=True, array_like=True):
+    """A parameter of a command."""
+
+    name: str
+    """The name, with a leading `*` if the parameter is variadic."""
+    default: bytes = b""
+    """The encoded default, if it is a plain value."""
+    opaque_default: str = ""
+    """The type of any other default, such as a sentinel, or the name of an enum member."""
+
+    def __str__(self) -> str:
+        if self.default:
+            return f"{self.name}={decode(self.default)!r}"
+        return f"{self.name}=<{self.opaque_default}>" if self.opaque_default else self.name
+
+
+class Program(Struct, frozen=True, array_like=True):
+    """A decoded class fingerprint."""
+
+    name: str
+    version: int | None
+    is_merged: bool
+    """Whether the object is opened with `writes="always"`."""
+    commands: dict[str, tuple[Parameter, ...]]
 
 
 def describe_program(kind: type[Replicated], *, is_merged: bool = False) -> bytes:
-    """What `find_difference` compares. `is_merged`: partitions write, and are merged later."""
-    parts = []
-    for part in kind.__mro__:
-        if part is Replicated:
-            break
-        version = vars(part).get("_version")
-        if version is not None:
-            parts.append([part.__name__, version, {}])
-            break  # what it derives from is its own matter
-        parts.append([part.__name__, None, _describe_members(part)])
-    python, commands = sys.version_info[:2], sorted(find_commands(kind))
-    return encode(pack([[_FORMAT, *python], parts, commands, *[_MERGED] * is_merged]))
+    """Return the encoded fingerprint of a class."""
+    commands = {name: _describe_parameters(each) for name, each in find_commands(kind).items()}
+    return msgpack.encode(Program(kind.__name__, kind._version, is_merged, commands))
+
+
+def decode_program(program: bytes) -> Program:
+    """Decode a fingerprint. Raises WireError if it is malformed."""
+    try:
+        return msgpack.decode(program, type=Program)
+    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise WireError(f"malformed class fingerprint: {error}") from error
 
 
 def find_commands(kind: type[Replicated]) -> dict[str, Callable[..., Any]]:
-    """By name: the function of each command, which runs in all copies."""
+    """Return the undecorated function of each command, sorted by name."""
     functions = {name: getattr(getattr(kind, name), COMMAND_ATTRIBUTE, None) for name in dir(kind)}
     return {name: function for name, function in functions.items() if function is not None}
 
 
 def list_common_commands(programs: Iterable[bytes]) -> list[str]:
-    """Those that all have: classes of one version can differ in the others."""
-    return sorted(set.intersection(*(set(decode(each)[2]) for each in {*programs})))
-
-
-def _describe_members(kind: type) -> dict[str, list[str]]:
-    """By name: what a caller sees, and a digest of what it does."""
-    members = {}
-    for name, value in vars(kind).items():
-        if isinstance(value, property):
-            value = value.fget
-        function = getattr(value, COMMAND_ATTRIBUTE, value)
-        function = getattr(function, "__func__", function)
-        if isinstance(function, FunctionType):
-            members[name] = [str(inspect.signature(function)), _digest_function(function)]
-        elif type(value) in ATOMS and not name.startswith("__") and name != "_version":
-            members[name] = [repr(value), ""]
-    return members
-
-
-def _digest_function(function: FunctionType) -> str:
-    code = function.__code__
-    constants = code.co_consts
-    if function.__doc__ is not None and constants[:1] == (function.__doc__,):
-        constants = constants[1:]
-    defaults = repr((function.__defaults__, function.__kwdefaults__))
-    return _digest_code(code, constants, defaults)
-
-
-def _digest_code(code: CodeType, constants: tuple[Any, ...], more: str = "") -> str:
-    found = [
-        _digest_code(each, each.co_consts)
-        if isinstance(each, CodeType)
-        else repr(sorted(each, key=repr) if isinstance(each, frozenset) else each)
-        for each in constants
-    ]
-    what = (code.co_code, code.co_names, code.co_varnames, code.co_freevars, found, more)
-    return sha256(repr(what).encode("utf-8", "surrogatepass")).hexdigest()[:DIGEST_CHARS]
+    """Return the names of the commands that all the fingerprints have."""
+    return sorted(set.intersection(*(set(decode_program(each).commands) for each in {*programs})))
 
 
 def name_class(program: bytes) -> str:
-    """The class that a program describes."""
-    _, parts, *_ = decode(program)
-    return str(parts[0][0])
+    """Return the name of the class that a fingerprint describes."""
+    return decode_program(program).name
+
+
+def _describe_parameters(function: Callable[..., Any]) -> tuple[Parameter, ...]:
+    parameters = [*inspect.signature(function).parameters.values()]
+    return tuple(map(_describe_parameter, parameters[1:]))
+
+
+def _describe_parameter(parameter: inspect.Parameter) -> Parameter:
+    name, default = parameter.name, parameter.default
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return Parameter(f"*{name}")
+    if default is parameter.empty:
+        return Parameter(name)
+    try:
+        return Parameter(name, encode(pack(default)))
+    except UsageError:
+        member = f".{default.name}" if isinstance(default, Enum) else ""
+        return Parameter(name, opaque_default=type(default).__name__ + member)
 
 
 def find_difference(program: bytes, other: bytes) -> str:
-    """Why who runs `other` cannot take part beside `program`; empty: it can."""
+    """Explain why a process cannot use an object, or return "" if it can.
+
+    Args:
+        program: The fingerprint that the object was created or last upgraded with.
+        other: The fingerprint of the process's class.
+    """
     if program == other:
         return ""
     try:
-        python, parts, _, *writes = decode(program)
-        other_python, other_parts, other_commands, *other_writes = decode(other)
-        if python[0] != other_python[0]:
-            return (
-                "the other replicas run a different version of Unisono: use the same one everywhere"
-            )
-        if not all(type(each) is str for each in other_commands):
-            raise WireError("malformed class fingerprint: command names must be strings")
-        names, other_names = ([name for name, _, _ in each] for each in (parts, other_parts))
-        if names[0] == other_names[0] and names != other_names:
-            what = f"{names[0]} has different base classes in the other replicas"
-            return f"{what}: {_WHAT_TO_DO.format(names[0])}"
-        if names != other_names:
-            return (
-                f"the other replicas use this name for a {names[0]}, not a {other_names[0]}: "
-                "choose another name"
-            )
-        if writes != other_writes:
-            how = "with" if writes else "without"
-            return (
-                f"the other replicas opened the object {how} {_MERGED}: use the same setting "
-                "everywhere"
-            )
-        for (name, version, members), (_, other_version, other_members) in zip(
-            parts, other_parts, strict=True
-        ):
-            if version != other_version:
-                what = f"the other replicas run {_name(name, version)}, but this process runs "
-                return f"{what}{_name(name, other_version)}: {_WHAT_TO_DO.format(name)}"
-            what = _find_member(members, other_members, is_compiled_alike=python == other_python)
-            if what:
-                return f"{name}.{what} differs in the other replicas: {_WHAT_TO_DO.format(name)}"
-    except (WireError, ValueError, TypeError, IndexError):
-        return "this name is used by a group that is not a replicated object: choose another name"
+        stored, local = decode_program(program), decode_program(other)
+        return _compare_classes(stored, local) or _compare_commands(stored, local)
+    except WireError:
+        return "this name is used by something that is not a replicated object: choose another name"
+
+
+def _compare_classes(stored: Program, local: Program) -> str:
+    if stored.name != local.name:
+        return f"this name is used for a {stored.name}, not a {local.name}: choose another name"
+    if stored.is_merged != local.is_merged:
+        return (
+            f"the object was opened {'with' if stored.is_merged else 'without'} writes='always': "
+            "use the same setting everywhere"
+        )
+    if stored.version != local.version:
+        return (
+            f"the object uses {_format_version(stored)}, but this process runs "
+            f"{_format_version(local)}: stop all processes, then start the newer version everywhere"
+        )
     return ""
 
 
-def _name(kind: str, version: int | None) -> str:
-    return f"{kind} without a version" if version is None else f"version {version} of {kind}"
-
-
-def _find_member(
-    members: dict[str, list[str]], others: dict[str, list[str]], *, is_compiled_alike: bool
-) -> str:
-    """The first that differs; empty if none does."""
-    for name in sorted({*members, *others}):
-        one, other = members.get(name, ["", ""]), others.get(name, ["", ""])
-        if one[0] != other[0] or (is_compiled_alike and one != other):
-            return name
+def _compare_commands(stored: Program, local: Program) -> str:
+    for name, parameters in local.commands.items():
+        expected = stored.commands.get(name, parameters)
+        if expected != parameters:
+            return (
+                f"command {local.name}.{name} takes ({', '.join(map(str, parameters))}) in this "
+                f"process, but the object uses ({', '.join(map(str, expected))}): add a command "
+                "with a new name instead, or stop all processes and declare a new version, as in "
+                f"`class {local.name}(Replicated, version={(stored.version or 0) + 1})`"
+            )
     return ""
+
+
+def _format_version(program: Program) -> str:
+    if program.version is None:
+        return f"{program.name} without a version"
+    return f"version {program.version} of {program.name}"
