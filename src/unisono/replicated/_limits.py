@@ -24,6 +24,8 @@ The least recently active is discarded. A group has at most CPG_MEMBERS_MAX writ
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
 """Maximum nesting depth of containers in a value or an object."""
+IMAGE_RECORD_BYTES: Final = 256 * KIB
+"""Approximate maximum size of the snapshot records into which a dict is split."""
 COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
 BATCH_BYTES: Final = 64 * KIB

@@ -1,5 +1,6 @@
-"""Dicts and lists of replicated objects do what Python's do, and take back what failed."""
+"""Tracked dicts and lists behave like built-in ones, roll back, and support images."""
 
+from collections.abc import Iterable
 from copy import deepcopy
 from enum import StrEnum
 from typing import Any
@@ -8,21 +9,32 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import UsageError, WireError
 from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
 from unisono.replicated._core.tracked_values import DictImage, Journal, TrackedDict
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._limits import IMAGE_RECORD_BYTES, PLAIN_DEPTH_MAX
 
 KEYS = st.sampled_from("abc")
-VALUES = st.integers(0, 3) | st.lists(st.integers(0, 3), max_size=3) | st.just({"x": [1]})
+VALUES = (
+    st.integers(0, 3)
+    | st.lists(st.integers(0, 3), max_size=3)
+    | st.sampled_from([{"x": [1]}, (1, (2,))])
+)
 CALLS = [
     "append", "extend", "insert", "pop_first", "pop_last", "remove", "sort", "reverse", "clear",
     "set", "set_slice", "delete_slice", "double", "add",
 ]  # fmt: skip
 
 
+def load(records: Iterable[bytes]) -> TrackedDict:
+    loaded: TrackedDict = Journal().adopt({}, None)
+    for record in records:
+        loaded.load(*decode(record))
+    return loaded
+
+
 def change_list(items: Any, call: str, value: int) -> None:
-    """The same on a list and on a tracked one."""
+    """Apply the named modification to a built-in or tracked list."""
     match call:
         case "append":
             items.append(value)
@@ -55,12 +67,12 @@ def change_list(items: Any, call: str, value: int) -> None:
 
 
 class TrackedMachine(RuleBasedStateMachine):
-    """A tracked dict beside an ordinary one. Some commands fail, some images are looked at."""
+    """Compares a tracked dict with a built-in one, across rollbacks and open images."""
 
     def __init__(self) -> None:
         super().__init__()
         self.journal = Journal()
-        self.tracked = TrackedDict(self.journal, None)
+        self.tracked = self.journal.adopt({}, None)
         self.plain: dict[str, Any] = {}
         self.images: list[tuple[DictImage, dict[str, Any]]] = []
 
@@ -118,18 +130,17 @@ class TrackedMachine(RuleBasedStateMachine):
         self.run(change, fails=fails)
 
     @rule()
-    def look(self) -> None:
+    def open_image(self) -> None:
         self.images.append((DictImage(self.tracked), deepcopy(self.plain)))
 
     @rule()
     def read_image(self) -> None:
         if self.images:
             image, expected = self.images.pop(0)
-            items = [item for chunk in image.chunks() for item in chunk]
-            assert dict(decode(encode(items))) == expected
+            assert load(image.records()) == expected
 
     @invariant()
-    def equal(self) -> None:
+    def matches_the_model(self) -> None:
         assert self.tracked == self.plain
         assert copy_plain(self.tracked) == self.plain
         assert len(self.journal.images.get(id(self.tracked), [])) == len(self.images)
@@ -138,9 +149,9 @@ class TrackedMachine(RuleBasedStateMachine):
 TestTrackedValues = TrackedMachine.TestCase
 
 
-def test_tracked_value_when_no_command_runs_then_cannot_change() -> None:
+def test_changes_outside_a_command_are_rejected() -> None:
     journal = Journal()
-    tracked = TrackedDict(journal, None)
+    tracked = journal.adopt({}, None)
     journal.open()
     tracked["a"] = [1]
     journal.close()
@@ -150,25 +161,26 @@ def test_tracked_value_when_no_command_runs_then_cannot_change() -> None:
     assert tracked == {"a": [1]}
 
 
-def test_image_when_read_in_part_then_shows_what_was_though_all_changes() -> None:
+def test_partly_read_image_is_unaffected_by_changes() -> None:
     journal = Journal()
-    tracked = TrackedDict(journal, None)
+    tracked = journal.adopt({}, None)
     journal.open()
     for number in range(200):
         tracked[number] = [number]
-    chunks = DictImage(tracked).chunks()
-    items = next(chunks)
+    records = DictImage(tracked).records()
+    first = next(records)
+    assert len(load([first])) < len(tracked)
     for number in range(200):
         tracked[number].append("new")
         if number % 2:
             del tracked[number]
     tracked["more"] = 1
-    items += [item for chunk in chunks for item in chunk]
-    assert items == [[number, [number]] for number in range(200)]
+    tracked.set_many([198], ["replaced"])
+    assert [*load([first, *records]).items()] == [(number, [number]) for number in range(200)]
     assert pack(tracked[0]) == [0, "new"]
 
 
-def test_value_when_it_grows_step_by_step_then_never_deeper_than_can_be_copied() -> None:
+def test_depth_limit_applies_to_incremental_nesting() -> None:
     journal = Journal()
     journal.open()
     top = journal.adopt({"list": []}, None)
@@ -188,9 +200,9 @@ class State(StrEnum):
     OPEN = "open"
 
 
-def test_key_when_it_only_equals_a_plain_one_then_is_refused_in_every_way() -> None:
+def test_key_that_only_equals_a_plain_key_is_rejected() -> None:
     journal = Journal()
-    tracked = TrackedDict(journal, None)
+    tracked = journal.adopt({}, None)
     journal.open()
     tracked["open"] = 1
     for attempt in (
@@ -201,3 +213,51 @@ def test_key_when_it_only_equals_a_plain_one_then_is_refused_in_every_way() -> N
         with pytest.raises(UsageError, match="State cannot be replicated"):
             attempt()
     assert tracked == {"open": 1}
+
+
+def test_bulk_update_with_duplicate_keys_is_rolled_back() -> None:
+    journal = Journal()
+    tracked = journal.adopt({"a": 0}, None)
+    journal.open()
+    tracked.set_many(["a", "b", "a", "b"], [1, 2, 3, 4])
+    assert tracked == {"a": 3, "b": 4}
+    journal.take_back()
+    assert tracked == {"a": 0}
+
+
+def test_records_are_bounded_when_item_sizes_jump() -> None:
+    large = b"x" * 100_000
+    values = [0] * 5_000 + [large] * 20 + [""] * 5_000 + [{"a": [large]}] * 20 + [large * 5]
+    items = dict(enumerate(values))
+    records = [*DictImage(Journal().adopt(items, None)).records()]
+    assert max(map(len, records[:-1])) <= IMAGE_RECORD_BYTES
+    assert len(records) < 100
+    assert [*load(records).items()] == [*items.items()]
+
+
+def test_loaded_items_keep_their_types_and_are_tracked() -> None:
+    items = {(1, ("\ud800",)): [(2**70,)], None: {(2,): -0.0}, b"a": ()}
+    loaded = load(DictImage(Journal().adopt(items, None)).records())
+    assert repr(loaded) == repr(items)
+    image = DictImage(loaded)
+    loaded.journal.open()
+    loaded[None].clear()
+    assert repr(load(image.records())) == repr(items)
+
+
+def test_malformed_items_raise_wire_error() -> None:
+    for keys, values in [([1], []), ([[1]], [1]), ([1], [([],)]), (1, 1), ([1, 2], [[]])]:
+        with pytest.raises(WireError):
+            load([]).load(keys, values)
+
+
+def test_trace_does_not_depend_on_earlier_tuples() -> None:
+    """A replica that loaded a snapshot must agree with one that executed every command."""
+    traces = []
+    for earlier, value in [((1,), [[1]]), (1, [[1]]), (1, [(1,)])]:
+        journal = Journal()
+        tracked = journal.adopt({"earlier": earlier}, None)
+        journal.open()
+        tracked["a"] = value
+        traces.append(encode(journal.trace))
+    assert traces[0] == traces[1] != traces[2]

@@ -1,142 +1,172 @@
-"""Tracked values: dicts and lists that remember what a command has changed.
+"""Dicts and lists that record their changes, and copy-on-write images of such dicts.
 
-Interface:   `Journal`, one for each replicated object; `TrackedDict`, `TrackedList`; `DictImage`, a
-             dict as it was when the image was made.
-Invariants:  nothing changes but in a command; a command that raises has changed nothing; every
-             value is in one place only, so that its place in the object is known.
-Must not:    guard tuples: they hold nothing that can change.
+Tracking lets a replica reject changes outside a command, roll back a command that raises, digest
+each command's effects, and take a snapshot while commands continue to run. Containers are copied
+when they are stored, so each has exactly one place in its object. Tuples need no tracking because
+they may not contain lists or dicts.
 """
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
+from operator import length_hint
 from typing import Any, Final, NoReturn, Self, SupportsIndex, TypeAlias
 
-from unisono._base.errors import UsageError
-from unisono.replicated._core.plain_values import ATOMS, PlainDict, PlainList, copy_plain, pack
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.plain_values import (
+    ATOMS,
+    PlainDict,
+    PlainList,
+    are_atom_types,
+    check_container,
+    copy_plain,
+    decode,
+    encode,
+    pack,
+    walk_levels,
+)
+from unisono.replicated._limits import IMAGE_RECORD_BYTES, PLAIN_DEPTH_MAX
 
 ABSENT: Final = object()
-"""Where there was no value."""
-ITEMS_PER_CHUNK: Final = 64
+"""Stands for the value of a missing key."""
+_MANY: Final = object()
+_VALUE_BYTES: Final = 32
+"""Added to the length of each value, so that a record's size also bounds the time it takes."""
 _set_item: Final = dict.__setitem__
 
 Place: TypeAlias = "tuple[TrackedDict, Any] | None"
-"""The dict among the object's attributes, and the key in it, under which a value is."""
-Change: TypeAlias = tuple[dict[Any, Any] | list[Any], Any, Any]
-"""Container, key and former value; of a list also None and its former content."""
+"""The outermost dict around a container, and the key in that dict that leads to it."""
+UndoRecord: TypeAlias = tuple[dict[Any, Any] | list[Any], Any, Any]
+"""`(container, key, old value)`, `(dict, _MANY, (keys, old values))` or `(list, None, items)`."""
 
 
-class _Closed(list[Any]):
-    """Takes no change."""
+class _ClosedUndoLog(list[Any]):
+    """The undo log between commands. Rejecting its records spares every change a check."""
 
-    def append(self, _change: object) -> NoReturn:
+    def append(self, _record: object) -> NoReturn:
         raise UsageError(
             "cannot modify a replicated object outside a command: call a command such as "
             "`Dict.set`, or mark your method with @command"
         )
 
-    extend = append
 
-
-_CLOSED: Final = _Closed()
+_CLOSED: Final = _ClosedUndoLog()
 
 
 class Journal:
-    """What the command at hand has changed, and who looks at an earlier state."""
+    """The change tracking that all the containers of one object share."""
 
-    __slots__ = ("images", "trace", "undo")
+    __slots__ = ("_has_tuples", "images", "trace", "undo")
 
     def __init__(self) -> None:
-        self.undo: list[Change] = _CLOSED
-        """In the order of the changes."""
+        self.undo: list[UndoRecord] = _CLOSED
+        """The running command's changes, oldest first."""
         self.trace: list[Any] = []
-        """Keys and new values: equal in all copies, or they have drifted apart."""
+        """The changed keys and their new values. Replicas whose traces differ have diverged."""
         self.images: dict[int, list[dict[Any, Any]]] = {}
-        """By the id of a dict: for each of its images, packed items that have changed since."""
+        """The original values that each image has preserved, by the `id` of the image's dict."""
+        self._has_tuples = False
 
     def open(self) -> None:
-        """A command begins."""
+        """Allow changes."""
         self.undo = []
 
     def close(self) -> None:
-        """No command runs."""
+        """Reject further changes."""
         self.undo = _CLOSED
 
     def take_back(self) -> None:
-        """Undo what the command has changed. A key that it had deleted is the last one now."""
-        undo = self.undo
-        while undo:
-            container, key, old = undo.pop()
-            if isinstance(container, dict):
-                if old is ABSENT:
-                    dict.__delitem__(container, key)
-                else:
-                    dict.__setitem__(container, key, old)
-            elif key is None:
-                list.__setitem__(container, slice(None), old)
-            elif old is ABSENT:
-                list.pop(container)
-            elif key == len(container):
-                list.append(container, old)
+        """Undo the running command's changes. A key that it deleted moves to the end."""
+        while self.undo:
+            container, key, old = self.undo.pop()
+            if isinstance(container, list):
+                _restore_list(container, key, old)
             else:
-                list.__setitem__(container, key, old)
+                _restore_dict(container, zip(*old, strict=True) if key is _MANY else [(key, old)])
 
     def adopt(self, value: Any, place: Place, depth: int = PLAIN_DEPTH_MAX) -> Any:
-        """The value as it can be part of the object: containers are copied. UsageError."""
+        """Return a tracked copy of `value`. Raises UsageError if an object cannot hold it."""
         kind = type(value)
         if kind in ATOMS:
             return value
+        if (kind is not dict and kind is not list) or depth <= 0:
+            check_container(value, depth)
+        if isinstance(value, dict):
+            return self._adopt_dict(value, place, depth - 1)
         if kind is tuple:
-            copied = copy_plain(value, depth)
-            if not _is_fixed(copied):
+            if not _is_immutable(copy_plain(value, depth)):
                 raise UsageError("a replicated tuple cannot contain a list or dict: use a list")
-            return copied
-        if not depth:
-            copy_plain(value, depth)  # says what is wrong
-        if kind is dict or isinstance(value, PlainDict):
-            adopted = TrackedDict(self, place, depth - 1)
-            for key, each in value.items():
-                _check_key(key, depth - 1)
-                new = self.adopt(each, place or (adopted, key), depth - 1)
-                dict.__setitem__(adopted, key, new)
-            return adopted
-        if kind is list or isinstance(value, PlainList):
-            items = [self.adopt(each, place, depth - 1) for each in value]
-            return TrackedList(self, place, depth - 1, items)
-        return copy_plain(value, depth)  # says what is wrong
+            self._has_tuples = True
+            return value
+        if not are_atom_types(map(type, value)):
+            value = [self.adopt(each, place, depth - 1) for each in value]
+        adopted = TrackedList(value)
+        adopted.journal, adopted.place, adopted.depth = self, place, depth - 1
+        return adopted
 
-    def keep(self, container: "TrackedDict | TrackedList", key: Any) -> None:
-        """`container` is about to change: images keep what was there."""
-        place = container.place or (container, key)
-        top, key = place
-        for changed in self.images.get(id(top), ()):
-            if key not in changed:
-                assert isinstance(top, dict)
-                old = dict.get(top, key, ABSENT)
-                changed[key] = ABSENT if old is ABSENT else pack(old)
+    def _adopt_dict(self, value: dict[Any, Any], place: Place, depth: int) -> "TrackedDict":
+        adopted = TrackedDict(value)
+        adopted.journal, adopted.place, adopted.depth = self, place, depth
+        for key, each in value.items():
+            if type(key) not in ATOMS:
+                _check_key(key, depth)
+            if type(each) not in ATOMS:
+                _set_item(adopted, key, self.adopt(each, place or (adopted, key), depth))
+        return adopted
+
+    def pack(self, adopted: Any) -> Any:
+        """Prepare adopted values for an immediate `encode`, without a copy if possible."""
+        return pack(adopted, PLAIN_DEPTH_MAX + 1) if self._has_tuples else adopted
+
+    def freeze(self, adopted: Any) -> Any:
+        """Return an immutable stand-in for an adopted value, for the trace."""
+        return adopted if type(adopted) in ATOMS else encode(self.pack(adopted))
+
+    def preserve(self, container: "TrackedDict | TrackedList", key: Any) -> None:
+        """Let the open images save the value that is about to change."""
+        outermost, key = container.place or (container, key)
+        for originals in self.images.get(id(outermost), ()):
+            if key not in originals:
+                assert isinstance(outermost, dict)
+                old = outermost.get(key, ABSENT)
+                originals[key] = ABSENT if old is ABSENT else copy_plain(old)
+
+
+def _restore_dict(container: dict[Any, Any], items: Iterable[tuple[Any, Any]]) -> None:
+    for key, old in items:
+        if old is ABSENT:
+            dict.pop(container, key, None)
+        else:
+            _set_item(container, key, old)
+
+
+def _restore_list(container: list[Any], index: int | None, old: Any) -> None:
+    if index is None:
+        list.__setitem__(container, slice(None), old)
+    elif old is ABSENT:
+        list.pop(container)
+    elif index == len(container):
+        list.append(container, old)
+    else:
+        list.__setitem__(container, index, old)
 
 
 def _check_key(key: Any, depth: int) -> None:
-    if type(key) not in ATOMS and not _is_fixed(copy_plain(key, depth)):
+    if not _is_immutable(copy_plain(key, depth)):
         raise UsageError("keys must be None, bool, int, float, str, bytes or tuples of these")
 
 
-def _is_fixed(value: Any) -> bool:
-    """Whether nothing in this plain value can change."""
-    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_fixed, value)))
+def _is_immutable(value: Any) -> bool:
+    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_immutable, value)))
 
 
 class TrackedDict(PlainDict):
-    """A dict of a replicated object."""
+    """A dict that records its changes in a journal. `Journal.adopt` creates it."""
 
     __slots__ = ("depth", "journal", "place")
-
-    def __init__(self, journal: Journal, place: Place, depth: int = PLAIN_DEPTH_MAX) -> None:
-        """`depth`: so many containers may be in it, one within the other."""
-        super().__init__()
-        self.journal = journal
-        self.place = place
-        self.depth = depth
+    depth: int
+    """The number of levels of containers that may be nested inside this one."""
+    journal: Journal
+    place: Place
 
     def __setitem__(self, key: Any, value: Any) -> None:
         journal, new = self.journal, value
@@ -144,9 +174,9 @@ class TrackedDict(PlainDict):
             _check_key(key, self.depth)
         if type(value) not in ATOMS:
             new = journal.adopt(value, self.place or (self, key), self.depth)
-            value = copy_plain(new)
+            value = journal.freeze(new)
         if journal.images:
-            journal.keep(self, key)
+            journal.preserve(self, key)
         journal.undo.append((self, key, self.get(key, ABSENT)))
         journal.trace.extend((key, value))
         _set_item(self, key, new)
@@ -154,21 +184,51 @@ class TrackedDict(PlainDict):
     def __delitem__(self, key: Any) -> None:
         journal = self.journal
         old = dict.__getitem__(self, key)
-        if type(key) not in ATOMS:  # it can equal a key of another type
+        if type(key) not in ATOMS:  # an enum member, for example, can equal a plain key
             _check_key(key, self.depth)
         if journal.images:
-            journal.keep(self, key)
+            journal.preserve(self, key)
         journal.undo.append((self, key, old))
         journal.trace.append(key)
         dict.__delitem__(self, key)
 
+    def set_many(self, keys: list[Any], values: list[Any]) -> None:
+        """Set each key to the corresponding value. The caller must not modify `keys` afterwards."""
+        if not (are_atom_types(map(type, keys)) and are_atom_types(map(type, values))):
+            for key, value in zip(keys, values, strict=True):
+                self[key] = value
+            return
+        journal = self.journal
+        if journal.images:
+            for key in keys:
+                journal.preserve(self, key)
+        journal.undo.append((self, _MANY, (keys, [*map(self.get, keys, repeat(ABSENT))])))
+        journal.trace += keys
+        journal.trace += values
+        dict.update(self, zip(keys, values, strict=True))
+
+    def load(self, keys: Any, values: Any) -> None:
+        """Add the decoded items of a `DictImage` record, without tracking the change.
+
+        Raises:
+            WireError: If the items are malformed.
+        """
+        try:
+            if not are_atom_types(map(type, keys)):
+                for key in keys:
+                    _check_key(key, self.depth)
+            if not are_atom_types(map(type, values)):
+                places = zip(repeat(self), keys)
+                values = map(self.journal.adopt, values, places, repeat(self.depth))
+            dict.update(self, zip(keys, values, strict=True))
+        except (UsageError, TypeError, ValueError) as error:
+            raise WireError(f"malformed snapshot record: {error}") from error
+
     def clear(self) -> None:
-        """As that of dict."""
         for key in [*self]:
             del self[key]
 
     def pop(self, key: Any, default: Any = ABSENT) -> Any:
-        """As that of dict."""
         value = dict.get(self, key, ABSENT)
         if value is ABSENT:
             if default is ABSENT:
@@ -178,32 +238,18 @@ class TrackedDict(PlainDict):
         return value
 
     def popitem(self) -> tuple[Any, Any]:
-        """As that of dict."""
         for key in reversed(self):
             return key, self.pop(key)
         raise KeyError("popitem(): dictionary is empty")
 
     def setdefault(self, key: Any, default: Any = None) -> Any:
-        """As that of dict."""
         if key not in self:
             self[key] = default
         return self[key]
 
     def update(self, *others: Any, **named: Any) -> None:
-        """As that of dict."""
         items = dict(*others, **named)
-        if not ATOMS.issuperset(map(type, (*items, *items.values()))):
-            for key, value in items.items():
-                self[key] = value
-            return
-        journal = self.journal
-        if journal.images:
-            for key in items:
-                journal.keep(self, key)
-        journal.undo.extend(zip(repeat(self), items, map(self.get, items, repeat(ABSENT))))
-        journal.trace += items
-        journal.trace += items.values()
-        dict.update(self, items)
+        self.set_many([*items], [*items.values()])
 
     def __ior__(self, other: Any) -> Self:  # type: ignore[misc]  # dict has overloads
         self.update(other)
@@ -211,44 +257,42 @@ class TrackedDict(PlainDict):
 
 
 class TrackedList(PlainList):
-    """A list of a replicated object. Long ones are slow to change except at their end."""
+    """A list that records its changes in a journal.
+
+    Appending, popping the last item and assigning to an index take constant time. Every other
+    change copies the list.
+    """
 
     __slots__ = ("depth", "journal", "place")
-
-    def __init__(self, journal: Journal, place: Place, depth: int, items: list[Any]) -> None:
-        super().__init__(items)
-        self.journal = journal
-        self.place = place
-        self.depth = depth
+    depth: int
+    journal: Journal
+    place: Place
 
     def _adopt(self, value: Any) -> Any:
         return self.journal.adopt(value, self.place, self.depth)
 
-    def _note(self, key: int | None, old: Any, new: Any) -> None:
+    def _record(self, key: int | None, old: Any, new: Any) -> None:
         journal = self.journal
         if journal.images:
-            journal.keep(self, key)
+            journal.preserve(self, key)
         journal.undo.append((self, key, old))
-        journal.trace += (key, copy_plain(new))
+        journal.trace += (key, journal.freeze(new))
 
     def _replace(self, items: Iterable[Any]) -> None:
-        """Have other items from here on."""
         new = [self._adopt(each) for each in items]
-        self._note(None, [*self], new)
+        self._record(None, [*self], new)
         list.__setitem__(self, slice(None), new)
 
     def append(self, value: Any) -> None:
-        """As that of list."""
         new = self._adopt(value)
-        self._note(len(self), ABSENT, new)
+        self._record(len(self), ABSENT, new)
         list.append(self, new)
 
     def extend(self, values: Iterable[Any]) -> None:
-        """As that of list."""
         for value in [*values]:
             self.append(value)
 
-    def __iadd__(self, values: Iterable[Any]) -> Self:  # type: ignore[misc]  # as list's
+    def __iadd__(self, values: Iterable[Any]) -> Self:  # type: ignore[misc]  # list has the same signature
         self.extend(values)
         return self
 
@@ -264,13 +308,13 @@ class TrackedList(PlainList):
             return
         index = range(len(self))[key]
         new = self._adopt(value)
-        self._note(index, self[index], new)
+        self._record(index, self[index], new)
         list.__setitem__(self, index, new)
 
     def __delitem__(self, key: Any) -> None:
         if key in (-1, len(self) - 1):
             last = len(self) - 1
-            self._note(last, self[last], None)
+            self._record(last, self[last], None)
             list.pop(self)
             return
         items = [*self]
@@ -278,58 +322,79 @@ class TrackedList(PlainList):
         self._replace(items)
 
     def pop(self, index: SupportsIndex = -1) -> Any:
-        """As that of list."""
         value = self[index]
         del self[index]
         return value
 
     def insert(self, index: SupportsIndex, value: Any) -> None:
-        """As that of list."""
         items = [*self]
         items.insert(index, value)
         self._replace(items)
 
     def remove(self, value: Any) -> None:
-        """As that of list."""
         del self[self.index(value)]
 
     def clear(self) -> None:
-        """As that of list."""
         self._replace([])
 
     def reverse(self) -> None:
-        """As that of list."""
         self._replace([*reversed(self)])
 
     def sort(self, *, key: Any = None, reverse: bool = False) -> None:
-        """As that of list."""
         self._replace(sorted(self, key=key, reverse=reverse))
 
 
 class DictImage:
-    """The items of a dict as they are now, to be read while it changes."""
+    """A copy-on-write image of one of an object's attributes, for a snapshot.
+
+    Creating an image copies only the list of keys. A value is copied when it first changes, for as
+    long as the image exists.
+    """
 
     def __init__(self, source: TrackedDict) -> None:
         self._source = source
         self._keys = [*source]
-        self._changed: dict[Any, Any] = {}
-        source.journal.images.setdefault(id(source), []).append(self._changed)
+        self._originals: dict[Any, Any] = {}
+        source.journal.images.setdefault(id(source), []).append(self._originals)
 
     def __del__(self) -> None:
         images = self._source.journal.images
-        left = [each for each in images.pop(id(self._source)) if each is not self._changed]
-        if left:
-            images[id(self._source)] = left
+        others = [each for each in images.pop(id(self._source)) if each is not self._originals]
+        if others:
+            images[id(self._source)] = others
+
+    def records(self, *labels: Any) -> Iterator[bytes]:
+        """Yield the items as encoded lists `[*labels, keys, values]`, for `TrackedDict.load`.
+
+        A record has roughly IMAGE_RECORD_BYTES at most, unless it holds a single larger item.
+        """
+        start, count = 0, 16
+        while keys := self._keys[start : start + count]:
+            values = [*map(self._source.get, keys)]
+            if self._originals:
+                values = [*map(self._originals.get, keys, values)]
+            size = _estimate_size(keys) + _estimate_size(values)
+            if size > IMAGE_RECORD_BYTES and len(keys) > 1:
+                count = len(keys) // 2
+                continue
+            if not are_atom_types(map(type, keys)):
+                keys = [*map(pack, keys)]
+            yield encode([*labels, keys, self._source.journal.pack(values)])
+            start += len(keys)
+            count = len(keys) * IMAGE_RECORD_BYTES * 3 // 4 // size or 1
 
     def chunks(self) -> Iterator[list[list[Any]]]:
-        """Packed items, some at a time."""
-        keys, changed, source = self._keys, self._changed, self._source
-        for start in range(0, len(keys), ITEMS_PER_CHUNK):
-            chunk = []
-            for key in keys[start : start + ITEMS_PER_CHUNK]:
-                if key in changed:
-                    value, changed[key] = changed[key], None
-                else:
-                    value = pack(dict.__getitem__(source, key))
-                chunk.append([pack(key), value])
-            yield chunk
+        """Yield lists of packed `[key, value]` pairs."""
+        for record in self.records():
+            yield [[pack(key), pack(value)] for key, value in zip(*decode(record), strict=True)]
+
+
+def _estimate_size(values: list[Any]) -> int:
+    """Estimate the encoded size of `values`, stopping as soon as it is too much for one record."""
+    size = 0
+    for level, kinds in walk_levels(values):
+        size += _VALUE_BYTES * len(level)
+        size += sum(map(len if kinds <= {str, bytes} else length_hint, level))
+        if size > IMAGE_RECORD_BYTES:
+            break
+    return size
