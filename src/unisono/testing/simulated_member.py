@@ -42,9 +42,9 @@ def start_simulated(process: ProcessState, plan: MemberSpec, node_count: int) ->
     """Start an embedded member on the process's node.
 
     Raises:
-        UsageError: If the plan is for a different cluster size, or the node already has a member.
+        UsageError: If the plan is for a larger cluster, or the node already has a member.
     """
-    if plan.members.count != node_count:
+    if plan.members.count > node_count:
         raise UsageError(
             f"the program expects a cluster of {plan.members.count} nodes, "
             f"but the simulated cluster has {node_count}"

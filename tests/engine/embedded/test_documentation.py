@@ -77,4 +77,9 @@ def test_readme_example_forms_a_three_member_cluster(tmp_path: Path, network: st
             for port in (7001, 7002, 7003)
         ]
         for program in programs:
-            program.expect(f"members: 1:{programs[0].pid} 2:{programs[1].pid} 3:{programs[2].pid}")
+            members: list[str] = []
+            while len(members) < len(programs):
+                members = program.expect("members:").split()[1:]
+            assert {int(each.partition(":")[2]) for each in members} == {
+                each.pid for each in programs
+            }

@@ -76,7 +76,7 @@ async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
                 assert isinstance(event, unisono.Message)
                 seen[-1].append(event.data)
         assert seen[0] == seen[1] == seen[2]
-        assert [node.node_id for node in nodes] == [1, 2, 3]
+        assert len({node.node_id for node in nodes}) == 3
 
 
 async def test_commit_requires_a_majority(
@@ -104,7 +104,7 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
             await wait_for_view(first, 2)
             await nodes[2].__aexit__(None, None, None)
             assert (await wait_for_view(first, 1)).left == {gone: Reason.LEAVE}
-            await until(nodes[0], lambda status: status["members"] == [1, 2])
+            await until(nodes[0], lambda status: len(status["members"]) == 2)
         with pytest.raises(UsageError, match="not joined"):
             await last.send(b"too late")
 
@@ -121,7 +121,7 @@ async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
         finally:
             program.kill()
             await asyncio.to_thread(program.wait)
-        (gone,) = (member for member in view.members if member.node_id == 2)
+        (gone,) = (member for member in view.members if member != group.me)
         assert (await wait_for_view(group, 1)).left == {gone: Reason.NODEDOWN}
 
 
@@ -129,7 +129,7 @@ async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     ("name", "is_same_key", "reason"),
     [
         ("test", False, "has a different key: copy"),
-        ("other", True, "has the same key but a different cluster name or peer list"),
+        ("other", True, "has the same key but a different cluster name"),
     ],
 )
 async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
@@ -142,7 +142,7 @@ async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
     async with here, there, asyncio.timeout(SECONDS_MAX):
         while f"test: Rejected: {peers[1]} {reason}" not in caplog.text:
             await asyncio.sleep(0.005)
-        assert (await here.status())["members"] == [1]
+        assert (await here.status())["members"] == [here.node_id]
 
 
 async def test_port_in_use_raises_config_error(tmp_path: Path) -> None:
@@ -157,7 +157,7 @@ async def test_closed_node_can_be_reopened() -> None:
     node = unisono.embedded("test", listen=address)
     for _ in range(2):
         await node.open()
-        assert (await node.status())["members"] == [1]
+        assert (await node.status())["members"] == [node.node_id]
         node.close()
         with pytest.raises(UsageError, match="not open"):
             _ = node.node_id
@@ -208,8 +208,8 @@ async def test_peer_is_found_after_its_name_moves(
     async with one:
         for found["two.test"] in (there, elsewhere):
             async with two:
-                await until(one, lambda status: status["members"] == [1, 2])
-            await until(one, lambda status: status["members"] == [1])
+                await until(one, lambda status: len(status["members"]) == 2)
+            await until(one, lambda status: status["members"] == [one.node_id])
 
 
 async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
@@ -227,6 +227,17 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
         assert not (await second.status())["quorate"]
         async with first, fourth:
             await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])
+
+
+async def test_members_with_different_peer_lists_form_one_ring(tmp_path: Path) -> None:
+    peers = unique_addresses(3)
+    old, new = (
+        unisono.embedded("test", listen=listed[-1], peers=listed, key_file=tmp_path / "key")
+        for listed in (peers[:2], peers)
+    )
+    async with old, new:
+        for node in (old, new):
+            await until(node, lambda status: len(status["members"]) == 2)
 
 
 def test_forked_child_closes_the_member_sockets(tmp_path: Path) -> None:

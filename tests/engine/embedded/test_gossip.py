@@ -7,7 +7,7 @@ import pytest
 from tests.support.cases import one_in
 from unisono._base.ids import NodeId
 from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.dynamic_members import EXPIRY_SECONDS, DynamicMembers, node_id_of
+from unisono._engine.embedded.peer_table import EXPIRY_SECONDS, PeerTable, node_id_of
 
 SIZE = 5
 JOIN = Peer("10.0.0.1", 7000)
@@ -20,12 +20,12 @@ class Members:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.now = 0.0
-        self.members_by_address: dict[Peer, DynamicMembers] = {}
+        self.members_by_address: dict[Peer, PeerTable] = {}
         self.sessions: set[frozenset[Peer]] = set()
         self.parts: list[set[Peer]] = []
 
     def start(self, address: Peer) -> None:
-        members = DynamicMembers((JOIN,), address, SIZE)
+        members = PeerTable((JOIN,), address, SIZE)
         members.locate({address: (address.host,), JOIN: (JOIN.host,)})
         members.nodes({JOIN: (JOIN.host,)})
         self.members_by_address[address] = members
@@ -51,7 +51,7 @@ class Members:
         """Return the addresses known to any member."""
         return set[Peer]().union(*map(self._known, self.members_by_address.values()))
 
-    def _known(self, members: DynamicMembers) -> set[Peer]:
+    def _known(self, members: PeerTable) -> set[Peer]:
         return {Peer(node.addresses[0], node.port) for node in members.nodes()}
 
     def _arrives(self, *ends: Peer) -> bool:

@@ -5,13 +5,13 @@ from typing import cast
 
 import pytest
 
-from tests.engine.embedded.test_dynamic_members import OTHERS, SEED, make_members
+from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
 from unisono._base.ids import NodeId
 from unisono._engine.embedded import membership
-from unisono._engine.embedded.dynamic_members import node_id_of
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
+from unisono._engine.embedded.peer_table import node_id_of
 from unisono._engine.embedded.settings import make_settings
 
 

@@ -35,10 +35,6 @@ QUORUM_MESSAGES: Final = {
     False: "No majority: operations cannot be committed on this member",
 }
 EMBEDDED_TEMPLATES: Final = {
-    LogEvent.DATAGRAM_UNLISTED_SOURCE: Template(
-        _WARNING,
-        "{text} has the cluster key but is not a listed peer: add it to the peers of every member",
-    ),
     LogEvent.SOCKET_BUFFER_REFUSED: Template(
         _INFO, "Socket buffers are limited to {a} bytes: raise net.core.rmem_max and wmem_max"
     ),
@@ -66,11 +62,10 @@ TEMPLATES: Final = {
 } | EMBEDDED_TEMPLATES
 REASONS: Final = {
     "key-differs": "has a different key: copy one member's key file to all others",
-    "cluster-name": "has the same key but a different cluster name or peer list: use the same on "
-    "all members",
+    "cluster-name": "has the same key but a different cluster name: use the same on all members",
     "retired-key": "uses a retired key: copy this member's key file to it",
     "protocol-version": "runs a different version of unisono: upgrade all members to the same one",
-    "wrong-address": "has another node ID in its own peer list: use one list on all members",
+    "wrong-address": "is configured with another address than the one it sends from",
 }
 """Advice for each rejection reason that the transport reports."""
 _DIGEST: Final = re.compile(r"Invalid digest from (\S+) .*reason=([a-z-]+)")

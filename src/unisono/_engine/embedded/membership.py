@@ -10,17 +10,14 @@ import ipaddress
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from unisono._base.config.settings import Settings
-from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.dynamic_members import DynamicMembers
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.names import NameResolver
-from unisono._engine.embedded.static_members import StaticMembers
+from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.net.links.events import PeerGone
 from unisono._engine.net.ust.events import (
     PeersReceived,
@@ -43,7 +40,7 @@ class PeerTracker:
     def __init__(
         self,
         member: Member,
-        members: StaticMembers | DynamicMembers,
+        members: PeerTable,
         resolver: NameResolver,
         settings: Settings,
     ) -> None:
@@ -54,17 +51,13 @@ class PeerTracker:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[None]] = []
-        if isinstance(members, DynamicMembers):
-            register = member.transport.register_handler
-            register(partial(self._on_unknown_peer, members), UnlistedHello)
-            register(partial(self._on_peers, members), PeersReceived)
-            register(partial(self._on_session, members), SessionEstablished)
-            register(
-                lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone
-            )
-            self._start(self._skip_unconnected_members(members))
-        if resolver.has_names or isinstance(members, DynamicMembers):
-            self._start(self._refresh_periodically())
+        register = member.transport.register_handler
+        register(self._on_unknown_peer, UnlistedHello)
+        register(self._on_peers, PeersReceived)
+        register(self._on_session, SessionEstablished)
+        register(lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone)
+        self._start(self._skip_unconnected_members())
+        self._start(self._refresh_periodically())
 
     def _start(self, coroutine: Coroutine[None, None, None]) -> None:
         self._tasks.append(self._loop.create_task(coroutine, name="unisono-members"))
@@ -76,7 +69,7 @@ class PeerTracker:
             with suppress(asyncio.CancelledError):
                 await task
 
-    async def _skip_unconnected_members(self, members: DynamicMembers) -> None:
+    async def _skip_unconnected_members(self) -> None:
         """Keep a forming ring from waiting for departed members known only from stale gossip.
 
         The ring's own timeout is much longer, because it is meant for members that may be alive.
@@ -84,7 +77,9 @@ class PeerTracker:
         before: set[NodeId] = set()
         while True:
             await asyncio.sleep(UNCONNECTED_WAIT_SECONDS)
-            awaited = {node for node in self._member.awaited if not members.is_connected(node)}
+            awaited = {
+                node for node in self._member.awaited if not self._members.is_connected(node)
+            }
             for node in awaited & before:
                 self._member.stop_waiting_for(node)
             before = awaited
@@ -95,10 +90,9 @@ class PeerTracker:
             await asyncio.sleep(
                 COMPLETE_REFRESH_SECONDS if is_complete else INCOMPLETE_REFRESH_SECONDS
             )
-            if isinstance(self._members, DynamicMembers):
-                self._members.update_reachability(self._responsive_peers(), self._loop.time())
-                self._members.expire(self._loop.time())
-                self._send_gossip(self._members.gossip())
+            self._members.update_reachability(self._responsive_peers(), self._loop.time())
+            self._members.expire(self._loop.time())
+            self._send_gossip(self._members.gossip())
             self._update_peers(await self._resolver.resolve_all())
 
     def _responsive_peers(self) -> set[NodeId]:
@@ -108,36 +102,29 @@ class PeerTracker:
 
     def _update_peers(self, addresses: Addresses | None = None) -> None:
         """Reconfigure the member if the known peers or their addresses have changed."""
-        try:
-            if addresses is not None:
-                nodes = self._members.nodes(addresses)
-            else:
-                assert isinstance(self._members, DynamicMembers)
-                nodes = self._members.nodes()
-        except UsageError:  # a name temporarily resolves to several addresses
-            return
+        nodes = self._members.nodes(addresses)
         if nodes != self._settings.nodes and not self._member.stopped.done():
             self._settings = replace(self._settings, nodes=nodes)
             self._member.reconfigure(self._settings)
 
     # -- transport events (calls back into the transport are deferred) -----------------------------
 
-    def _on_unknown_peer(self, members: DynamicMembers, effect: UnlistedHello) -> None:
+    def _on_unknown_peer(self, effect: UnlistedHello) -> None:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
-        if members.add_unknown_peer(effect.node, source, self._loop.time()):
+        if self._members.add_unknown_peer(effect.node, source, self._loop.time()):
             self._loop.call_soon(self._update_peers)
 
-    def _on_peers(self, members: DynamicMembers, effect: PeersReceived) -> None:
+    def _on_peers(self, effect: PeersReceived) -> None:
         addresses = [
             Peer(str(ipaddress.ip_address(packed)), port)
             for packed, port in effect.record.addresses
         ]
-        if members.learn(addresses, self._loop.time()):
+        if self._members.learn(addresses, self._loop.time()):
             self._loop.call_soon(self._update_peers)
 
-    def _on_session(self, members: DynamicMembers, effect: SessionEstablished) -> None:
-        if gossip := members.mark_connected(effect.node):
+    def _on_session(self, effect: SessionEstablished) -> None:
+        if gossip := self._members.mark_connected(effect.node):
             self._loop.call_soon(self._send_gossip, gossip)
 
     def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:

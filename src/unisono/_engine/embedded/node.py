@@ -17,7 +17,7 @@ from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.addresses import Peer, parse_peers
-from unisono._engine.embedded.dynamic_members import DynamicMembers
+from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.running_member import (
     NO_KEY_FILE,
     MemberSpec,
@@ -25,7 +25,6 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
-from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.embedded.thread_socket import open_thread_socket
 
 
@@ -55,12 +54,10 @@ def embedded(
         name: The cluster name, which must be the same on all members.
         listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
             is an address of this host.
-        peers: The addresses of all members, including this one, as `"HOST:PORT"`. All members must
-            use the same list, unless `size` is given. More than half of them form a majority. If it
-            is empty, `listen` is the only peer.
-        size: The maximum number of simultaneous members, for a cluster whose members change. It
-            must be the same on all members, and more than half of it is a majority. `peers` then
-            only needs to name some members, or a DNS name that resolves to them.
+        peers: The addresses of all members, including this one, as `"HOST:PORT"`. If it is empty,
+            `listen` is the only peer. The members' lists may differ during a rolling update.
+        size: The number of members, if they have no stable addresses or names. `peers` then only
+            needs to name some members, or a DNS name that resolves to them.
         key_file: The file that holds the cluster's shared key. It is created if it does not exist;
             copy it to the other hosts, because members with a different key are rejected. Required
             if the cluster has more than one member.
@@ -98,11 +95,7 @@ def embedded(
             f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
             "file is created if it does not exist)"
         )
-    members = (
-        StaticMembers(parsed_peers, local)
-        if size is None
-        else DynamicMembers(parsed_peers, local, size)
-    )
+    members = PeerTable(parsed_peers, local, size)
     hosts = frozenset((*parsed_peers, local) if local else parsed_peers)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
     spec = MemberSpec(name, members, hosts, file)
@@ -171,6 +164,14 @@ class EmbeddedNode(Node):
         # After a fork, the member belongs to the parent, and the child has no event loop.
         if member is not None and self._owner_pid == os.getpid():
             self._stop_task = asyncio.ensure_future(member.stop())
+
+    async def _member_name(self) -> str:
+        """Return this member's entry in the peer list, which outlasts changes of its address."""
+        return self._spec.members.local_name or await super()._member_name()
+
+    async def _count_nodes(self) -> int:
+        """Return the configured size of the cluster."""
+        return self._spec.members.count
 
     async def _open_socket(self) -> socket.socket:
         """Open a socket through which another thread can reach the member."""

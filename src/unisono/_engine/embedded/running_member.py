@@ -16,14 +16,13 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.dynamic_members import DynamicMembers
 from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.embedded.membership import PeerTracker
 from unisono._engine.embedded.names import NameResolver
+from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
-from unisono._engine.embedded.static_members import StaticMembers
 
 NO_KEY_FILE: Final = Path("/nonexistent")
 """Placeholder for a single-member cluster, which uses an ephemeral key."""
@@ -35,7 +34,7 @@ class MemberSpec:
     """The validated arguments of `embedded`."""
 
     name: str
-    members: StaticMembers | DynamicMembers
+    members: PeerTable
     hosts: frozenset[Peer]
     """All hosts that must be resolved: the peers and the listen address."""
     key_file: Path = NO_KEY_FILE

@@ -5,12 +5,12 @@ All other settings keep the daemon's defaults, which follow Corosync's exec/tote
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final
 
 from unisono._base.config.load import load
-from unisono._base.config.settings import NodeSettings, Settings
-from unisono._base.ids import NodeId
+from unisono._base.config.settings import Settings
 from unisono._engine.embedded.addresses import Addresses
+from unisono._engine.embedded.peer_table import PeerTable
 
 _DEFAULTS: Final = """
 totem {
@@ -47,47 +47,18 @@ class _StubHost:
     group = user
 
 
-class Members(Protocol):
-    """The cluster's members, as far as the local member knows them."""
-
-    @property
-    def count(self) -> int:
-        """The size of the complete cluster. More than half of it is a majority."""
-        ...
-
-    @property
-    def node_id(self) -> NodeId:
-        """The local node ID."""
-        ...
-
-    @property
-    def identity(self) -> str:
-        """The part of the cluster identity that all members must share besides name and key."""
-        ...
-
-    @property
-    def accepts_unlisted(self) -> bool:
-        """Whether peers that are not in the node list may join."""
-        ...
-
-    def nodes(self, addresses: Addresses) -> tuple[NodeSettings, ...]:
-        """Return all known members."""
-        ...
-
-
-def make_settings(name: str, key_file: str, members: Members, addresses: Addresses) -> Settings:
+def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:
     """Build the engine settings for an embedded member."""
     host = _StubHost()
     defaults = load(_DEFAULTS, "embedded", (), host, host).settings
     secure = defaults.transport.secure
     assert secure is not None
-    secure = replace(secure, key_file=key_file, accepts_unlisted=members.accepts_unlisted)
+    secure = replace(secure, key_file=key_file, accepts_unlisted=True)
     return replace(
         defaults,
         node_id=members.node_id,
         nodes=members.nodes(addresses),
-        # Keys are derived from the cluster name, so members with another identity are rejected.
-        cluster_name=f"{name}\n{members.identity}",
+        cluster_name=name,  # keys are derived from it, so members of other clusters are rejected
         transport=replace(defaults.transport, secure=secure),
         quorum=replace(defaults.quorum, expected_votes=members.count),
     )

@@ -81,7 +81,7 @@ class ActiveView:
         return PrepareOk(self.id, head, stored)
 
     def find_evictable(self, head: int, *, needs_quorum: bool) -> set[ProcessId]:
-        """Return the participants that hold up the next entry, if the others can do without them."""
+        """Return the participants that hold up the next entry, if the view can spare them."""
         awaited = max(self._received_by_all + 1, self.first_index)
         if awaited > head or (self.uses_safe_delivery and self._received_by_all):
             return set()

@@ -36,7 +36,7 @@ class Configuration(Struct, frozen=True, array_like=True):
     is_durable: bool
     """Whether an entry must be on the disks of a majority before it is committed."""
     token_base: int
-    """The offset from log indexes to fencing tokens. It grows whenever entries may have been lost."""
+    """The offset from log indexes to fencing tokens. It grows if entries may have been lost."""
     predecessor: bytes = b""
     """The ID of the cluster from whose data this one was created, if any."""
     removed: tuple[str, ...] = ()

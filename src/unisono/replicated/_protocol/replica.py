@@ -37,7 +37,7 @@ from unisono.replicated._protocol.transfer import Donation, Fetch, Trailer
 from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
 
 STAGNANT_ROUNDS_MAX: Final = 8
-"""How many fetches may fail to narrow the gap before a replica joins anyway, pausing the writers."""
+"""How many fetches may fail to narrow the gap before a replica joins, pausing the writers."""
 
 
 class Established(NamedTuple):
@@ -89,6 +89,8 @@ class ReplicaCore:
         self._highest_view = 0
         self._start: StartView | None = None
         """The latest view, whether or not this replica takes part in it."""
+        self._early_acks: dict[ProcessId, PrepareOk] = {}
+        """The acknowledgements in that view that arrived while its log was being fetched."""
         self._fetch: Fetch | None = None
         self._donations: dict[ProcessId, Donation] = {}
         self._catch_up = _CatchUp()
@@ -96,7 +98,7 @@ class ReplicaCore:
         self._retries = 0
         """The number of views proposed after a timeout since one was last established."""
         self._join_delay = 0
-        """The ticks to wait before asking to join. It grows while the replica keeps dropping out."""
+        """The ticks to wait before asking to join. It grows if the replica keeps dropping out."""
 
     @property
     def is_synced(self) -> bool:
@@ -225,6 +227,8 @@ class ReplicaCore:
 
     def _on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
         view, log = self.view, self.state.log
+        if view is None and self._start is not None and message.view_id == self._start.view_id:
+            self._early_acks[sender] = message
         if view is None or message.view_id != view.id or sender not in view.participants:
             return
         if log.contains(message.received):
@@ -331,6 +335,7 @@ class ReplicaCore:
                 raise StorageError(reason)
         self._unresponsive = {*self._members} - view_change.reports.keys()
         self._view_change, self._start, self.blocked = None, start, None
+        self._early_acks = {}
         self._stalled_ticks = 0
         self._synchronize()
 
@@ -345,6 +350,8 @@ class ReplicaCore:
         if is_participant and not state.is_damaged and state.log.contains(start.position):
             state.start_view(start.position, start.record)
             self.view = ActiveView(start, state.configurations)
+            for sender, ack in self._early_acks.items():
+                self._on_prepare_ok(ack, sender)
             return
         known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
         until = start.position if is_participant else None

@@ -1,6 +1,6 @@
 """The snapshot format, which is the same on disk and in a state transfer.
 
-A snapshot is a header and a sequence of records that only the state machine understands. The records
+A snapshot is a header and a sequence of records that only the state machine understands. They
 are length-prefixed and then cut into chunks of bounded size.
 """
 

@@ -1,6 +1,6 @@
 """State transfer: a donor streams the entries that a replica lacks, or else a snapshot.
 
-The recipient paces the stream, so that it neither starves requests nor outruns the recipient's disk.
+The recipient paces the stream, so that it neither starves requests nor outruns its disk.
 Nothing is installed until the whole response has arrived.
 """
 

@@ -1,11 +1,14 @@
 """Tests of one member's view of a dynamic membership."""
 
+import pytest
+
+from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
 from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.dynamic_members import (
+from unisono._engine.embedded.peer_table import (
     EXPIRY_SECONDS,
     MISSING_MAX,
-    DynamicMembers,
+    PeerTable,
     node_id_of,
 )
 
@@ -13,14 +16,14 @@ OWN, SEED = Peer("127.0.0.1", 7000), Peer("10.0.0.1", 7000)
 OTHERS = [Peer(f"10.0.0.{host}", 7000) for host in (2, 3, 4)]
 
 
-def make_members() -> DynamicMembers:
-    members = DynamicMembers((SEED,), OWN, 3)
+def make_members() -> PeerTable:
+    members = PeerTable((SEED,), OWN, 3)
     members.locate({OWN: (OWN.host,), SEED: (SEED.host,)})
     members.nodes({SEED: (SEED.host,)})
     return members
 
 
-def known(members: DynamicMembers) -> set[str]:
+def known(members: PeerTable) -> set[str]:
     return {node.name for node in members.nodes()} - {str(OWN)}
 
 
@@ -72,7 +75,7 @@ def test_unconfirmed_members_are_not_gossiped_and_expire() -> None:
 
 
 def test_addresses_of_the_other_ip_family_are_ignored() -> None:
-    members = DynamicMembers((SEED,), OWN, 3)
+    members = PeerTable((SEED,), OWN, 3)
     members.locate({OWN: (OWN.host,)})
     members.nodes({SEED: (SEED.host, "fd00::1")})
     assert known(members) == {str(SEED)}
@@ -96,3 +99,19 @@ def test_silently_failed_member_expires() -> None:
         members.expire(float(now))
     assert known(members) == {str(address) for address in (SEED, *OTHERS[1:])}
     assert gone not in members.gossip()
+
+
+def test_listed_name_identifies_a_member_whose_address_changes() -> None:
+    one, two = Peer("one.test", 7001), Peer("two.test", 7001)
+    for address in ("127.0.0.1", "127.0.0.3"):
+        table = PeerTable((one, two), Peer(address, 7001), None)
+        table.locate({one: (address,), two: (), Peer(address, 7001): (address,)})
+        assert table.local_name == "one.test:7001"
+
+
+def test_name_with_several_addresses_requires_a_size() -> None:
+    one, two = Peer("one.test", 7001), Peer("two.test", 7001)
+    with pytest.raises(UsageError, match="resolves to 2 addresses: set `size`"):
+        PeerTable((one, two), one, None).locate(
+            {one: ("127.0.0.1",), two: ("10.0.0.1", "10.0.0.2")}
+        )

@@ -1,12 +1,14 @@
-"""Dynamic membership: at most `size` members at a time, at addresses not known in advance.
+"""The peers that an embedded member knows about.
 
-Members are discovered from the configured peers, from gossip and from incoming handshakes, much as
-with the join address of HashiCorp's memberlist. A node ID is derived from the member's address, so
-IDs need no coordination and gossip cannot bind an ID to a wrong address. A member gossips only
-about peers that it is connected to, so departed members are eventually forgotten everywhere.
+Peers are discovered from the configured list, from gossip and from incoming handshakes, much as
+with the join address of HashiCorp's memberlist. Members with different lists therefore form one
+ring, which lets a cluster grow or shrink in a rolling update. A node ID is derived from the
+member's address, so IDs need no coordination and gossip cannot bind an ID to a wrong address. A
+member gossips only about peers that it is connected to, so departed members are eventually
+forgotten everywhere.
 
-Quorum does not depend on the known members: it is always a majority of `size`, like expected_votes
-in votequorum(5).
+The ring's quorum does not depend on the known peers: it is a majority of the configured size, like
+expected_votes in votequorum(5).
 """
 
 from collections.abc import Iterable, Set
@@ -14,9 +16,16 @@ from hashlib import sha256
 from typing import Final
 
 from unisono._base.config.settings import NodeSettings
+from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._base.limits import NODES_MAX
-from unisono._engine.embedded.addresses import Addresses, Peer, expand_addresses, find_local_address
+from unisono._engine.embedded.addresses import (
+    Addresses,
+    Peer,
+    expand_addresses,
+    find_local_address,
+    format_peers,
+)
 from unisono._linux.sockets import family_of
 
 EXPIRY_SECONDS: Final = 30.0
@@ -31,47 +40,66 @@ def node_id_of(peer: Peer) -> NodeId:
     return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
 
 
-class DynamicMembers:
-    """The members that this one knows about, in a cluster with dynamic membership."""
+class PeerTable:
+    """The members that this one knows about."""
 
-    accepts_unlisted = True
-
-    def __init__(self, peers: tuple[Peer, ...], listen: Peer | None, size: int) -> None:
+    def __init__(self, peers: tuple[Peer, ...], listen: Peer | None, size: int | None) -> None:
+        """Create the table. Without a `size`, each of `peers` must stand for exactly one member."""
         self._peers = peers
         self._listen = listen
-        self.count = size
+        self._is_complete_list = size is None
+        self.count = size or len(peers)
+        """The size of the complete cluster."""
+        self.local_name = str(listen or "")
+        """The name under which this member is listed, which `locate` sets."""
         self._local = Peer("", 0)
         self.node_id = NodeId(0)
         """The local node ID, which is set by `locate`."""
-        self._seeds: set[NodeId] = set()
-        """The members that the configured peers currently resolve to."""
+        self._seeds: dict[NodeId, Peer] = {}
+        """The members that the configured peers currently resolve to, each with its peer."""
         self._addresses: dict[NodeId, Peer] = {}
         self._last_seen: dict[NodeId, float | None] = {}
         """The time at which each member was last reachable, or None while it is connected."""
         self._unresponsive_since: dict[NodeId, float] = {}
         """For each connected member that has stopped responding, the time at which it stopped."""
 
-    @property
-    def identity(self) -> str:
-        """The part of the cluster identity that all members must share besides name and key."""
-        return f"size {self.count}"
-
     def locate(self, addresses: Addresses) -> None:
-        """Determine the local address and node ID. Raises UsageError if that is not possible."""
-        self._local = find_local_address(self._peers, self._listen, addresses)
-        self.node_id = node_id_of(self._local)
+        """Determine the local address, name and node ID. Raises UsageError if that fails."""
+        local = self._local = find_local_address(self._peers, self._listen, addresses)
+        self.node_id = node_id_of(local)
+        self.local_name = str(self._listen or local)
+        if not self._is_complete_list:
+            return
+        listed = [peer for peer in self._peers if local in self._resolve(peer, addresses)]
+        if not listed:
+            raise UsageError(
+                f"listen: {local} is not one of the peers ({format_peers(self._peers)}): use one "
+                "of them, or add it to the list"
+            )
+        self.local_name = str(listed[0])
+        for peer in self._peers:
+            if peer not in listed and (count := len(self._resolve(peer, addresses))) > 1:
+                raise UsageError(
+                    f"{peer.host} resolves to {count} addresses: set `size` to the number of "
+                    "members, or use a separate name for each member"
+                )
+
+    def _resolve(self, peer: Peer, addresses: Addresses) -> list[Peer]:
+        """Return the addresses of `peer` that are in the same family as the local one."""
+        family = family_of(self._local.host)
+        found = expand_addresses([peer], addresses)
+        return [address for address in found if family_of(address.host) == family]
 
     def nodes(self, addresses: Addresses | None = None) -> tuple[NodeSettings, ...]:
         """Return all known members, first adding any that appear in newly resolved `addresses`."""
         if addresses is not None:
-            family = family_of(self._local.host)
-            peers = expand_addresses(self._peers, addresses)
-            peers = [peer for peer in peers if family_of(peer.host) == family]
-            self._seeds = set(map(node_id_of, peers))
-            self.learn(peers, 0.0)
+            found = {each: peer for peer in self._peers for each in self._resolve(peer, addresses)}
+            self._seeds = {node_id_of(address): peer for address, peer in found.items()}
+            self.learn(found, 0.0)
+        names = self._seeds if self._is_complete_list else {}
         all_members = {**self._addresses, self.node_id: self._local}
         return tuple(
-            NodeSettings(node, str(peer), (peer.host,), port=peer.port)
+            NodeSettings(node, str(names.get(node, peer)), (peer.host,), port=peer.port)
             for node, peer in sorted(all_members.items())
         )
 
