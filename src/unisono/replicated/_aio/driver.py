@@ -122,13 +122,8 @@ class ReplicaDriver:
         record = event.record
         voters = ", ".join(voter.name for voter in record.configuration.voters)
         LOG.debug("Joined view %d; voters: %s", record.number, voters)
-        has_history = any(each.was_behind for each in record.participants)
-        if record.is_forced and has_history and not self.core.settings.is_mergeable:
-            LOG.warning(
-                "No majority of the former voters was left; continuing with the most recent "
-                "data of %s",
-                voters,
-            )
+        if event.warning:
+            LOG.warning("%s", event.warning)
 
     def on_daemon_lost(self) -> None:
         """Leave the view now, because the group's `Gap` arrives only after it has reconnected."""

@@ -24,6 +24,7 @@ class ActiveView:
         self.id = start.view_id
         self.record = start.record
         self.uses_safe_delivery = start.uses_safe_delivery
+        self.warning = start.warning
         self.first_index = start.position.index + 1
         """The index of the view record."""
         self.participants = {each.process: each for each in start.record.participants}

@@ -40,7 +40,7 @@ class LocalState:
         self.view = 0
         """The highest view number that this replica has promised."""
         self.normal_view = 0
-        """The last view whose initial log this replica adopted."""
+        """The latest view whose record has been in the log, following all earlier commits."""
         self.log = Log()
         self.commit = 0
         self.executor = Executor(machine)
@@ -125,6 +125,7 @@ class LocalState:
         self.writes.append(entry)
         if not entry.client:
             self.cluster = decode_view_record(entry.data).configuration.cluster
+            self.normal_view = max(self.normal_view, entry.number)
 
     def adopt(self, entries: Iterable[Entry]) -> None:
         """Add another replica's entries, and keep the rest of the log unless it conflicts.
@@ -144,7 +145,6 @@ class LocalState:
     def start_view(self, position: Position, record: ViewRecord) -> None:
         """Continue the log at `position`, which it must contain, with the record of a new view."""
         self.append(record.to_entry(position))
-        self.normal_view = record.number
 
     def advance_commit(self, index: int) -> None:
         """Record that the entries up to `index` are committed."""
@@ -182,6 +182,7 @@ class LocalState:
             raise _conflict(self.commit)
         self.writes.install(InstallSnapshot(header, chunks, discards_log=True))
         self.is_damaged = False
+        self.normal_view = max(self.normal_view, header.view)
         self.cluster = header.configuration.cluster if header.configuration else b""
         self._restore(header, receiver)
 

@@ -87,6 +87,8 @@ class StartView(_Message, tag=_TAG + 4, frozen=True):
     uses_safe_delivery: bool
     rejected: tuple[tuple[ProcessId, str], ...]
     """The replicas that can never join this cluster, each with the reason."""
+    warning: str
+    """A message for the operator if the view may lack committed entries, or else empty."""
 
 
 class GetState(_Message, tag=_TAG + 5, frozen=True):

@@ -46,6 +46,7 @@ class Established(NamedTuple):
     record: ViewRecord
     received_bytes: int
     """The size of the state transfers that this replica needed."""
+    warning: str
 
 
 Event: TypeAlias = Established | Blocked
@@ -258,10 +259,14 @@ class ReplicaCore:
         view.is_established = True
         self._retries = 0
         record = view.record
-        present = {participant.member for participant in record.participants}
-        if not record.lagging and all(each.id in present for each in record.configuration.voters):
-            state.retained_bytes = self._tuning.retained_bytes
-        self.events.append(Established(record, self._catch_up.received_bytes))
+        if not record.lagging:
+            present = {participant.member for participant in record.participants}
+            is_complete = all(voter.id in present for voter in record.configuration.voters)
+            tuning = self._tuning
+            state.retained_bytes = (
+                tuning.retained_bytes if is_complete else tuning.retained_bytes_max
+            )
+        self.events.append(Established(record, self._catch_up.received_bytes, view.warning))
         self._catch_up = _CatchUp()
         self.client.start_view(session)
 
@@ -329,6 +334,9 @@ class ReplicaCore:
     def _on_start_view(self, start: StartView, sender: ProcessId) -> None:
         view_change = self._view_change
         if view_change is None or (start.view_id, sender) != (view_change.id, view_change.primary):
+            return
+        if start.record.number != view_change.number or not start.record.configuration.voters:
+            self.counters["malformed_messages"] += 1
             return
         for process, reason in start.rejected:
             if process == self._me:

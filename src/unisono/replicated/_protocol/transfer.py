@@ -46,6 +46,7 @@ class Donation:
         self._tuning = tuning
         self._parts: Iterator[tuple[Part, bytes]] | None = None
         self._sent = self._consumed = 0
+        self._retained_bytes = tuning.retained_bytes_max
 
     def on_consumed(self, count: int) -> None:
         """Open the window for further chunks."""
@@ -59,7 +60,8 @@ class Donation:
             part, data = next(self._parts)
             if part is Part.SNAPSHOT:
                 # The recipient will need the entries that are committed in the meantime.
-                state.retained_bytes += len(data)
+                self._retained_bytes += len(data)
+                state.retained_bytes = max(state.retained_bytes, self._retained_bytes)
             yield NewState(self.id, self._sent, part, data)
             self._sent += 1
             if part is Part.END:

@@ -28,6 +28,10 @@ from unisono.replicated._protocol.reconfiguration import can_vote, plan_configur
 
 MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
 """The ID shared by all clusters that merge, since any two of them may meet."""
+MAJORITY_LOST: Final = (
+    "Most voters have restarted without their data, or from copies of it. Continuing with the most "
+    "recent data that is left, from {}; the latest writes may be missing"
+)
 
 Reports: TypeAlias = Mapping[ProcessId, DoViewChange]
 
@@ -45,6 +49,7 @@ class _Plan(NamedTuple):
     participants: Reports
     configuration: Configuration
     is_forced: bool
+    warning: str = ""
 
 
 @dataclass(slots=True)
@@ -93,7 +98,9 @@ class ViewChange:
         lagging = tuple(sorted(self.members - plan.participants.keys() - rejected.keys()))
         record = ViewRecord(self.number, plan.configuration, participants, lagging, plan.is_forced)
         is_safe = all(report.has_safe_delivery for report in plan.participants.values())
-        return StartView(self.id, record, position, plan.donor, is_safe, tuple(rejected.items()))
+        return StartView(
+            self.id, record, position, plan.donor, is_safe, tuple(rejected.items()), plan.warning
+        )
 
 
 class Proposal(NamedTuple):
@@ -155,30 +162,33 @@ def _plan_cluster(
     *,
     is_complete: bool,
 ) -> _Plan | Blocked:
-    donor = _find_donor({key: each for key, each in reports.items() if each.cluster == cluster})
-    if donor is None or not reports[donor].configurations:
+    known = [each for each in reports.values() if each.cluster == cluster and each.configurations]
+    rejected = _find_rejected(reports, max(known, key=_rank).configurations[-1]) if known else {}
+    members = {process: report for process, report in reports.items() if process not in rejected}
+    donor = _find_donor({process: each for process, each in members.items() if each in known})
+    if donor is None:
         return Blocked("no replica that is present has an intact log", 1)
     best = reports[donor]
     current = best.configurations[-1]
-    rejected = _find_rejected(reports, current)
-    members = {process: report for process, report in reports.items() if process not in rejected}
     # A damaged replica counts only if the donor has everything that it lost.
     counted = {
         report.member
         for report in members.values()
         if not report.is_damaged or _rank(report) <= _rank(best)
     }
-    if donor in members and is_quorum(best.configurations, counted):
+    if is_quorum(best.configurations, counted):
         participants = _select_participants(members, best, join_entries_max)
         planned = plan_configuration(
             current, members.values(), [*participants.values()], proposal.request
         )
         return _Plan(donor, participants, planned, is_forced=False)
     refilled = [_refill(each, members.values(), counted) for each in best.configurations]
-    if donor in members and is_complete and all(refilled):
+    if is_complete and all(refilled):
         token_base = max(current.token_base, proposal.wall_time_us)
         planned = replace(current, voters=refilled[-1], token_base=token_base)
-        return _Plan(donor, members, planned, is_forced=True)
+        is_lossless = 2 * sum(each.id in counted for each in current.voters) >= len(current.voters)
+        warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
+        return _Plan(donor, members, planned, is_forced=True, warning=warning)
     return _explain_missing_quorum(best.configurations, counted)
 
 

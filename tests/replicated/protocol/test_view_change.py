@@ -1,0 +1,250 @@
+"""Tests of the primary's decision, at the boundary of each rule."""
+
+from typing import Any
+
+import pytest
+
+from tests.replicated.protocol.builders import CLUSTER, process, report, voters
+from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
+from unisono.replicated._protocol.messages import DoViewChange, StartView
+from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
+
+THREE = voters("abc")
+IN_MEMORY = voters("abc", is_durable=False)
+
+
+def decide(
+    *reports: DoViewChange, silent: str = "", request: Reconfiguration | None = None
+) -> StartView | Blocked:
+    by_process = {process(each.client[:1].decode()): each for each in reports}
+    members = frozenset([*by_process, *map(process, silent)])
+    view_change = ViewChange(b"view", 9, min(by_process), members, by_process)
+    proposal = Proposal(b"new cluster", 1_000, request)
+    return view_change.decide(proposal, 64, is_mergeable=reports[0].is_mergeable)
+
+
+def start(*reports: DoViewChange, **options: Any) -> StartView:
+    decision = decide(*reports, **options)
+    assert isinstance(decision, StartView), decision
+    return decision
+
+
+def is_blocked(*reports: DoViewChange, **options: Any) -> bool:
+    return isinstance(decide(*reports, **options), Blocked)
+
+
+def voter_ids(view: StartView) -> str:
+    return b"".join(sorted(voter.id for voter in view.record.configuration.voters)).decode()
+
+
+def participants(view: StartView) -> str:
+    return "".join(each.name for each in view.record.participants)
+
+
+def wiped(name: str, configuration: Configuration = THREE) -> DoViewChange:
+    """Return the report of a member that has lost its data. Its new ID is in upper case."""
+    size, is_durable = len(configuration.voters), configuration.is_durable
+    return report(name, member=name.upper().encode(), size=size, is_durable=is_durable)
+
+
+def damaged(name: str, **options: Any) -> DoViewChange:
+    return report(name, THREE, is_damaged=True, configurations=(), **options)
+
+
+@pytest.mark.parametrize(("size", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4)])
+def test_view_needs_more_than_half_of_the_voters(size: int, needed: int) -> None:
+    names = "abcdef"[:size]
+    reports = [report(name, voters(names)) for name in names]
+    assert not is_blocked(*reports[:needed])
+    assert needed == 1 or is_blocked(*reports[: needed - 1])
+
+
+def test_later_view_wins_over_a_longer_log() -> None:
+    view = start(report("a", THREE, view=3, length=20), report("b", THREE, view=4, length=12))
+    assert (view.donor, view.position.index) == (process("b"), 12)
+
+
+def test_longest_log_of_the_latest_view_wins() -> None:
+    assert start(report("a", THREE, length=10), report("b", THREE, length=11)).donor == process("b")
+
+
+def test_new_machine_does_not_complete_a_majority() -> None:
+    decision = decide(report("c", THREE), report("d"))
+    assert isinstance(decision, Blocked)
+    assert "1 of 3 voters" in decision.reason
+    assert "missing: a, b" in decision.reason
+
+
+@pytest.mark.parametrize("configuration", [THREE, IN_MEMORY])
+def test_member_that_lost_its_data_does_not_vote(configuration: Configuration) -> None:
+    assert is_blocked(report("c", configuration), wiped("b", configuration))
+
+
+def test_majority_replaces_a_member_that_lost_its_data() -> None:
+    view = start(report("a", THREE), wiped("b"), report("c", THREE))
+    assert (voter_ids(view), view.record.is_forced) == ("Bac", False)
+
+
+def test_uncommitted_reconfiguration_needs_both_majorities() -> None:
+    both = THREE, voters("cde")
+    assert is_blocked(report("c", *both), report("d", *both))
+    assert is_blocked(report("b", *both), report("c", *both))
+    assert not is_blocked(*(report(name, *both) for name in "bcd"))
+
+
+def test_damaged_member_counts_only_if_a_peer_has_what_it_lost() -> None:
+    assert is_blocked(damaged("a", length=11), report("b", THREE, length=10))
+    view = start(damaged("a", length=10), report("b", THREE, length=10))
+    assert view.donor == process("b")
+
+
+def test_damaged_members_alone_start_nothing() -> None:
+    assert is_blocked(damaged("a"), damaged("b"), report("c"))
+    assert is_blocked(report("a", is_damaged=True), report("b"), report("c"))
+
+
+def test_bootstrap_needs_every_member() -> None:
+    assert decide(report("a"), report("b")) == Blocked(
+        "a new cluster needs all 3 members with a data directory; 2 are present", 1
+    )
+    view = start(report("a"), report("b"), report("c"))
+    assert (voter_ids(view), view.record.configuration.cluster) == ("abc", b"new cluster")
+    assert view.record.configuration.token_base == 1_000
+
+
+def test_bootstrap_uses_the_largest_configured_size() -> None:
+    assert is_blocked(report("a", size=1), report("b", size=3))
+
+
+def test_bootstrap_waits_for_a_silent_process_that_may_have_data() -> None:
+    assert is_blocked(report("a"), report("b"), report("c"), silent="d")
+
+
+def test_empty_members_do_not_bootstrap_beside_an_existing_cluster() -> None:
+    assert is_blocked(report("a", THREE), report("d"), report("e"), report("f"))
+
+
+def test_interrupted_bootstrap_can_be_repeated_with_other_members() -> None:
+    assert voter_ids(start(report("a", THREE, commit=0), report("d"), report("e"))) == "ade"
+
+
+def test_two_processes_on_one_node_count_once() -> None:
+    twin = report("b", member=b"b2", client=b"x" * 8)
+    assert is_blocked(report("a"), report("b"), twin)
+
+
+def test_cluster_in_memory_continues_once_every_place_is_filled() -> None:
+    reports = report("a", IN_MEMORY), wiped("b", IN_MEMORY), wiped("c", IN_MEMORY)
+    view = start(*reports)
+    assert (voter_ids(view), view.donor, view.record.is_forced) == ("BCa", process("a"), True)
+    assert "may be missing" in view.warning
+    assert is_blocked(*reports, silent="d")
+
+
+def test_spares_on_other_nodes_do_not_fill_the_places_of_absent_voters() -> None:
+    assert is_blocked(report("a", IN_MEMORY), wiped("d", IN_MEMORY), wiped("e", IN_MEMORY))
+
+
+def test_durable_cluster_needs_the_operator_after_losing_most_disks() -> None:
+    assert is_blocked(report("a", THREE), wiped("b"), wiped("c"))
+
+
+def test_durable_pair_survives_the_loss_of_one_disk() -> None:
+    pair = voters("ab")
+    view = start(report("a", pair), wiped("b", pair))
+    assert (voter_ids(view), view.warning) == ("Ba", "")
+
+
+def test_copies_start_only_if_each_member_has_its_own() -> None:
+    def copy(name: str, original: str) -> DoViewChange:
+        return report(name, THREE, member=name.upper().encode(), copy_of=original.encode())
+
+    assert is_blocked(copy("a", "a"), copy("b", "b"))
+    assert is_blocked(copy("a", "a"), copy("b", "a"), copy("c", "a"))
+    assert voter_ids(start(copy("a", "a"), copy("b", "b"), copy("c", "c"))) == "ABC"
+
+
+def test_foreign_store_is_rejected_however_recent_it_is() -> None:
+    foreign = report("c", voters("c", cluster=b"other"), view=50, length=500)
+    view = start(report("a", THREE), report("b", THREE), foreign)
+    assert (participants(view), view.record.configuration.cluster) == ("ab", CLUSTER)
+    assert [rejected for rejected, _ in view.rejected] == [process("c")]
+
+
+def test_foreign_store_does_not_complete_a_majority() -> None:
+    assert is_blocked(report("a", THREE), report("b", voters("abc", cluster=b"other")))
+
+
+def test_clone_is_rejected_and_not_counted() -> None:
+    clone = report("a", THREE, member=b"b")
+    assert is_blocked(clone, report("b", THREE))
+    view = start(clone, report("b", THREE), report("c", THREE))
+    assert [rejected for rejected, _ in view.rejected] == [process("a")]
+
+
+def test_forced_cluster_supersedes_its_predecessor() -> None:
+    successor = voters("d", cluster=b"next", predecessor=CLUSTER)
+    view = start(report("a", THREE), report("b", THREE), report("d", successor))
+    assert participants(view) == "d"
+
+
+def test_restored_data_seeds_a_new_cluster() -> None:
+    seed = voters("", cluster=b"", predecessor=CLUSTER, token_base=5_000, declared_size=3)
+    view = start(report("a"), report("b", seed, length=500), report("c"))
+    configuration = view.record.configuration
+    assert (view.donor, configuration.token_base) == (process("b"), 5_000)
+    assert configuration.predecessor == CLUSTER
+
+
+def test_data_directory_is_rejected_by_a_cluster_in_memory() -> None:
+    view = start(report("a", IN_MEMORY), report("b", IN_MEMORY), report("d"))
+    assert "keeps its data in memory" in view.rejected[0][1]
+
+
+def test_member_without_a_disk_never_votes_in_a_durable_cluster() -> None:
+    spare = report("c", member=b"C", is_durable=False)
+    view = start(report("a", THREE), report("b", THREE), spare)
+    assert (participants(view), voter_ids(view)) == ("abc", "abc")
+
+
+def test_distant_member_catches_up_outside_the_view_unless_it_is_needed() -> None:
+    a, b = (report(name, THREE, length=1_000) for name in "ab")
+    view = start(a, b, report("c", THREE))
+    assert (participants(view), view.record.lagging) == ("ab", (process("c"),))
+    assert participants(start(a, report("c", THREE))) == "ac"
+
+
+def test_safe_delivery_is_used_only_if_every_participant_has_it() -> None:
+    assert start(report("a", THREE), report("b", THREE)).uses_safe_delivery
+    assert not start(
+        report("a", THREE), report("b", THREE, has_safe_delivery=False)
+    ).uses_safe_delivery
+
+
+def test_spare_replaces_only_an_absent_voter() -> None:
+    a, b, c = (report(name, THREE) for name in "abc")
+    assert voter_ids(start(a, b, c, report("d"))) == "abc"
+    assert voter_ids(start(a, b, report("d"))) == "abd"
+
+
+def test_size_follows_the_settings_once_all_voters_agree() -> None:
+    spares = report("d", size=5), report("e", size=5)
+    a, b, c = (report(name, THREE, size=5) for name in "abc")
+    assert voter_ids(start(a, b, report("c", THREE), *spares)) == "abc"
+    assert voter_ids(start(a, b, c, *spares)) == "abcde"
+
+
+def test_request_is_granted_in_full_or_not_at_all() -> None:
+    reports = *(report(name, THREE) for name in "abc"), report("d")
+    assert voter_ids(start(*reports, request=Reconfiguration(("d",), ("a",)))) == "bcd"
+    assert voter_ids(start(*reports, request=Reconfiguration(("d", "e"), ("a",)))) == "abc"
+
+
+def test_removal_that_would_leave_no_working_majority_is_ignored() -> None:
+    view = start(report("a", THREE), report("b", THREE), request=Reconfiguration(remove=("b",)))
+    assert voter_ids(view) == "abc"
+
+
+def test_mergeable_state_needs_all_members_only_to_begin() -> None:
+    assert is_blocked(report("a", is_mergeable=True))
+    assert voter_ids(start(report("a", THREE, is_mergeable=True))) == "a"
