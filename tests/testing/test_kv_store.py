@@ -85,7 +85,7 @@ def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> No
     c.run(main())
     assert len(replicas_by_node) == NODES
     assert all(copy.replica.is_synced for copy in replicas_by_node.values())
-    assert len({copy.replica.order for copy in replicas_by_node.values()}) == 1
+    assert len({copy.replica.digest for copy in replicas_by_node.values()}) == 1
     data = [copy.store.data for copy in replicas_by_node.values()]
     assert data[0] == data[1] == data[2]
     done = set().union(*(copy.done for copy in replicas_by_node.values()))

@@ -133,6 +133,8 @@ Each group change in the meantime grants half of this time.
 """
 AIS_INVALID_HANDLES_MAX: Final = 1_000
 """The number of invalid handles after which a client is disconnected for probing."""
+AIS_DEFERRED_OUTPUTS_MAX: Final = 16_384
+"""The number of outputs that a daemon keeps while it catches up. Beyond that, events are lost."""
 AIS_COMPARE_SECONDS: Final = 10.0
 """The interval between cluster-wide comparisons of a part of the state."""
 AIS_DIVERGENCES_MAX: Final = 3

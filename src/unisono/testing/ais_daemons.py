@@ -171,12 +171,12 @@ class AisDaemons:
 
     def check(self) -> str:
         """Return a description of the first problem found in the services, or "" if none."""
-        states: dict[str, dict[str, str]] = {}
+        states: dict[object, dict[str, str]] = {}
         for daemon in self._daemons.values():
             shared = daemon.service and daemon.service._state
-            if shared and shared.replica:
+            if shared and shared.position:
                 digests = shared.state.digests()
-                if states.setdefault(shared.replica.order, digests) != digests:
+                if states.setdefault(shared.position, digests) != digests:
                     return "AIS state has diverged between nodes that applied the same operations"
         errors = (line for line in self.lines if "Internal error in the AIS services" in line)
         return next(errors, "")

@@ -16,7 +16,6 @@ from unisono.ais._wire import lck
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ALL_RIGHTS, ConnectionId, Entry, Principal, Right
 from unisono.ais._wire.messages import (
-    Members,
     Operation,
     OperationType,
     encode_message,
@@ -24,6 +23,7 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
 from unisono.ais._wire.records import encode
+from unisono.replicated._aio.replica import commit
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
@@ -185,8 +185,8 @@ async def forge(services: Services, node: int, *operations: Operation) -> None:
     """Make a node's daemon replicate forged operations."""
     state = services.services[node]._state
     assert state is not None
-    assert state.replica is not None
-    await state.replica.commit(*pack([encode_operation(operation) for operation in operations]))
+    assert state.driver is not None
+    await commit(state.driver, *pack([encode_operation(operation) for operation in operations]))
 
 
 async def test_at_40_root_on_untrusted_node_is_anonymous(
@@ -224,17 +224,14 @@ async def test_at_40_root_on_untrusted_node_is_anonymous(
     await check(pair, ann, handle)
 
 
-async def test_forged_membership_is_rejected(
+async def test_node_cannot_release_clients_of_another_node(
     pair: Services,
 ) -> None:
     await pair.start(1, 2)
     ann = await pair.connect_as(1, ANN)
     handle = await create_checkpoint(ann)
-    state = pair.services[2]._state
-    assert state is not None
-    assert state.replica is not None
-    alone = encode(Members, Members((2,), state.replica.round_name))
-    await forge(pair, 2, Operation(OperationType.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
+    joined = (Operation(OperationType.JOINED, ConnectionId(node, END, 0), 1) for node in (1, 2))
+    await forge(pair, 2, *joined)
     await check(pair, ann, handle)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
 

@@ -4,15 +4,14 @@ Every step checks the invariants: both replicas produce the same outputs, and `d
 response without changing anything. At the end, a restored snapshot must equal its source.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.state import State
+from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import (
-    Members,
     Operation,
     OperationType,
     decode_message,
@@ -143,13 +142,17 @@ class Cluster:
     def lose(self, *gone: int) -> None:
         """Remove nodes from the membership."""
         nodes = sorted({ident.node for ident in self.clients}.difference(gone))
-        origin = ConnectionId(nodes[0], 1, 0)
-        self.order(OperationType.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
+        self._start_view(tuple(nodes), ConnectionId(nodes[0], 1, 0))
 
     def restart(self, node: int) -> None:
         """Announce a new incarnation of the node's daemon."""
         nodes = tuple(sorted({ident.node for ident in self.clients}))
-        self.order(OperationType.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
+        self._start_view(nodes, ConnectionId(node, 2, 0))
+
+    def _start_view(self, nodes: tuple[int, ...], daemon: ConnectionId) -> None:
+        for state in self.states:
+            state.members = nodes
+        self.order(OperationType.JOINED, b"", daemon)
 
     def join(self) -> None:
         """Replace the second replica by state transfer from the first."""
@@ -167,10 +170,18 @@ class Cluster:
         assert not one.faults
 
 
+def load_snapshot(records: Iterable[bytes]) -> Snapshot:
+    """Return the snapshot that consists of `records`."""
+    snapshot = Snapshot()
+    for record in records:
+        snapshot.add(record)
+    return snapshot
+
+
 def restored(state: State) -> State:
     """Return a new state that is restored from a snapshot of `state`."""
     new = State()
-    new.restore(iter(list(state.snapshot())))
+    new.restore(load_snapshot(state.snapshot()))
     return new
 
 

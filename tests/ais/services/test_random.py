@@ -1,40 +1,25 @@
 """Randomised tests with arbitrary requests, departures, partitions and merges."""
 
-from collections.abc import Iterator
 from random import Random
 from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import START_TIME, Client, Cluster, restored
+from tests.ais.services.cluster import Client, Cluster
 from tests.ais.services.samples import sample
-from tests.replicated.core.group import Group, Replica
 from tests.support.cases import one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR
-from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire import ckpt, evt, lck, msg, objects
 from unisono.ais._wire.identity import (
     EVERYBODY_RECEIVES,
     EVERYBODY_SENDS,
-    ConnectionId,
     Entry,
-    Principal,
     Right,
 )
-from unisono.ais._wire.messages import (
-    Members,
-    Operation,
-    OperationType,
-    decode_message,
-    encode_message,
-    encode_operation,
-)
-from unisono.ais._wire.objects import END, Limit, Quota, Reply, Settings
-from unisono.ais._wire.records import encode
-from unisono.replicated._core.replica import ReplicaCore
+from unisono.ais._wire.objects import END, Limit, Quota, Settings
 
 FREQUENT = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
 REQUESTS = (*State()._handlers, *FREQUENT, *FREQUENT)
@@ -188,198 +173,3 @@ def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> Non
     cluster.check()
     check_limits(cluster.states[0])
     check_locks(cluster.states[0])
-
-
-class Node(Replica):
-    """A node's AIS daemon with one client, on top of the replication core."""
-
-    def __init__(self, number: int, incarnation: int, random: Random) -> None:
-        super().__init__((number, incarnation))
-        self.ais = State(number)
-        self.outbox = Outbox()
-        self.written: dict[int, bytes] = {}
-        """The daemon's uncommitted operations."""
-        self.random = random
-        self.incarnation = incarnation
-        name = b"%4d%4d" % self.me
-        self.core = ReplicaCore(self.me, name, self)
-        self.clients = 0
-        self.was_partitioned = False
-        self.kept: set[bytes] = set()
-        """The sections whose creation was confirmed to the client."""
-        self.connect()
-
-    # -- State machine interface -------------------------------------------------------------------
-
-    def apply(self, operation: bytes) -> None:
-        assert self.core.writer is not None
-        self.ais.apply(operation, self.core.writer[0], self.core.round_name)
-        self.outbox.applied(operation, self.ais.drain(), is_own=self.core.writer == self.me)
-
-    def snapshot(self) -> Iterator[bytes]:
-        return self.ais.snapshot()
-
-    def restore(self, records: Iterator[bytes]) -> None:
-        self.ais.restore(records)
-        self.outbox.restored(self.ais.catch_up(self.me[0]))
-
-    # -- Sending and delivery ----------------------------------------------------------------------
-
-    def write(self, now: int, kind: OperationType, body: bytes = b"", sequence: int = 0) -> None:
-        confirmed = min(self.waits, default=sequence) - 1 if sequence else 0
-        operation = encode_operation(
-            Operation(kind, self.ident, now, sequence, max(0, confirmed), body)
-        )
-        self.written[self.core.write(operation)] = operation
-
-    def deliver_committed(self) -> None:
-        """Deliver the responses of committed operations."""
-        for number in [number for number in self.written if number <= self.certain]:
-            for output in self.outbox.committed(self.written.pop(number)):
-                if isinstance(output, Reply) and output.connection == self.ident:
-                    self.take(output)
-
-    def take(self, reply: Reply) -> None:
-        request = self.waits.pop(reply.sequence, None)
-        if request is not None and reply.response.code == CsError.OK:
-            result = decode_message(reply.response.body)
-            self.known.learn(request, result)
-            if isinstance(result, ckpt.SectionName):
-                self.kept.add(result.section)
-
-    # -- Client ------------------------------------------------------------------------------------
-
-    def connect(self) -> None:
-        """Connect a new client, replacing any previous one."""
-        self.clients += 1
-        self.ident = ConnectionId(self.me[0], self.incarnation, self.clients)
-        self.sequence = 0
-        self.waits: dict[int, Any] = {}
-        self.known = RequestGenerator(self.random)
-        self.is_announced = False
-
-    def act(self, now: int, *, creates_only: bool = False) -> None:
-        """Send a random request, provided that the replica is in sync."""
-        if not self.core.is_synced:
-            return
-        if self.is_announced and self.ident not in self.ais.connections and not self.written:
-            assert self.was_partitioned  # otherwise the client was dropped for no reason
-            self.was_partitioned = False
-            self.connect()
-        if not self.is_announced:
-            self.is_announced = True
-            self.write(
-                now, OperationType.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001))
-            )
-        if self.waits and self.random.random() < 0.1:  # send a duplicate
-            last = max(self.waits)
-            self.write(now, OperationType.REQUEST, encode_message(self.waits[last]), last)
-        self.sequence += 1
-        request = self.known.any_request(now, self.sequence)
-        if creates_only:
-            handles = self.known.handles.get(ckpt.__name__)
-            name = b"%d.%d.%d" % (self.me[0], self.clients, self.sequence)
-            request = ckpt.CreateSection(handles[0], name) if handles else KEPT
-        self.waits[self.sequence] = request
-        self.write(now, OperationType.REQUEST, encode_message(request), self.sequence)
-
-
-KEPT = ckpt.OpenCheckpoint(b"k", 7, ckpt.CheckpointAttributes(1, 9_000, END, 9_000, 10, 10))
-
-
-class Network:
-    """Three nodes, one of which may be partitioned."""
-
-    def __init__(self, random: Random) -> None:
-        self.random = random
-        self.now = START_TIME
-        self.nodes = [Node(number, 1, random) for number in (1, 2, 3)]
-        self.group, self.minority = Group(), Group()
-        self.group.change(*self.nodes)
-
-    def deliver(self, count: int) -> None:
-        """Deliver up to `count` messages. A node that becomes synced sends MEMBERS first."""
-        for _ in range(count):
-            known = {node.me: len(node.synced) for node in self.nodes}
-            self.group.reorder(self.random)
-            if not self.group.deliver():
-                return
-            for node in self.nodes:
-                if len(node.synced) > known[node.me]:
-                    nodes = tuple(sorted({replica for replica, _ in self.group.replicas}))
-                    members = Members(nodes, node.core.round_name)
-                    node.write(self.now, OperationType.MEMBERS, encode(Members, members))
-                node.deliver_committed()
-
-    def cut(self, turn: int, *, creates_only: bool) -> None:
-        """Partition a node, which may have applied extra messages and may restart."""
-        lost = self.random.choice(self.nodes)
-        for _ in range(5):
-            lost.act(self.now, creates_only=creates_only)
-        self.deliver(1)
-        for sender, data in list(self.group.pending)[: self.random.randrange(20)]:
-            lost.core.receive(data, sender)
-        lost.was_partitioned = True
-        self.group.change(left=(lost,))
-        if self.random.random() < 0.5:
-            again = Node(lost.me[0], turn + 2, self.random)
-            again.kept = lost.kept
-            self.nodes[self.nodes.index(lost)] = lost = again
-        self.minority.change(lost, quorate=False)
-
-    def heal(self) -> None:
-        """End the partition."""
-        back = list(self.minority.replicas.values())
-        self.minority.replicas.clear()
-        self.group.change(*back)
-
-    def run(self, turns: int, *, creates_only: bool = False) -> None:
-        for turn in range(turns):
-            self.now += self.random.choice((0, SECOND // 3, SECOND))
-            for node in self.nodes:
-                for _ in range(self.random.randrange(3)):
-                    node.act(self.now, creates_only=creates_only)
-            self.deliver(self.random.randrange(60))
-            chance = self.random.random()
-            if chance < 0.15 and not self.minority.replicas:
-                self.cut(turn, creates_only=creates_only)
-            elif chance < 0.5 and self.minority.replicas:
-                self.heal()
-        self.heal()
-        self.deliver(10_000)
-        for node in self.nodes:
-            if node.outbox.needs_tick:
-                node.write(self.now, OperationType.TICK)
-        self.deliver(10_000)
-
-
-@pytest.mark.parametrize("seed", one_in(6, range(5)))
-def test_dist_13_replicas_converge_after_partitions_and_restarts(seed: int) -> None:
-    network = Network(Random(seed))
-    network.run(80)
-    one, *others = (node.ais for node in network.nodes)
-    assert network.nodes[0].core.count > 50
-    for other in others:
-        assert list(other.snapshot()) == list(one.snapshot())
-        assert other.digests() == one.digests()
-    assert restored(one).context.used == one.context.used
-    for node in network.nodes:
-        assert node.core.is_synced
-        if node.ident in one.connections:
-            connection = one.connections[node.ident]
-            assert node.waits.keys() == connection.pending.keys()
-            assert connection.handles.keys() <= node.known.own_handles()
-    assert one.rejected == 0
-    assert not one.faults
-    check_limits(one)
-    check_locks(one)
-
-
-@pytest.mark.parametrize("seed", one_in(6, range(5)))
-def test_acknowledged_write_is_never_lost(seed: int) -> None:
-    network = Network(Random(seed))
-    network.run(80, creates_only=True)
-    (checkpoint,) = network.nodes[0].ais.collections[objects.Kind.CHECKPOINT].objects.values()
-    acknowledged = set().union(*(node.kept for node in network.nodes))
-    assert len(acknowledged) > 20
-    assert acknowledged <= checkpoint.sections.keys()

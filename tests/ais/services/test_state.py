@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.ais.services.cluster import START_TIME, Cluster, restored
+from tests.ais.services.cluster import START_TIME, Cluster, load_snapshot, restored
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
@@ -17,7 +17,6 @@ from unisono.ais._limits import (
 )
 from unisono.ais._services import state as state_module
 from unisono.ais._services.clock import ClusterClock
-from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
@@ -31,7 +30,6 @@ from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subs
 from unisono.ais._wire.identity import ConnectionId, CredentialFlag, Principal
 from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais._wire.messages import (
-    Members,
     Operation,
     OperationType,
     encode_message,
@@ -208,7 +206,7 @@ def test_dist_5_corrupt_snapshot_leaves_state_unchanged(state: State) -> None:
     ):
         other = restored(state)
         with pytest.raises(WireError):
-            other.restore(iter(broken))
+            other.restore(load_snapshot(broken))
         assert list(other.snapshot()) == records
         assert other.deadline() == state.deadline()
 
@@ -222,7 +220,7 @@ def test_dist_6_ckpt_14_partitioned_clients_lose_their_connections(
     cluster.lose(2)
     handle = one.open(OpenCheckpoint(b"x", 3))
     one.ask(CreateSection(handle, b"s", END, b"new"))
-    old.restore(cluster.states[0].snapshot())
+    old.restore(load_snapshot(cluster.states[0].snapshot()))
     assert two.ident not in old.connections
     assert old.dry_run(two.ident, encode_message(GetLimits())) == Response(
         CsError.BAD_HANDLE, b"the connection is unknown to the cluster"
@@ -252,23 +250,21 @@ def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluste
 
 
 def test_new_incarnation_drops_old_connections(state: State) -> None:
-    members = encode(Members, Members((1, 2)))
+    state.members = 1, 2
     for incarnation, left in ((4, 1), (5, 1), (6, 0)):
         again = ConnectionId(1, incarnation, 0)
-        state.apply(
-            encode_operation(Operation(OperationType.MEMBERS, again, START_TIME, body=members))
-        )
+        state.apply(encode_operation(Operation(OperationType.JOINED, again, START_TIME)))
         assert len(state.connections) == left
 
 
-def test_members_from_earlier_view_is_ignored(state: State) -> None:
-    without_me = encode(Members, Members((2,), b"round 1"))
-    there = ConnectionId(2, 1, 0)
-    members = encode_operation(Operation(OperationType.MEMBERS, there, START_TIME, body=without_me))
-    state.apply(members, 2, b"round 2")
+def test_departed_client_is_released_at_the_time_of_the_next_joined(state: State) -> None:
+    state.members = (2,)
+    state = restored(state)
     assert list(state.connections) == [HERE]
-    state.apply(members, 2, b"round 1")
+    later = START_TIME + 1_000 * SECOND
+    state.apply(encode_operation(Operation(OperationType.JOINED, ConnectionId(2, 1, 0), later)), 2)
     assert list(state.connections) == []
+    assert state.context.lost_connections[HERE].until > later
 
 
 def test_connection_over_quota_is_closed(
@@ -340,7 +336,8 @@ def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
         operation(OperationType.CONNECT, encode(Principal, ANN)),
         operation(OperationType.SETTINGS, limits),
     ]
-    valid += [operation(OperationType.MEMBERS, encode(Members, Members((1, 2)))), operation(9)]
+    state.members = 1, 2
+    valid += [operation(OperationType.JOINED), operation(9)]
     for sequence in range(1, 1500):
         body = encode_message(random.choice(requests))
         valid.append(operation(OperationType.REQUEST, body, START_TIME, sequence, sequence - 1))
@@ -401,30 +398,6 @@ def test_internal_error_is_reported_and_contained(
 def test_unmapped_user_cannot_create_objects(cluster: Cluster) -> None:
     client = cluster.connect(flags=CredentialFlag.UNMAPPED)
     assert client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
-
-
-def test_outbox_releases_outputs_up_to_committed_operation() -> None:
-    outbox = Outbox()
-    notes = [Notification(HERE, number) for number in range(5)]
-    outbox.applied(b"theirs", notes[:1], is_own=False)
-    assert outbox.needs_tick
-    outbox.applied(b"mine", notes[1:2], is_own=True)
-    outbox.applied(b"theirs", [], is_own=False)
-    assert not outbox.needs_tick
-    outbox.applied(b"theirs", notes[2:3], is_own=False)
-    assert outbox.committed(b"mine") == notes[:2]
-    outbox.restored(notes[3:4])
-    assert outbox.committed(b"mine") == []
-    outbox.applied(b"tick", notes[4:], is_own=True)
-    assert outbox.committed(b"tick") == notes[3:]
-
-
-def test_outbox_releases_outputs_on_safe_delivery() -> None:
-    outbox = Outbox()
-    notes = [Notification(HERE, number) for number in range(3)]
-    assert not outbox.applied(b"theirs", notes[:1], is_own=False)
-    assert outbox.applied(b"theirs", notes[1:], is_own=False, is_committed=True) == notes
-    assert not outbox.needs_tick
 
 
 def test_cluster_clock_follows_state() -> None:

@@ -32,6 +32,7 @@ def make_state() -> Cluster:
     cluster.node = 1
     cluster.on_view((1, 2), (), seconds(0))
     cluster.on_ring(1, (1, 2), seconds(0))
+    cluster.start_view([(1, "aa"), (2, "bb")], is_participant=True)
     deliver(cluster, 1, HostInventory(10, 1, "host1", []))
     deliver(cluster, 2, HostInventory(20, 1, "host2", []))
     return cluster
@@ -59,6 +60,17 @@ def test_late_misaddressed_or_previous_view_command_is_ignored() -> None:
     deliver(cluster, 2, PowerCommand(6, 2, OFF, "web"))
     cluster.on_view((1, 2), (), seconds(1))
     deliver(cluster, 2, PowerCommand(7, 1, OFF, "web"), 1)
+    assert not cluster.jobs
+
+
+def test_replayed_query_and_command_start_no_job() -> None:
+    cluster = make_state()
+    deliver(cluster, 2, StatusQuery(4, "key", "web"))
+    cluster.jobs.clear()
+    cluster.start_view([(2, "bb")], is_participant=False)
+    deliver(cluster, 2, StatusQuery(5, "key", "web"))
+    for query_id in (4, 5):
+        deliver(cluster, 2, PowerCommand(query_id, 1, OFF, "web"))
     assert not cluster.jobs
 
 
@@ -208,6 +220,16 @@ def test_failed_host_keeps_its_last_heartbeat() -> None:
     assert heartbeats.get(2) == seconds(5)
     assert is_after_heartbeat(6, heartbeats.get(2))
     assert not is_after_heartbeat(5, heartbeats.get(2))
+
+
+def test_host_counts_as_alive_while_a_snapshot_may_hide_its_heartbeats() -> None:
+    for is_synced, expected in ((False, 11), (True, 0)):
+        cluster = make_state()
+        cluster.on_view((1,), (2,), seconds(11))
+        if is_synced:
+            cluster.on_synced()
+        cluster.on_snapshot(seconds(20))
+        assert cluster.heartbeats.get(2) == seconds(expected)
 
 
 def test_host_without_daemon_is_alive_while_in_ring() -> None:

@@ -32,7 +32,7 @@ OPERATIONS: tuple[Operation, ...] = (
     HostInventory(7, 4, "host1", [WEB, Machine("db", "", is_on=False)], is_complete=False),
     Heartbeat(), HostLeaving(7, is_empty=True), HostLost(2, 8, 4),
     HostFenced(2, 8, 30, "Pacemaker"),
-    StatusQuery(9, "key", "web"), StatusReply(1, 9, PowerState.ON, *WEB[:2]),
+    StatusQuery(9, "key", "w\udcffb"), StatusReply(1, 9, PowerState.ON, *WEB[:2]),
     PowerCommand(9, 1, 1, "web"),
     CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
 )  # fmt: skip
@@ -46,10 +46,10 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Alive": 1}', b"\xff", b'["Here"]', b'["Other"]', b"[[]]",
-        b'["Alive", 1]', b'["Gone", 1, 2, "3"]', b'["Gone", 1, 2, true]', b"[" * 100_000,
-        b'["Say", 1, 2, "MAYBE", "", "", false]', b'["Say", 1, 2, [], "", "", false]',
-        b'["Here", 1, 2, "a", [["web", "", 1]], true]', b'["Here", 1, 2, "a", {}, true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'["HostInventory"]', b'["Other"]', b"[[]]",
+        b'["Heartbeat", 1]', b'["HostLost", 1, 2, "3"]', b'["HostLost", 1, 2, true]', b"[" * 100_000,
+        b'["StatusReply", 1, 2, "MAYBE", "", "", false]', b'["StatusReply", 1, 2, [], "", "", false]',
+        b'["HostInventory", 1, 2, "a", [["web", "", 1]], true]', b'["HostInventory", 1, 2, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:
@@ -59,7 +59,10 @@ def test_malformed_operation_raises_wire_error(data: bytes) -> None:
 
 def test_wire_tags_are_stable() -> None:
     tags = [json.loads(encode_operation(operation))[0] for operation in OPERATIONS]
-    assert " ".join(tags) == "Here Alive Leaving Gone Fenced Ask Say Act Done Pass"
+    assert " ".join(tags) == (
+        "HostInventory Heartbeat HostLeaving HostLost HostFenced StatusQuery StatusReply "
+        "PowerCommand CommandResult ReleaseRequest"
+    )
 
 
 def copy(records: Records) -> Records:
@@ -189,6 +192,27 @@ def test_incomplete_inventory_keeps_known_vms() -> None:
 def test_unannounced_member_is_not_clear() -> None:
     hosts = lost().host_states("web", {}, (1, 3))
     assert (hosts[0].node, hosts[0].power_state, hosts[0].is_clear) == (3, PowerState.NONE, False)
+
+
+def test_host_in_a_view_is_not_clear_even_if_it_never_announces_itself() -> None:
+    records = lost()
+    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, "administrator")
+    records.apply(confirmed, 1)
+    assert not records.host_states("web", {}, (2,))[0].is_clear
+    records.start_view([(1, "aa"), (2, ""), (3, "cc")])
+    records.apply(confirmed, 1)
+    hosts = records.host_states("web", {1: PowerState.ABSENT}, (1,))
+    assert [(host.node, host.is_clear) for host in hosts] == [(1, True), (2, False), (3, False)]
+
+
+def test_leaving_daemon_stays_clear_until_another_one_joins() -> None:
+    records = Records()
+    records.apply(HostInventory(20, 1, "host2", []), 2)
+    records.apply(HostLeaving(20, True, "aa"), 2)
+    records.start_view([(2, "aa")])
+    assert is_clear(records)
+    records.start_view([(2, "bb")])
+    assert not is_clear(records)
 
 
 def test_request_has_one_coordinator_at_a_time() -> None:

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import SECOND, Nanos, NodeId, Pid
+from unisono._base.errors import StorageError, UsageError
+from unisono._base.ids import SECOND, Nanos, Pid
 from unisono._base.ipc_interface import Credentials
-from unisono._base.values import Member, View
+from unisono._base.values import View
 from unisono._client.discovery import confirmation_endpoint
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
@@ -42,6 +42,7 @@ from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.wire.protocol import OFF
+from unisono.replicated._protocol.log import ORIGIN, make_entry
 
 HISTORY = """\
 <pacemaker-result api-version="2.25" request="stonith_admin --history node2 --output-as=xml">
@@ -273,8 +274,10 @@ async def test_released_request_is_left_to_other_hosts() -> None:
 async def test_incompatible_snapshot_is_logged() -> None:
     last_logged: list[str] = []
     group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), last_logged.append)
-    with pytest.raises(WireError):
-        group.restore(iter([b'["machine", "web"]']))
+    receiver = group.begin_restore()
+    receiver.add(b'["machine", "web"]')
+    with pytest.raises(StorageError):
+        receiver.finish()
     (line,) = last_logged
     assert "snapshot format is from another version" in line
 
@@ -285,10 +288,10 @@ async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
 ) -> None:
     group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), print)
     group._watch(View((), {}, {}, quorate=True))
-    replica: Any = SimpleNamespace(is_synced=True, writer=Member(NodeId(1), Pid(1)))
+    replica: Any = SimpleNamespace(is_synced=True)
     group._replica = replica
     assert not (group.unavailable_reason or group.is_available)
-    group.apply(encode_operation(Heartbeat()))
+    group.apply(make_entry(ORIGIN, b"client", 1, (1, 1), encode_operation(Heartbeat())))
     assert group.is_available
     monkeypatch.setattr(host_group, "SILENT_SECONDS", 0)
     assert not group.is_available

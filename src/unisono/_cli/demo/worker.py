@@ -81,7 +81,7 @@ async def _print_reports(store: Store, replica: unisono.Replica) -> None:
     report = store.report
     while True:
         report.is_synced, report.keys = replica.is_synced, len(store.entries)
-        report.applied, report.order = replica.count, replica.order
+        report.applied, report.order = replica.index, replica.digest
         print(json.dumps(asdict(report)), flush=True)
         await asyncio.sleep(REPORT_INTERVAL_SECONDS)
 

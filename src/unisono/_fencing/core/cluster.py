@@ -1,11 +1,14 @@
 """Sans-I/O state machine of one host daemon in cluster mode.
 
-Group events enter through `on_view`, `on_ring`, `on_gap` and `apply`. Work for the local
+Group events enter through `on_view`, `on_ring` and `on_gap`, and log entries through `start_view`
+and `apply`. Work for the local
 hypervisors is appended to `jobs`, and `find_losses` yields what must be announced. Responses to
 agents are sent by `unisono._fencing.daemon.cluster`, after one more commit.
 
 A power command is executed only if this host received the preceding status query recently and in
-the current view. A delayed command could otherwise hit a VM that has since been restarted.
+the current view. A delayed command could otherwise hit a VM that has since been restarted. The
+arrival time of a query bounds the age of the command only because the command follows this daemon's
+reply. Queries from views without this daemon, which it replays to catch up, are therefore ignored.
 """
 
 from collections import deque
@@ -83,13 +86,18 @@ class Cluster:
         """For each node that has rejoined the ring, the sequence number of that ring."""
         self._queries: dict[tuple[int, int], Nanos] = {}
         """Arrival times of the queries that may still be followed by a command."""
+        self._is_participant = False
+        """Whether this daemon took part in the view whose entries are being applied."""
+        self._departures: dict[int, Nanos] = {}
+        """The times at which daemons left the group since the replica was last in sync."""
         self._query_ids = count(incarnation)
 
     # -- Group events ------------------------------------------------------------------------------
 
     def on_view(self, members: Iterable[int], failed: Iterable[int], wall: Nanos) -> None:
         """Install a new view. `failed` lists the daemons that left because their node went down."""
-        self.members = frozenset(members)
+        previous, self.members = self.members, frozenset(members)
+        self._departures |= dict.fromkeys(previous - self.members, wall)
         self.heartbeats.on_view(self.members, failed, wall)
         self._queries.clear()
 
@@ -105,6 +113,26 @@ class Cluster:
         self.on_view((), (), wall)
         self.heartbeats.on_gap(wall)
 
+    def on_synced(self) -> None:
+        """Record that the replica has caught up, so that no heartbeat is missing."""
+        self._departures.clear()
+
+    def on_snapshot(self, wall: Nanos) -> None:
+        """Record that log entries were skipped, which may have included heartbeats."""
+        self._is_participant = False
+        self._queries.clear()
+        for node, last_seen in (self._departures | dict.fromkeys(self.members, wall)).items():
+            self.heartbeats.record(node, last_seen)
+
+    # -- Log entries -------------------------------------------------------------------------------
+
+    def start_view(self, replicas: Iterable[tuple[int, str]], *, is_participant: bool) -> None:
+        """Apply a view record. See `Records.start_view`."""
+        self.records.start_view(replicas)
+        self._is_participant = is_participant
+        if not is_participant:
+            self._queries.clear()
+
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
         """Apply a message from `node`; return True if it concerns host state or inventories."""
         try:
@@ -117,7 +145,7 @@ class Cluster:
         match operation:
             case HostInventory() | HostLeaving() | HostLost() | HostFenced():
                 return True
-            case StatusQuery(query_id, key, target):
+            case StatusQuery(query_id, key, target) if self._is_participant:
                 self._on_query(query_id, key, target, node, now)
             case PowerCommand(query_id, other, action, target) if other == self.node:
                 received_at = self._queries.pop((node, query_id), None)

@@ -14,13 +14,13 @@ from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 
 class PowerState(Enum):
-    """A host's reply to a status query. The member names are sent on the wire."""
+    """A host's reply to a status query. The values are sent on the wire."""
 
-    ON = auto()
-    OFF = auto()
+    ON = "on"
+    OFF = "off"
     """The VM is defined on the host but not running."""
-    ABSENT = auto()
-    NONE = auto()
+    ABSENT = "absent"
+    NONE = "none"
     """The host's daemon or hypervisor did not respond."""
 
 

@@ -2,12 +2,15 @@
 
 An operation does not name its sender. The process group supplies that, so no daemon can impersonate
 another. Decoding raises only WireError, even for messages from other versions.
+
+Names may contain surrogate escapes, which `json` can represent and msgspec's encoders cannot.
 """
 
 import json
-from enum import Enum
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
+from typing import Final, NamedTuple, TypeAlias, get_args
+
+from msgspec import convert
 
 from unisono._base.errors import WireError
 from unisono._fencing.core.backend import Machine, Outcome
@@ -38,6 +41,8 @@ class HostLeaving(NamedTuple):
     incarnation: int
     is_empty: bool
     """True if all hypervisors responded and no VM is running."""
+    replica: str = ""
+    """The client ID of the sender's replica, in hex, which identifies it in view records."""
 
 
 class HostLost(NamedTuple):
@@ -122,56 +127,21 @@ Operation: TypeAlias = (
     | PowerCommand
     | CommandResult
 )
-_CLASSES: Final[dict[str, type[Operation]]] = {
-    "Here": HostInventory,
-    "Alive": Heartbeat,
-    "Leaving": HostLeaving,
-    "Gone": HostLost,
-    "Fenced": HostFenced,
-    "Ask": StatusQuery,
-    "Pass": ReleaseRequest,
-    "Say": StatusReply,
-    "Act": PowerCommand,
-    "Done": CommandResult,
-}
-"""Operation classes by wire tag. The tags are part of the protocol and must not change."""
-_TAGS: Final = {cls: tag for tag, cls in _CLASSES.items()}
-_TYPES: Final = {cls: tuple(get_type_hints(cls).values()) for cls in _CLASSES.values()}
+_CLASSES: Final[dict[str, type[Operation]]] = {cls.__name__: cls for cls in get_args(Operation)}
+"""Operation classes by wire tag. Renaming a class changes the protocol."""
 
 
 def encode_operation(operation: Operation) -> bytes:
     """Encode an operation as a JSON array that starts with its wire tag."""
-    values = [_TAGS[type(operation)], *operation]
-    return json.dumps(values, separators=(",", ":"), default=attrgetter("name")).encode()
+    values = [type(operation).__name__, *operation]
+    return json.dumps(values, separators=(",", ":"), default=attrgetter("value")).encode()
 
 
 def decode_operation(data: bytes) -> Operation:
     """Decode an operation; raise WireError if it is malformed or unknown."""
     try:
         found = json.loads(data)
-        cls, values = _CLASSES[found[0]], found[1:]
+        operation: Operation = convert(found[1:], _CLASSES[found[0]])
     except (ValueError, TypeError, LookupError, RecursionError) as reason:
         raise WireError(f"malformed or unknown cluster operation: {reason!r}") from reason
-    if len(values) != len(_TYPES[cls]):
-        raise WireError(
-            f"{cls.__name__} operation has {len(values)} fields, expected {len(_TYPES[cls])}"
-        )
-    return cls(*map(_decode_value, _TYPES[cls], values))
-
-
-def _decode_value(cls: Any, value: Any) -> Any:
-    """Convert a JSON value to a field's type; raise WireError if it does not match."""
-    if cls == list[Machine] and isinstance(value, list):
-        return [_decode_machine(item) for item in value]
-    if isinstance(cls, type) and issubclass(cls, Enum) and isinstance(value, str):
-        value = cls.__members__.get(value, value)
-    if type(value) is not cls:
-        raise WireError(f"invalid operation field {value!r}: expected {cls}")
-    return value
-
-
-def _decode_machine(value: Any) -> Machine:
-    match value:
-        case [str(name), str(uuid), bool(is_on)]:
-            return Machine(name, uuid, is_on)
-    raise WireError(f"invalid VM entry {value!r}: expected [name, UUID, is_on]")
+    return operation

@@ -5,8 +5,8 @@ index, which counts the operations applied. An operation about an earlier incarn
 never affects the current one. A VM stays known after its host stops listing it, and a host is
 evicted only when there are too many.
 
-`apply`, `snapshot`, `restore` and `merge` serve the replication layer, and `host_states` provides
-the input for `decide`.
+`apply`, `start_view`, `snapshot`, `restore` and `merge` serve the replication layer, and
+`host_states` provides the input for `decide`.
 """
 
 import json
@@ -41,6 +41,7 @@ class HostRecord:
     node: int
     name: str
     incarnation: int
+    """The daemon's incarnation, or 0 if no daemon on this host has announced itself yet."""
     lost_at: int = 0
     ring: int = 0
     """The latest ring in which the daemon was reported present or lost."""
@@ -48,6 +49,8 @@ class HostRecord:
     fenced: int = 0
     source: str = ""
     """The origin of the fencing confirmation."""
+    leaving_replica: str = ""
+    """The replica that announced the shutdown. It may still appear in a view record after that."""
 
     @property
     def is_present(self) -> bool:
@@ -96,10 +99,11 @@ class Records:
         match operation:
             case HostInventory():
                 self._on_inventory(operation, node)
-            case HostLeaving(incarnation, is_empty):
+            case HostLeaving(incarnation, is_empty, replica):
                 host = self._find(node, incarnation)
                 if host is not None and host.is_present:
                     host.lost_at, host.left_empty = self.index, is_empty
+                    host.leaving_replica = replica
             case HostLost(other, incarnation, ring):
                 host = self._find(other, incarnation)
                 if host is not None and (
@@ -117,6 +121,24 @@ class Records:
             case StatusReply(power_state=PowerState.ON, name=name, uuid=uuid):
                 self._on_machine(uuid or name, Machine(name, uuid, True), node)
 
+    def start_view(self, replicas: Iterable[tuple[int, str]]) -> None:
+        """Record that the hosts in a view are up, so that they may run VMs.
+
+        A view can start without a host that is hung or has yet to rejoin, even if that host has
+        newer records. This is safe because every host that has been in a view blocks an "off" until
+        it replies, leaves empty or is fenced, whether or not it ever announced itself.
+
+        Args:
+            replicas: The node ID and client ID of each replica. A lagging one has no client ID.
+        """
+        self.index += 1
+        for node, replica in replicas:
+            host = self.hosts.get(node)
+            if host is None:
+                self._add_host(HostRecord(node, f"node-id-{node}", 0, lost_at=self.index))
+            elif not host.is_present and not (replica and replica == host.leaving_replica):
+                host.lost_at, host.left_empty = self.index, False
+
     def _find(self, node: int, incarnation: int) -> HostRecord | None:
         """Return the host's record, or None if `incarnation` is not its latest daemon."""
         host = self.hosts.get(node)
@@ -124,17 +146,10 @@ class Records:
 
     def _on_inventory(self, inventory: HostInventory, node: int) -> None:
         previous = self.hosts.get(node)
-        if previous is None and len(self.hosts) >= FENCING_HOSTS_MAX:
-            self._evict_host()
         fenced, source = (0, "") if previous is None else (previous.fenced, previous.source)
-        self.hosts[node] = HostRecord(
-            node,
-            inventory.name,
-            inventory.incarnation,
-            ring=inventory.ring,
-            fenced=fenced,
-            source=source,
-        )
+        host = HostRecord(node, inventory.name, inventory.incarnation, ring=inventory.ring)
+        host.fenced, host.source = fenced, source
+        self._add_host(host)
         reported = {machine.uuid or machine.name: machine for machine in inventory.machines}
         if inventory.is_complete:
             for key, record in self.machines.items():
@@ -171,10 +186,12 @@ class Records:
         host = self._find(node, incarnation)
         return node if host is not None and host.is_present else None
 
-    def _evict_host(self) -> None:
-        """Evict a host record, preferring one that is known to run no VMs and so blocks nothing."""
-        clear = (node for node, host in self.hosts.items() if host.is_clear)
-        del self.hosts[next(clear, next(iter(self.hosts)))]
+    def _add_host(self, host: HostRecord) -> None:
+        """Store a record. At the limit, prefer to evict a clear host, which blocks nothing."""
+        if host.node not in self.hosts and len(self.hosts) >= FENCING_HOSTS_MAX:
+            clear = (node for node, known in self.hosts.items() if known.is_clear)
+            del self.hosts[next(clear, next(iter(self.hosts)))]
+        self.hosts[host.node] = host
 
     # -- Queries -----------------------------------------------------------------------------------
 
@@ -211,10 +228,14 @@ class Records:
             if record.matches(target)
             for node in record.running
         }
-        unknown = tuple(
-            HostState(node, f"node {node}") for node in members if node not in self.hosts
-        )
-        return unknown + tuple(
+        unknown = {
+            node: HostState(
+                node, host.name if host else f"node {node}", was_running=node in was_running
+            )
+            for node in members
+            if (host := self.hosts.get(node)) is None or not host.is_present
+        }
+        return tuple(unknown.values()) + tuple(
             HostState(
                 node,
                 host.name,
@@ -225,6 +246,7 @@ class Records:
                 host.fenced,
             )
             for node, host in sorted(self.hosts.items())
+            if node not in unknown
         )
 
     def list_machines(self) -> tuple[Machine, ...]:

@@ -133,7 +133,7 @@ class Confirmer:
         """
         cluster = self._group.cluster
         for node, host in list(cluster.records.hosts.items()):
-            if self._known.get((source.name, node)) != host.incarnation:
+            if host.incarnation and self._known.get((source.name, node)) != host.incarnation:
                 fenced = await self._query(source, host)
                 if source.name in self._errors:
                     return

@@ -10,12 +10,13 @@ It works with both unisonod and Corosync. Corosync reports quorum through a sepa
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import unisono
-from unisono._base.errors import ClusterError, CommitUnknown, UsageError, WireError
+from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
@@ -35,6 +36,9 @@ from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
+from unisono.replicated._protocol.log import Entry, ViewRecord
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""
@@ -71,7 +75,7 @@ class HostGroup:
         clock: Callable[[], int] = time.time_ns,
     ) -> None:
         """Create the member. `log` takes log lines; `clock` returns wall-clock nanoseconds."""
-        self.cluster = Cluster(secrets.randbits(62), Nanos(clock()))
+        self.cluster = Cluster(1 + secrets.randbits(62), Nanos(clock()))
         self.log = log
         self._error = SYNCHRONIZING
         """The reason why there is no replicated state, or "" if there is."""
@@ -83,7 +87,8 @@ class HostGroup:
         self._local = local
         self._settings = settings
         self._clock = clock
-        self._replica: unisono.Replica | None = None
+        self._replica: ReplicaDriver | None = None
+        self._client_id = b""
         self._tasks: asyncio.TaskGroup | None = None
         self._message = asyncio.Event()
         self._change = asyncio.Event()
@@ -127,7 +132,9 @@ class HostGroup:
         """
         while self._replica is None:
             await self.next_change()
-        await self._replica.commit(*map(encode_operation, operations))
+        replica = self._replica
+        await replica.wait_for_space()
+        await commit(replica, *map(encode_operation, operations))
 
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
@@ -181,10 +188,15 @@ class HostGroup:
         cluster.records = Records()
         if node.protocol != "qb":
             self._check_provider("votes" in await node.status())
-        merge, hosts = cluster.records.merge, settings.hosts or None
-        async with unisono.replicate(
-            node, settings.group, self, merge=merge, nodes=hosts, watch=self._watch
-        ) as replica:
+        replica = ReplicaDriver(
+            await settings_for(node, settings.hosts or None, is_mergeable=True),
+            self,
+            watch=self._watch,
+            needs_ring_quorum=True,
+        )
+        replica.on_status = lambda: self._notify(is_change=True)
+        self._client_id = replica.core.client.id
+        async with replica.run(node, settings.group):
             self._replica = replica
             self._notify(is_change=True)
             try:
@@ -215,28 +227,41 @@ class HostGroup:
 
     # -- Replicated state --------------------------------------------------------------------------
 
-    def apply(self, operation: bytes) -> None:
-        """Apply a delivered operation and start the jobs that it creates."""
-        assert self._replica is not None
-        assert self._replica.writer is not None
+    def apply(self, entry: Entry) -> None:
+        """Apply an operation and start the jobs that it creates."""
         self._last_message_at = asyncio.get_running_loop().time()
         now = Nanos(int(self._last_message_at * SECOND))
-        is_change = self.cluster.apply(operation, self._replica.writer.node_id, now, self._wall())
+        is_change = self.cluster.apply(entry.data, entry.sender[0], now, self._wall())
         while self.cluster.jobs:
             self._spawn(self._run_job(self.cluster.jobs.popleft()))
         self._notify(is_change=is_change)
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Serialise the records for a state transfer."""
-        return self.cluster.records.snapshot()
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Apply a view record."""
+        replicas = [(each.process[0], each.client.hex()) for each in view.participants]
+        replicas += [(node, "") for node, _ in view.lagging]
+        is_participant = any(each.client == self._client_id for each in view.participants)
+        self.cluster.start_view(replicas, is_participant=is_participant)
 
-    def restore(self, records: Iterator[bytes]) -> None:
-        """Replace the records with another host's snapshot."""
+    def snapshot(self) -> Iterator[bytes]:
+        """Serialise the records for a state transfer."""
+        return iter(list(self.cluster.records.snapshot()))
+
+    def begin_restore(self) -> BufferedReceiver:
+        """Return a receiver that replaces the records with another host's snapshot."""
+        return BufferedReceiver(partial(self._absorb, self.cluster.records.restore))
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Merge in the records of another partition."""
+        self._absorb(self.cluster.records.merge, records)
+
+    def _absorb(self, absorb: Callable[[Iterator[bytes]], None], records: Iterator[bytes]) -> None:
         try:
-            self.cluster.records.restore(records)
-        except WireError as reason:  # fatal for the state transfer
+            absorb(records)
+        except WireError as reason:  # the log has moved on, so the transfer cannot be retried
             self.log(f"not answering requests: {reason}")
-            raise
+            raise StorageError(str(reason)) from reason
+        self.cluster.on_snapshot(self._wall())
 
     def _watch(self, event: object) -> None:
         """Handle a membership or replication event."""
@@ -256,6 +281,7 @@ class HostGroup:
             case unisono.Waiting(nodes=nodes):
                 self._error = f"waiting for {nodes} more hosts to join"
             case unisono.Synced():
+                self.cluster.on_synced()
                 self._error = ""
         self._notify(is_change=True)
 
@@ -363,7 +389,9 @@ class HostGroup:
                 is_empty = not (
                     inventory.errors or any(machine.is_on for machine in inventory.machines)
                 )
-                await self.commit(HostLeaving(self.cluster.incarnation, is_empty))
+                await self.commit(
+                    HostLeaving(self.cluster.incarnation, is_empty, self._client_id.hex())
+                )
 
 
 async def _wait(event: asyncio.Event, seconds: float | None) -> None:

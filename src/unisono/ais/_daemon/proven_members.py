@@ -1,7 +1,7 @@
 """The view of a process group, restricted to members that have the group key.
 
-CPG admits any process that can connect to the ring daemon, and a replica would wait forever for one
-that is not an AIS daemon. Whenever a process joins, a new authentication *phase* therefore begins.
+CPG admits any process that can connect to the ring daemon, but only AIS daemons may take part in
+replication. Whenever a process joins, a new authentication *phase* therefore begins.
 Each member sends a nonce, then proves that it has the key with a message that covers the
 *challenge*, a hash of all nonces. Its own nonce assures each member that no proof was replayed by a
 process that reuses a dead member's PID.
@@ -22,7 +22,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono.ais._limits import AIS_NONCES_MAX
-from unisono.replicated._core.state import Member
+from unisono.replicated._protocol.configuration import ProcessId
 
 _MEMBER: Final = Struct("<II")
 
@@ -30,7 +30,7 @@ _MEMBER: Final = Struct("<II")
 PHASE_BYTES: Final = 8
 
 
-def phase_id(members: Iterable[Member]) -> bytes:
+def phase_id(members: Iterable[ProcessId]) -> bytes:
     """Return the ID of the phase that these members start, used to detect stale nonces."""
     return sha256(b"".join(_MEMBER.pack(*member) for member in sorted(members))).digest()[
         :PHASE_BYTES
@@ -40,7 +40,7 @@ def phase_id(members: Iterable[Member]) -> bytes:
 class ProvenView(NamedTuple):
     """The authenticated members of the group and whether they have quorum."""
 
-    members: frozenset[Member]
+    members: frozenset[ProcessId]
     quorate: bool
 
 
@@ -51,15 +51,15 @@ class ProvenMembers:
     """
 
     def __init__(self) -> None:
-        self._members: frozenset[Member] = frozenset()
+        self._members: frozenset[ProcessId] = frozenset()
         self._quorate = False
         self._reported = ProvenView(frozenset(), False)
         self._phase = b""
         self.challenge = b""
         """The value that a proof must cover. Each nonce changes it."""
-        self._nonces: Counter[Member] = Counter()
+        self._nonces: Counter[ProcessId] = Counter()
         """The number of nonces that each member has sent in this phase."""
-        self._authenticated: set[Member] = set()
+        self._authenticated: set[ProcessId] = set()
         """The members that have sent a proof for the current challenge."""
         self._has_proof = False
         """Whether a proof has arrived in this phase, which ends the wait for nonces."""
@@ -77,21 +77,21 @@ class ProvenMembers:
         return self._has_proof or self._nonces.keys() == self._members
 
     @property
-    def all_members(self) -> frozenset[Member]:
+    def all_members(self) -> frozenset[ProcessId]:
         """All members of the group, authenticated or not."""
         return self._members
 
     @property
-    def reported_members(self) -> frozenset[Member]:
+    def reported_members(self) -> frozenset[ProcessId]:
         """The members of the last reported view. Only their messages reach the replica."""
         return self._reported.members
 
     @property
-    def unauthenticated(self) -> frozenset[Member]:
+    def unauthenticated(self) -> frozenset[ProcessId]:
         """The members that have not authenticated."""
         return self._members - self._authenticated
 
-    def view(self, members: Iterable[Member], *, quorate: bool) -> ProvenView | None:
+    def view(self, members: Iterable[ProcessId], *, quorate: bool) -> ProvenView | None:
         """Handle a change of the group's membership."""
         previous, self._members = self._members, frozenset(members)
         self._quorate = quorate
@@ -111,7 +111,7 @@ class ProvenMembers:
         self._authenticated.clear()
         self._has_proof = self._is_closed = False
 
-    def nonce(self, member: Member, phase: bytes, value: bytes) -> bool:
+    def nonce(self, member: ProcessId, phase: bytes, value: bytes) -> bool:
         """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
         is_stale = member not in self._members or phase != self._phase
         if is_stale or self._nonces[member] >= AIS_NONCES_MAX:
@@ -122,7 +122,7 @@ class ProvenMembers:
         self._is_closed = False
         return True
 
-    def on_proof(self, member: Member) -> ProvenView | None:
+    def on_proof(self, member: ProcessId) -> ProvenView | None:
         """Record a member's valid proof."""
         self._authenticated.add(member)
         self._has_proof = True
@@ -139,7 +139,7 @@ class ProvenMembers:
         self._is_closed = True
         return self._report(frozenset(self._authenticated), quorate=self._quorate)
 
-    def _report(self, members: frozenset[Member], *, quorate: bool) -> ProvenView | None:
+    def _report(self, members: frozenset[ProcessId], *, quorate: bool) -> ProvenView | None:
         view = ProvenView(members, quorate)
         if view == self._reported:
             return None

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
@@ -30,7 +30,7 @@ QUORUM_WAIT_SECONDS: Final = 2.0
 
 
 class SealedNode:
-    """A wrapper around `unisono.Node` whose groups are sealed, for use with `replicate`."""
+    """A wrapper around `unisono.Node` whose groups are sealed, for use by a replica."""
 
     def __init__(
         self,
@@ -61,12 +61,17 @@ class SealedNode:
         self.warn = warn
         self.instance = instance
         self.on_ring_status = on_ring_status
-        self.is_committed = False
-        """Whether all members have received the message that is being delivered."""
 
-    async def status(self) -> dict[str, Any]:
-        """Return the ring daemon's status."""
-        return await self.node.status()
+    @property
+    def protocol(self) -> str:
+        """The IPC protocol of the connection to the ring daemon."""
+        return self.node.protocol
+
+    async def _member_name(self) -> str:
+        return await self.node._member_name()
+
+    async def _count_nodes(self) -> int:
+        return await self.node._count_nodes()
 
     def group(self, name: str | bytes, *, rings: bool) -> "SealedGroup":
         """Return the sealed group with this name, without joining it."""
@@ -79,10 +84,12 @@ class SealedGroup:
     def __init__(self, owner: SealedNode, group: unisono.Group) -> None:
         self._owner = owner
         self._group = group
+        self._on_lost: Callable[[], object] = lambda: None
+        group._on_lost = lambda: self._on_lost()  # noqa: PLW0108  # the replica replaces it
         self._members: SealedMembers
         self._ring = 0
         self._quorum = QuorumWatch(owner.instance, self._on_quorum_change)
-        self._queries_quorum = owner.node.protocol == "qb"
+        self._queries_quorum = owner.protocol == "qb"
         """Whether quorum must be queried separately, because views do not include it."""
         self._is_lost = False
         """Whether the quorum watch has lost the ring daemon and the group has not yet noticed."""
@@ -132,18 +139,9 @@ class SealedGroup:
 
     # -- Sending -----------------------------------------------------------------------------------
 
-    async def send(self, data: bytes) -> None:
-        """Seal a message and multicast it."""
-        await self._group.send(self._members.seal(data))
-
     async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
-        """Seal and multicast messages, with safe delivery if the ring daemon supports it."""
-        sealed = [self._members.seal(payload) for payload in payloads]
-        await self._group.send_many(sealed, safe=safe or not self._queries_quorum)
-
-    async def commit(self, data: bytes) -> None:
-        """Seal a message, multicast it and wait until all members have received it."""
-        await self._group.commit(self._members.seal(data))
+        """Seal and multicast messages."""
+        await self._group.send_many([*map(self._members.seal, payloads)], safe=safe)
 
     async def _send_control_messages(self) -> None:
         while True:
@@ -165,7 +163,6 @@ class SealedGroup:
         async for event in self._group.batches():
             match event:
                 case Batch():
-                    self._owner.is_committed = not (event.transitional or self._queries_quorum)
                     for opened in self._open(event):
                         yield opened
                 case View(members=members, quorate=quorate):

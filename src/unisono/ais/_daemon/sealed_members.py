@@ -18,9 +18,9 @@ from unisono.ais._daemon.proven_members import (
     ProvenView,
     phase_id,
 )
-from unisono.replicated._core.state import Member
+from unisono.replicated._protocol.configuration import ProcessId
 
-PURPOSE: Final = b"unisono-aisd group 2"
+PURPOSE: Final = b"unisono-aisd group 3"
 NONCE: Final = b"n"
 """The type byte of an unencrypted message that carries a phase ID and a nonce."""
 NONCE_BYTES: Final = 16
@@ -38,7 +38,7 @@ class SealedMembers:
     def __init__(
         self,
         secrets: Sequence[bytes],
-        me: Member,
+        me: ProcessId,
         booted: int,
         record_boot_time: Callable[[int, int], None],
         random_bytes: Callable[[int], bytes],
@@ -73,18 +73,18 @@ class SealedMembers:
         return self._group.is_complete and self._me not in self._group.unauthenticated
 
     @property
-    def all_members(self) -> frozenset[Member]:
+    def all_members(self) -> frozenset[ProcessId]:
         """All members of the group, authenticated or not."""
         return self._group.all_members
 
     @property
-    def unauthenticated(self) -> frozenset[Member]:
+    def unauthenticated(self) -> frozenset[ProcessId]:
         """The members that have not authenticated."""
         return self._group.unauthenticated
 
     # -- Input -------------------------------------------------------------------------------------
 
-    def prepare_view(self, members: Collection[Member]) -> None:
+    def prepare_view(self, members: Collection[ProcessId]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
         if not self._group.all_members.issuperset(members):
             self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
@@ -92,12 +92,12 @@ class SealedMembers:
             self._covered = None
             self._waits_for_nonces = True
 
-    def view(self, members: Collection[Member], *, quorate: bool) -> ProvenView | None:
+    def view(self, members: Collection[ProcessId], *, quorate: bool) -> ProvenView | None:
         """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
         return self._group.view(members, quorate=quorate)
 
-    def receive(self, payload: bytes, sender: Member) -> bytes | ProvenView | None:
+    def receive(self, payload: bytes, sender: ProcessId) -> bytes | ProvenView | None:
         """Process a message and return a payload for the replica, a new view, or None.
 
         Raises:
@@ -114,7 +114,7 @@ class SealedMembers:
         data = self._seal.open(payload, sender)
         return data if sender in self._group.reported_members else None
 
-    def _on_proof(self, proof: bytes, sender: Member) -> ProvenView | None:
+    def _on_proof(self, proof: bytes, sender: ProcessId) -> ProvenView | None:
         if proof[:1] == CLOSED:
             return self._group.on_close()
         try:

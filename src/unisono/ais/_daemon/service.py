@@ -108,8 +108,10 @@ class AisService:
             self._log(Level.WARNING, text)
         try:
             async with await self._wait_for_ring_daemon() as node:
-                await self._check_ring(node)
-                await self._run_replica(node)
+                nodes = await self._calls.run(self._host.read_nodes, self._instance)
+                if len(nodes) > 1:
+                    await self._check_ring(node)
+                await self._run_replica(node, self._settings.nodes or len(nodes))
         finally:
             self._calls.close()
 
@@ -133,9 +135,6 @@ class AisService:
 
     async def _check_ring(self, node: unisono.Node) -> None:
         status = await node.status() if node.protocol == "stream" else None
-        nodes = await self._calls.run(self._host.read_nodes, self._instance)
-        if len(nodes) < 2:
-            return
         if not await self._calls.run(self._host.has_quorum_provider, self._instance):
             text = "The ring has no quorum provider, so two partitions could grant the same lock"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
@@ -148,7 +147,7 @@ class AisService:
                 "yes"
             )
 
-    async def _run_replica(self, node: unisono.Node) -> None:
+    async def _run_replica(self, node: unisono.Node, voters: int) -> None:
         settings, ident = self._settings, node.node_id
         self._audit = AuditLog(ident)
         read_nodes = partial(self._host.read_nodes, self._instance)
@@ -169,7 +168,7 @@ class AisService:
         try:
             self._admission.open()
             self.ready.set_result(f"node {ident} is accepting clients at {self._path}")
-            await self._state.run(sealed, settings.group, settings.nodes or None)
+            await self._state.run(sealed, settings.group, voters or None)
         finally:
             flush_task.cancel()
             self._admission.close()
@@ -222,13 +221,13 @@ class AisService:
     def status(self) -> dict[str, Any]:
         """Return the daemon's status. It contains no user or object names."""
         state = self._state
-        replica = state.replica if state else None
+        position = state.position if state else None
         ais = {
             "serves": bool(state and state.has_quorum),
             "programs": len(self._clients),
             "requests": self._requests,
-            "operations": replica.count if replica else 0,
-            "order": replica.order if replica else "",
+            "operations": position.index if position else 0,
+            "order": position.digest.hex() if position else "",
             "rejected": state.state.rejected if state else 0,
             "differences": state.differences if state else 0,
         }

@@ -1,34 +1,35 @@
 """The local replica of the AIS state and its queue of pending writes.
 
-This module implements the daemon's duties listed in docs/explanation/ais.md: MEMBERS is the first
-operation in every view, no output is delivered while it could still be rolled back, and one TICK
-serves all waiting clients.
+This module implements the daemon's duties listed in docs/explanation/ais.md.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
 import unisono
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import ClusterError, CommitUnknown, CsError
 from unisono._base.ids import SECOND
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.sealed_group import SealedNode
-from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIVERGENCES_MAX
+from unisono.ais._limits import (
+    AIS_BATCH_BYTES_MAX,
+    AIS_COMPARE_SECONDS,
+    AIS_DEFERRED_OUTPUTS_MAX,
+    AIS_DIVERGENCES_MAX,
+)
 from unisono.ais._services.clock import ClusterClock
 from unisono.ais._services.comparison import Comparison
 from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.nodes import find_rule
 from unisono.ais._services.operation_queue import Account, OperationQueue, pack, unpack
-from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.requests import Requests, with_cluster_time
-from unisono.ais._services.state import State
+from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais._wire.messages import (
     Digest,
-    Members,
     Operation,
     OperationType,
     StatePart,
@@ -46,6 +47,10 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.replica import commit, settings_for
+from unisono.replicated._protocol.executor import SnapshotReceiver
+from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
 NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
 NO_STATE: Final = b"the replicas are not in sync yet; the request was not executed"
@@ -103,7 +108,8 @@ class SharedState:
         self._log = log
         self._on_group_event = on_group_event
         self._on_space_available = on_space_available
-        self._outbox = Outbox()
+        self._deferred: list[Output] | None = None
+        """The outputs produced while out of sync, or None if some of them are missing."""
         self._queue = OperationQueue()
         self._weigh = partial(weigh, self.state)
         self.requests = Requests(self.state, self._write, may_respond, self._loop.time)
@@ -113,8 +119,6 @@ class SharedState:
         """The connections whose CONNECT operation has not been applied yet."""
         self._ticks: dict[bytes, list[ConnectionId]] = {}
         """The TICK operations in flight, with the connections that wait for each."""
-        self._in_flight: set[bytes] = set()
-        """This daemon's uncommitted messages."""
         self._own_sequence = 0
         """The sequence number of the daemon's own operations, which makes each of them unique."""
         self._comparison = Comparison(self.state)
@@ -123,16 +127,21 @@ class SharedState:
         self.differences = 0
         """The number of times that this replica has diverged."""
         self._nodes: tuple[int, ...] = ()
+        """The nodes that take part in the view, excluding lagging ones."""
         self._is_in_sync = False
-        self._must_send_members = False
+        self._must_send_joined = False
         self._must_tick = False
         self._timer: asyncio.TimerHandle | None = None
         self._due = END
         """The cluster time for which the timer is set."""
         self._unavailable_reason = NO_STATE
         self._wakeup = asyncio.Event()
-        self.replica: unisono.Replica | None = None
-        self._ring: SealedNode | None = None
+        self.driver: ReplicaDriver | None = None
+
+    @property
+    def position(self) -> Position | None:
+        """The position of the last applied log entry, or None if the replica is not running."""
+        return None if self.driver is None else self.driver.core.state.executor.position
 
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
@@ -224,39 +233,43 @@ class SharedState:
 
         `nodes` is the number of nodes that run a daemon, or None for all configured nodes.
         """
-        self._ring = node
-        async with unisono.replicate(
-            node, group, self, nodes=nodes, watch=self._handle_group_event
-        ) as replica:
-            self.replica = replica
-            comparison_task = asyncio.create_task(self._compare_periodically())
-            try:
+        settings = await settings_for(node, nodes)
+        driver = ReplicaDriver(
+            settings, self, watch=self._handle_group_event, needs_ring_quorum=True
+        )
+        driver.on_status = self._on_status
+        self.driver = driver
+        comparison_task = asyncio.create_task(self._compare_periodically())
+        try:
+            async with driver.run(node, group):
                 while True:
                     await self._wakeup.wait()
                     self._wakeup.clear()
                     while batch := self._take_batch():
-                        self._on_space_available()
-                        messages = list(pack(batch))
-                        self._in_flight.update(messages)
-                        await replica.commit(*messages)
-                        self._in_flight.difference_update(messages)
-                        self._on_committed(batch, messages[-1])
-            finally:
-                self.replica = None
-                comparison_task.cancel()
-                if self._timer is not None:
-                    self._timer.cancel()
+                        await self._commit(driver, batch)
+        finally:
+            self.driver = None
+            comparison_task.cancel()
+            if self._timer is not None:
+                self._timer.cancel()
+
+    async def _commit(self, driver: ReplicaDriver, batch: list[bytes]) -> None:
+        self._on_space_available()
+        try:
+            await commit(driver, *pack(batch))
+        except CommitUnknown:
+            self._notify_clients(Closed(0, LOST))
+        while self._ticks:  # they were applied while the replica was out of sync
+            self.requests.requeue(self._ticks.popitem()[1])
 
     def _take_batch(self) -> list[bytes]:
         """Return the encoded operations to send next, in order."""
         if not self._is_in_sync:
             return []
-        assert self.replica is not None
         batch: list[bytes] = []
-        if self._must_send_members:
-            self._must_send_members = False
-            members = Members(self._nodes, self.replica.round_name)
-            batch.append(self._encode_own(OperationType.MEMBERS, encode(Members, members)))
+        if self._must_send_joined:
+            self._must_send_joined = False
+            batch.append(self._encode_own(OperationType.JOINED))
         if self._has_newer_settings():
             batch.append(self._encode_own(OperationType.SETTINGS, encode(Settings, self._settings)))
         while self._pending_comparison_ops:
@@ -265,7 +278,7 @@ class SharedState:
             self.requests.written(operation)
             batch.append(encode_operation(operation._replace(time=self.now())))
         waiting = self.requests.take_waiting()
-        if waiting or self._must_tick or (self._outbox.needs_tick and not batch):
+        if waiting or self._must_tick:
             self._must_tick = False
             batch.append(self._encode_own(OperationType.TICK))
             self._ticks[batch[-1]] = waiting
@@ -280,43 +293,23 @@ class SharedState:
         """Return the current cluster time, in nanoseconds."""
         return self.clock.read(self._monotonic())
 
-    def _on_committed(self, batch: list[bytes], last: bytes) -> None:
-        """Release the outputs of a committed batch, whose final message is `last`."""
-        for tick in batch:
-            self.requests.requeue(self._ticks.pop(tick, ()))
-        for output in self._outbox.committed(last):
-            self._deliver(output)
-        if self._outbox.needs_tick or self.requests.has_waiting_queries or self._queue:
-            self._wakeup.set()
-
     # -- State machine interface -------------------------------------------------------------------
 
-    def apply(self, message: bytes) -> None:
-        """Apply a batch of operations and deliver the outputs that are committed."""
-        replica = self.replica
-        assert replica is not None
-        assert replica.writer is not None
-        writer, round_name = replica.writer.node_id, replica.round_name
+    def apply(self, entry: Entry) -> None:
+        """Apply a committed batch of operations and deliver its outputs."""
+        state = self.state
         outputs: list[Output] = []
-        for operation in unpack(message):
-            self.state.apply(operation, writer, round_name, self._nodes)
-            outputs += self.state.drain()
-            while self.state.compared:
-                self._compare(*self.state.compared.popleft())
-            if waiting := self._ticks.pop(operation, None):
+        for operation in unpack(entry.data):
+            state.apply(operation, entry.sender[0])
+            outputs += state.drain()
+            while state.compared:
+                self._compare(*state.compared.popleft())
+            if self._ticks and self._is_in_sync and (waiting := self._ticks.pop(operation, None)):
                 outputs += self.requests.dry_run(waiting)
-        self.clock.follow(self.state.context.now, self._monotonic())
-        assert self._ring is not None
-        released = self._outbox.applied(
-            message,
-            outputs,
-            is_own=message in self._in_flight,
-            is_committed=self._ring.is_committed,
-        )
-        for output in released:
-            self._deliver(output)
+        self._update_clock()
+        self._deliver_or_defer(outputs)
         if self._unannounced:
-            self._unannounced.difference_update(self.state.connections)
+            self._unannounced.difference_update(state.connections)
         while self.state.faults:
             self._log(
                 Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
@@ -324,17 +317,51 @@ class SharedState:
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
         self._schedule_tick()
-        self._wakeup.set()
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Return the state's records for a state transfer."""
-        return self.state.snapshot()
+    def _update_clock(self) -> None:
+        """Follow the state's time. A daemon that has just started discards its own wall clock."""
+        now = self.state.context.now
+        if self._own_sequence or not now:
+            self.clock.follow(now, self._monotonic())
+        else:
+            self.clock.adopt(now, self._monotonic())
 
-    def restore(self, records: Iterator[bytes]) -> None:
-        """Replace the state with another daemon's snapshot."""
-        self.state.restore(records)
-        self.clock.adopt(self.state.context.now, self._monotonic())
-        self._outbox.restored(self.state.catch_up(self.node))
+    def _deliver_or_defer(self, outputs: list[Output]) -> None:
+        """Deliver outputs, unless the replica is catching up.
+
+        An old entry may grant a lock to a client that the cluster has since disconnected.
+        """
+        if self._is_in_sync:
+            for output in outputs:
+                self._deliver(output)
+        elif self._deferred is not None:
+            self._deferred += outputs
+            if len(self._deferred) > AIS_DEFERRED_OUTPUTS_MAX:
+                self._deferred = None
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Record the membership. A lagging daemon's clients keep their locks."""
+        active = {participant.process[0] for participant in view.participants}
+        self._nodes = tuple(sorted(active))
+        self.state.members = tuple(sorted(active | {node for node, _ in view.lagging}))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return a copy of the state's records for a state transfer."""
+        return iter(list(self.state.snapshot()))
+
+    def begin_restore(self) -> SnapshotReceiver:
+        """Return a receiver that replaces the state with another daemon's snapshot."""
+        return _Receiver(self.node, self._restore)
+
+    def _restore(self, snapshot: Snapshot) -> None:
+        self.state.restore(snapshot)
+        self._update_clock()
+        self._deferred = None
+        self._unannounced.difference_update(self.state.connections)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Refuse to merge, which the protocol never asks of a state that needs a majority."""
+        raise NotImplementedError
 
     # -- Divergence detection ----------------------------------------------------------------------
 
@@ -348,9 +375,12 @@ class SharedState:
                 self._wakeup.set()
 
     def _compare(self, operation: Operation, payload: StatePart | Digest) -> None:
+        if not self._is_in_sync:
+            return  # an old digest may describe a state that has been replaced since
         if isinstance(payload, StatePart):
             digest = self._comparison.measure(operation, payload)
             self._pending_comparison_ops[OperationType.DIGEST] = encode(Digest, digest)
+            self._wakeup.set()
             return
         for node in self._comparison.record_digest(operation.connection.node, payload, self._nodes):
             self._log(Level.ERROR, f"Replica on node {node} has diverged (digest mismatch)")
@@ -363,54 +393,53 @@ class SharedState:
         Raises:
             ClusterError: If the replica has diverged too often.
         """
-        assert self.replica is not None
+        assert self.driver is not None
         self.differences += 1
         if self.differences > AIS_DIVERGENCES_MAX:
             raise ClusterError(CsError.FAILED_OPERATION, DIVERGED_REPEATEDLY)
         self._suspend_service(DIVERGED)
         self._notify_clients(Closed(0, DIVERGED))
-        self.replica.verify()
+        self.driver.core.discard_state()
+        self.driver.poll()
 
     # -- Membership --------------------------------------------------------------------------------
 
     def _handle_group_event(self, event: object) -> None:
         self._on_group_event(event)
         match event:
-            case unisono.View(members=members, quorate=quorate):
-                self._nodes = tuple(sorted({member.node_id for member in members}))
-                self._is_in_sync = False
-                if quorate is False:
-                    self._suspend_service(NO_QUORUM)
+            case unisono.View(quorate=False):
+                self._suspend_service(NO_QUORUM)
             case unisono.Gap():
-                self._is_in_sync = False
                 self._suspend_service(RING_LOST)
-            case unisono.Waiting(nodes=nodes):
+            case unisono.Waiting(reason=reason):
                 self._suspend_service(NO_STATE)
-                self._log(
-                    Level.NOTICE,
-                    f"Waiting for daemons on {nodes} more nodes before serving requests",
-                )
-            case unisono.Synced(copied_to=copied_to):
-                self._on_synced(len(copied_to))
+                self._log(Level.NOTICE, f"Waiting for other daemons: {reason}")
+            case unisono.Synced(copied_to=copied_to) if copied_to:
+                self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
 
     def on_ring_status(self, is_available: bool) -> None:
         """Suspend service as soon as the ring daemon is lost, or resume after a false alarm."""
-        if not is_available:
+        if is_available:
+            self._on_status()
+        else:
             self._is_in_sync = False
             self._suspend_service(RING_LOST)
-        elif self.replica is not None and self.replica.is_synced:
-            self._on_synced(0)
 
-    def _on_synced(self, transferred: int) -> None:
-        self._is_in_sync = self._must_send_members = True
+    def _on_status(self) -> None:
+        self._is_in_sync = self.driver is not None and self.driver.is_synced
+        if self._is_in_sync:
+            self._on_synced()
+
+    def _on_synced(self) -> None:
+        self._must_send_joined = True
         self._check_incarnation()
         self._close_discarded_connections()
         if not self.has_quorum:
             self.has_quorum = True
             self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
             self._notify_clients(QuorumChanged(True))
-        if transferred:
-            self._log(Level.INFO, f"Transferred the state to {transferred} daemons")
+        deferred, self._deferred = self._deferred, []
+        self._deliver_or_defer(self.state.catch_up(self.node) if deferred is None else deferred)
         self._due = -1  # the clock may have changed
         self._schedule_tick()
         self._wakeup.set()
@@ -480,3 +509,14 @@ class SharedState:
         self._due = END
         self._must_tick = True
         self._wakeup.set()
+
+
+class _Receiver(Snapshot):
+    """An incoming snapshot that is passed to `install` once it is complete."""
+
+    def __init__(self, node: int, install: Callable[[Snapshot], None]) -> None:
+        super().__init__(node)
+        self._install = install
+
+    def finish(self) -> None:
+        self._install(self)

@@ -45,7 +45,7 @@ class Comparison:
     def record_digest(self, node: int, report: Digest, nodes: Collection[int]) -> list[int]:
         """Record a node's digest and, once all `nodes` have reported, return the divergent ones.
 
-        A tie is won by the state of the node with the highest ID, as in `unisono.replicated._core`.
+        A tie is won by the state of the node with the highest ID.
         """
         if (report.origin, report.number) != self._current:
             return []

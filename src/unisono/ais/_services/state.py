@@ -1,7 +1,7 @@
 """The replicated state machine of the AIS services.
 
-`unisono.replicated._core` calls `apply`, `snapshot` and `restore`. The daemon collects outputs with
-`drain`, evaluates requests without replicating them with `dry_run`, and sends a TICK at `deadline`.
+The daemon passes it committed operations with `apply`, collects outputs with `drain`, evaluates
+requests without replicating them with `dry_run`, and sends a TICK at `deadline`.
 
 The state is deterministic: it reads no clock and uses no randomness, so equal operations produce
 equal states and outputs. Malformed input from a member never raises, and a duplicated request is
@@ -43,7 +43,6 @@ from unisono.ais._wire.messages import (
     DONE,
     VERSION,
     Digest,
-    Members,
     Operation,
     OperationType,
     StatePart,
@@ -98,6 +97,7 @@ class _SharedRecord(NamedTuple):
     now: int
     last_id: int
     settings: Settings
+    members: tuple[int, ...]
 
 
 class _ConnectionRecord(NamedTuple):
@@ -126,7 +126,9 @@ class State:
         """
         self._node = node
         self._rules = rules
-        self._reset()
+        self.members: tuple[int, ...] = ()
+        """The nodes whose daemons were in the group at the last view record, even if lagging."""
+        self._install(_create_context(node))
         self.rejected = 0
         """The number of operations rejected as malformed or forged."""
         self.faults: deque[str] = deque(maxlen=AIS_FAULTS_MAX)
@@ -136,10 +138,9 @@ class State:
         """Operations for the daemon's `Comparison`. Each must be consumed before the next `apply`.
         """
 
-    def _reset(self) -> None:
-        self.context = Context(self._node)
-        self.collections: dict[int, Collection[Any]] = self.context.collections
-        self.collections.update({cls.kind: cls(self.context) for cls in COLLECTIONS})
+    def _install(self, context: Context) -> None:
+        self.context = context
+        self.collections: dict[int, Collection[Any]] = context.collections
         self._handlers: Handlers = {
             request: handle
             for collection in self.collections.values()
@@ -163,21 +164,12 @@ class State:
 
     # -- Operations --------------------------------------------------------------------------------
 
-    def apply(
-        self,
-        operation: bytes,
-        writer: int = 0,
-        round_name: bytes = b"",
-        members: tuple[int, ...] = (),
-    ) -> None:
-        """Apply the next operation in the total order.
+    def apply(self, operation: bytes, writer: int = 0) -> None:
+        """Apply the next committed operation.
 
         Args:
             operation: The encoded operation.
             writer: The sending node according to the group, or 0 to accept any.
-            round_name: The replica's current view ID. A MEMBERS operation from another view is
-                ignored.
-            members: The nodes in the current view. If empty, MEMBERS operations are not verified.
         """
         try:
             decoded = decode_operation(operation)
@@ -186,7 +178,7 @@ class State:
                     f"node {writer} sent an operation for a client of node "
                     f"{decoded.connection.node}"
                 )
-            self._apply(decoded, round_name, members)
+            self._apply(decoded)
             self._advance(self.context.now)  # expire deadlines just set in the past
         except WireError as reason:
             self.rejected += 1  # all replicas reject it alike
@@ -197,7 +189,7 @@ class State:
         except Exception:  # noqa: BLE001  # would otherwise crash every daemon at once
             self.faults.append(format_exc())
 
-    def _apply(self, operation: Operation, current_view: bytes, members: tuple[int, ...]) -> None:
+    def _apply(self, operation: Operation) -> None:
         if not 0 <= operation.time < _TIME_MAX:
             raise WireError(
                 f"invalid operation time {operation.time}: expected 0 to {_TIME_MAX - 1}"
@@ -211,23 +203,8 @@ class State:
                 self._on_connect(origin, decode(Principal, operation.body))
             case OperationType.DISCONNECT:
                 self._disconnect(item for item in (origin,) if item in self.context.connections)
-            case OperationType.MEMBERS:
-                nodes, reported_view = decode(Members, operation.body)
-                if reported_view == current_view and members not in ((), nodes):
-                    raise WireError(
-                        f"node {origin.node} reported members {nodes}, expected {members}"
-                    )
-                if reported_view == current_view:
-                    departed = [
-                        connection
-                        for connection in self.connections
-                        if connection.node not in nodes
-                        or (
-                            connection.node == origin.node
-                            and connection.incarnation < origin.incarnation
-                        )
-                    ]
-                    self._disconnect(departed, may_return=True)
+            case OperationType.JOINED:
+                self._on_joined(origin)
             case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
@@ -240,6 +217,20 @@ class State:
                 self.compared.append((operation, decode(Digest, operation.body)))
             case _:
                 raise WireError(f"unknown operation type {operation.input}")
+
+    def _on_joined(self, daemon: ConnectionId) -> None:
+        """Release the clients of absent nodes and of the daemon's earlier incarnations.
+
+        The view record cannot do this itself, because it has no timestamp from which retention
+        periods could start.
+        """
+        departed = [
+            connection
+            for connection in self.connections
+            if connection.node not in self.members
+            or (connection.node == daemon.node and connection.incarnation < daemon.incarnation)
+        ]
+        self._disconnect(departed, may_return=True)
 
     def _configure(self, settings: Settings) -> None:
         previous = self.context.settings
@@ -528,7 +519,9 @@ class State:
     def snapshot(self) -> Iterator[bytes]:
         """Yield one record per connection and object. The first byte gives the record type."""
         context = self.context
-        shared = _SharedRecord(VERSION, context.now, context.last_id, context.settings)
+        shared = _SharedRecord(
+            VERSION, context.now, context.last_id, context.settings, self.members
+        )
         yield bytes([_COMMON]) + encode(_SharedRecord, shared)
         for ident, connection in context.connections.items():
             yield bytes([_CONNECTION]) + encode(
@@ -542,41 +535,13 @@ class State:
             for record in collection.snapshot():
                 yield bytes([kind]) + record
 
-    def restore(self, records: Iterator[bytes]) -> None:
-        """Replace the state with a snapshot and rebuild deadlines, quotas and indexes.
-
-        Raises:
-            WireError: If the snapshot is invalid. The state is then unchanged.
-        """
-        previous = self.__dict__.copy()
-        try:
-            self._reset()
-            for record in records:
-                self._restore(record[0], record[1:])
-        except (WireError, LookupError) as reason:
-            self.__dict__ = previous
-            raise WireError(f"cannot restore snapshot: {reason}")
-
-    def _restore(self, kind: int, record: bytes) -> None:
-        context = self.context
-        if kind == _COMMON:
-            version, context.now, context.last_id, context.settings = decode(_SharedRecord, record)
-            if version != VERSION:
-                raise WireError(f"unsupported snapshot version {version}: expected {VERSION}")
-        elif kind == _CONNECTION:
-            ident, connection = decode(_ConnectionRecord, record)
-            context.connections[ident] = connection
-            context.use(connection.principal, Quota.CONNECTIONS)
-            context.charge_responses(connection)
-        elif kind == _LOST_CONNECTION:
-            ident, lost = decode(_LostConnectionRecord, record)
-            context.lost_connections[ident] = lost
-            context.charge_responses(lost.connection)
-        else:
-            self.collections[kind].restore(record)
+    def restore(self, snapshot: "Snapshot") -> None:
+        """Replace the state with a complete snapshot."""
+        self.members = snapshot.members
+        self._install(snapshot.context)
 
     def catch_up(self, node: int) -> list[Output]:
-        """Return the outputs that clients on `node` may have missed before `restore`.
+        """Return the outputs that clients on `node` may have missed while it was out of sync.
 
         Responses may be duplicates. The caller must close connections that are no longer in
         `connections`.
@@ -605,6 +570,46 @@ class State:
                 digest.update(sha256(record).digest())
             digests[Kind(kind).name.lower()] = digest.hexdigest()
         return digests
+
+
+class Snapshot:
+    """A state that is being rebuilt from the records of `State.snapshot`."""
+
+    def __init__(self, node: int = 0) -> None:
+        self.context = _create_context(node)
+        self.members: tuple[int, ...] = ()
+
+    def add(self, record: bytes) -> None:
+        """Add a record with its deadlines, quotas and indexes. Raises WireError if it is invalid."""
+        try:
+            self._add(record[0], record[1:])
+        except (WireError, LookupError) as reason:
+            raise WireError(f"cannot restore snapshot: {reason}")
+
+    def _add(self, kind: int, record: bytes) -> None:
+        context = self.context
+        if kind == _COMMON:
+            shared = decode(_SharedRecord, record)
+            version, context.now, context.last_id, context.settings, self.members = shared
+            if version != VERSION:
+                raise WireError(f"unsupported snapshot version {version}: expected {VERSION}")
+        elif kind == _CONNECTION:
+            ident, connection = decode(_ConnectionRecord, record)
+            context.connections[ident] = connection
+            context.use(connection.principal, Quota.CONNECTIONS)
+            context.charge_responses(connection)
+        elif kind == _LOST_CONNECTION:
+            ident, lost = decode(_LostConnectionRecord, record)
+            context.lost_connections[ident] = lost
+            context.charge_responses(lost.connection)
+        else:
+            context.collections[kind].restore(record)
+
+
+def _create_context(node: int) -> Context:
+    context = Context(node)
+    context.collections.update({cls.kind: cls(context) for cls in COLLECTIONS})
+    return context
 
 
 def check_settings(settings: Settings) -> Settings:

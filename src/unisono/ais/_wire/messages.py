@@ -40,8 +40,8 @@ class OperationType(IntEnum):
     CONNECT = 2
     """A client has connected. The body is its `Principal`."""
     DISCONNECT = 3
-    MEMBERS = 4
-    """A daemon's first operation in each view. The body is `Members`."""
+    JOINED = 4
+    """A daemon's first operation in each view. It releases the clients of departed daemons."""
     SETTINGS = 5
     """A configuration update. The body is `Settings`."""
     TICK = 6
@@ -52,14 +52,6 @@ class OperationType(IntEnum):
     """A command for all daemons to hash a part of the state. The body is `StatePart`."""
     DIGEST = 9
     """A daemon's response to COMPARE. The body is `Digest`."""
-
-
-class Members(NamedTuple):
-    """The nodes whose daemons are members of the current view."""
-
-    nodes: tuple[int, ...]
-    round: bytes = b""
-    """The replica's view ID when the list was made. In any other view it is stale and ignored."""
 
 
 class StatePart(NamedTuple):

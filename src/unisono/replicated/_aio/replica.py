@@ -70,16 +70,30 @@ async def replicate(
         ConnectionLost: If the connection to the daemon is lost and not restored.
         StorageError: If the local state belongs to another cluster than that of the other replicas.
     """
-    settings = ReplicaSettings(
-        await node._member_name(),
-        nodes or await node._count_nodes(),
-        is_mergeable=merge is not None,
-        has_safe_delivery=node.protocol != "qb",
-    )
+    settings = await settings_for(node, nodes, is_mergeable=merge is not None)
     machine = _Adapter(state, merge)
     driver = ReplicaDriver(settings, machine, watch=watch, needs_ring_quorum=merge is not None)
     async with driver.run(node, name):
         yield Replica(driver, machine)
+
+
+async def settings_for(
+    node: GroupProvider, size: int | None, *, is_mergeable: bool = False
+) -> ReplicaSettings:
+    """Return the settings of an in-memory replica. `size` defaults to all configured nodes."""
+    return ReplicaSettings(
+        await node._member_name(),
+        size or await node._count_nodes(),
+        is_mergeable=is_mergeable,
+        has_safe_delivery=node.protocol != "qb",
+    )
+
+
+def commit(driver: ReplicaDriver, *operations: bytes) -> asyncio.Future[None]:
+    """Submit operations, or a barrier if there are none, and return a future for their commit."""
+    future = asyncio.get_running_loop().create_future()
+    driver.submit(operations or (b"",), partial(_finish, future))
+    return future
 
 
 class _Adapter:
@@ -100,24 +114,28 @@ class _Adapter:
     def snapshot(self) -> Iterator[bytes]:
         return iter(list(self._state.snapshot()))  # the state changes while the records are sent
 
-    def begin_restore(self) -> _Receiver:
-        return _Receiver(self._state)
+    def begin_restore(self) -> BufferedReceiver:
+        return BufferedReceiver(self._state.restore)
 
     def merge(self, records: Iterator[bytes]) -> None:
         assert self._merge is not None
         self._merge(records)
 
 
-class _Receiver:
-    def __init__(self, state: State) -> None:
-        self._state = state
+class BufferedReceiver:
+    """Collects the records of a snapshot and passes them to `restore` once it is complete."""
+
+    def __init__(self, restore: Callable[[Iterator[bytes]], None]) -> None:
+        self._restore = restore
         self._records: list[bytes] = []
 
     def add(self, record: bytes) -> None:
+        """Add the next record."""
         self._records.append(record)
 
     def finish(self) -> None:
-        self._state.restore(iter(self._records))
+        """Replace the state with the snapshot."""
+        self._restore(iter(self._records))
 
 
 class Replica:
@@ -195,9 +213,7 @@ class Replica:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             UsageError: If the replica has stopped.
         """
-        future = asyncio.get_running_loop().create_future()
-        self._driver.submit(operations or (b"",), partial(_finish, future))
-        return future
+        return commit(self._driver, *operations)
 
     async def commit(self, *operations: bytes) -> None:
         """Apply operations in all replicas and wait until they are committed.
