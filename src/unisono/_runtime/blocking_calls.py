@@ -8,15 +8,13 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from unisono._base.errors import UnisonoError
+from unisono._base.inline_calls import run_inline
 
 WAITING_MAX: Final = 1_024
-run_inline: Final[ContextVar[bool]] = ContextVar("unisono_calls_at_once", default=False)
-"""Whether calls run inline. Simulations set this, because threads are not deterministic."""
 _Result = TypeVar("_Result")
 
 

@@ -18,6 +18,7 @@ import unisono
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
+from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
 from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._engine.embedded.running_member import MemberSpec, starter
@@ -25,7 +26,6 @@ from unisono._engine.services import ServiceManager
 from unisono._linux.entropy import source as entropy
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._linux.wall_clock import clock as wall_clock
-from unisono._runtime.blocking_calls import run_inline
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers

@@ -3,8 +3,8 @@
 from typing import Any
 
 from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.inline_calls import run_inline
 from unisono._base.values import Ring
-from unisono._runtime.blocking_calls import run_inline
 from unisono.ais._daemon.members import Members
 from unisono.ais._wire.clm import Track, TrackCluster
 from unisono.ais._wire.identity import ConnectionId

@@ -1,0 +1,139 @@
+"""The files of a data directory, and its lock."""
+
+import fcntl
+import os
+import shutil
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.errors import StorageError
+from unisono._linux import forks
+from unisono._linux.atomic_file import sync_directory
+
+MAIN_STEM: Final = "main"
+RESTORE_MARKER: Final = "restore-incomplete"
+SET_ASIDE_MAX: Final = 3
+"""The number of damaged databases that are kept for each log."""
+
+
+class LogFiles(NamedTuple):
+    """The paths of one log's files."""
+
+    directory: Path
+    stem: str = MAIN_STEM
+
+    @classmethod
+    def of_object(cls, directory: Path, name: bytes) -> "LogFiles":
+        """Return the files of an object that has a log of its own."""
+        return cls(directory, f"object-{blake2b(name, digest_size=12).hexdigest()}")
+
+    @property
+    def is_main(self) -> bool:
+        """Whether this is the member's main log."""
+        return self.stem == MAIN_STEM
+
+    @property
+    def database(self) -> Path:
+        """The SQLite database."""
+        return self.directory / f"{self.stem}.db"
+
+    @property
+    def wal(self) -> Path:
+        """SQLite's write-ahead log."""
+        return self.directory / f"{self.stem}.db-wal"
+
+    @property
+    def wal_index(self) -> Path:
+        """SQLite's shared-memory index of the write-ahead log."""
+        return self.directory / f"{self.stem}.db-shm"
+
+    @property
+    def witness(self) -> Path:
+        """The witness file."""
+        return self.directory / f"{self.stem}.witness"
+
+    def damaged(self, number: int) -> "LogFiles":
+        """Return the files of a database that has been set aside."""
+        return LogFiles(self.directory / f"{self.stem}.damaged-{number}", self.stem)
+
+    def set_aside(self) -> int:
+        """Move whatever is left of the database into a new subdirectory, and return its number."""
+        suffixes = (
+            path.name.rpartition("-")[2] for path in self.directory.glob(f"{self.stem}.damaged-*")
+        )
+        numbers = sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
+        self.wal_index.unlink(missing_ok=True)
+        paths = [path for path in (self.database, self.wal) if path.exists()]
+        if not paths:
+            return 0
+        number = max(numbers, default=0) + 1
+        target = self.damaged(number).directory
+        target.mkdir(0o700)
+        for path in paths:
+            path.rename(target / path.name)
+        sync_directory(target)
+        sync_directory(self.directory)
+        for old in numbers[: 1 - SET_ASIDE_MAX]:
+            shutil.rmtree(self.damaged(old).directory)
+        return number
+
+
+def list_logs(directory: Path) -> list[LogFiles]:
+    """Return the logs that have left any file in `directory`, starting with the main log."""
+    parts = (path.name.partition(".") for path in directory.iterdir())
+    stems = {
+        stem
+        for stem, _, suffix in parts
+        if suffix in {"db", "db-wal", "witness"}
+        and (stem == MAIN_STEM or stem.startswith("object-"))
+    }
+    return [LogFiles(directory, stem) for stem in sorted(stems)]
+
+
+def create_directory(directory: Path) -> None:
+    """Durably create a directory and its parents, unless it exists."""
+    if not directory.is_dir():
+        if not directory.parent.exists():
+            create_directory(directory.parent)
+        with suppress(FileExistsError):  # a concurrent creator is fine; a file is reported later
+            directory.mkdir(0o700)
+        sync_directory(directory.parent)
+
+
+def check_restore_is_complete(directory: Path) -> None:
+    """Raise StorageError if `directory` holds the remains of an interrupted restore."""
+    if (directory / RESTORE_MARKER).exists():
+        raise StorageError(f"the restore into {directory} has not finished: empty it and try again")
+
+
+class ExclusiveLock:
+    """An advisory lock on a file or directory, which a forked child does not keep."""
+
+    def __init__(self, path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> None:
+        """Open and lock `path`. Raises StorageError if it is already locked."""
+        self.descriptor = os.open(path, flags | os.O_CLOEXEC)
+        forks.watch(self)
+        try:
+            fcntl.flock(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            self.disown()
+            if not isinstance(error, BlockingIOError):
+                raise
+            raise StorageError(
+                f"{path} is in use by a running member: stop it first, or give each member a data "
+                "directory of its own"
+            ) from None
+
+    def close(self) -> None:
+        """Release the lock, even if a new child has not closed its descriptor yet."""
+        if self.descriptor >= 0:
+            fcntl.flock(self.descriptor, fcntl.LOCK_UN)
+        self.disown()
+
+    def disown(self) -> None:
+        """Close the descriptor without unlocking it."""
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
