@@ -13,7 +13,7 @@ from unisono.ais._services.collection import Collection
 from unisono.ais._services.context import Context
 from unisono.ais._services.evt import Channels
 from unisono.ais._services.lck import Resources
-from unisono.ais._services.state import State
+from unisono.ais._services.state import Snapshot, State
 
 AIS: Final = (
     Mutant(
@@ -83,16 +83,16 @@ AIS: Final = (
     Mutant(
         "numbers-come-again",
         "IDs that are in use are reassigned after a state transfer.",
-        State,
-        "_restore",
+        Snapshot,
+        "_add",
         "version, context.now, context.last_id, context.settings",
         "version, context.now, _, context.settings",
     ),
     Mutant(
         "time-begins-anew",
         "A state transfer does not restore the cluster time.",
-        State,
-        "_restore",
+        Snapshot,
+        "_add",
         "version, context.now, context.last_id, context.settings",
         "version, _, context.last_id, context.settings",
     ),

@@ -1,12 +1,14 @@
-"""Tests of `unisono.replicate` on a simulated cluster: state transfer and application errors."""
+"""Tests of `unisono.replicate` on a simulated cluster: commits, recovery and application errors."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
 import unisono
+from tests.support.hanging import HungNodes
 from unisono.testing import Cluster, Process
+from unisono.testing._simulator.cluster import ring_settings
 
 MEGABYTE = 1_000_000
 
@@ -52,8 +54,9 @@ def test_large_state_transfer_completes_during_writes() -> None:
             for number in range(20):
                 await replica.commit(b"%d of %d" % (number, instance.node), b"and more")
             await asyncio.sleep(10)
-            states[1].words[0] = b"by mistake"
-            replica.verify()
+            if instance.node == 2:
+                states[2].words[0] = b"by mistake"
+                replica.discard_state()
             await asyncio.sleep(10)
 
     async def main() -> None:
@@ -87,3 +90,92 @@ def test_exception_in_apply_propagates_to_caller() -> None:
                 await run(node, b"yes")
 
     c.run(main())
+
+
+class Application(Words):
+    """A process that keeps a replica open."""
+
+    def __init__(self, cluster: Cluster, node: int, *, merges: bool = False) -> None:
+        super().__init__()
+        self.events: list[object] = []
+        self.replica: unisono.Replica
+        self.process = cluster.spawn(node, self._run, self._merge if merges else None)
+
+    async def _run(self, instance: Process, merge: Callable[[Iterator[bytes]], None]) -> None:
+        async with (
+            unisono.connect(instance, reconnect=True) as node,
+            unisono.replicate(node, "w", self, merge=merge, watch=self.events.append) as replica,
+        ):
+            self.replica = replica
+            await asyncio.Event().wait()
+
+    def _merge(self, records: Iterator[bytes]) -> None:
+        self.words = sorted({*self.words, *records})
+
+
+async def start(cluster: Cluster, *, merges: bool = False) -> list[Application]:
+    applications = [Application(cluster, node, merges=merges) for node in cluster.nodes]
+    await asyncio.sleep(0.5)
+    return applications
+
+
+@pytest.mark.parametrize("merges", [False, True])
+def test_minority_applies_nothing_until_the_partition_heals(*, merges: bool) -> None:
+    """With `merge`, it is the daemon's quorum that stops the minority."""
+    cluster = Cluster(3, seed=1, settings=ring_settings(500))
+
+    async def main() -> None:
+        one, two, _ = await start(cluster, merges=merges)
+        cluster.partition([1], [2, 3])
+        await asyncio.sleep(2)
+        pending = one.replica.write(b"minority")
+        await two.replica.commit(b"majority")
+        assert (one.words, one.replica.is_synced, pending.done()) == ([], False, False)
+        cluster.heal()
+        await pending
+        await two.replica.commit()
+        assert one.words == two.words == [b"majority", b"minority"]
+
+    cluster.run(main())
+
+
+def test_majority_continues_without_a_hung_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, hung = Cluster(3, seed=1), HungNodes(monkeypatch)
+
+    async def main() -> None:
+        one, two, three = await start(cluster)
+        view_number = one.replica.view_number
+        hung.add(3)
+        late = Application(cluster, 1)
+        await asyncio.sleep(0.5)
+        await one.replica.commit(b"first")
+        assert one.replica.view_number > view_number
+        assert not three.words
+        hung.clear()
+        await three.replica.commit(b"second")
+        for each in (one, two, late):
+            await each.replica.commit()
+            assert each.words == three.words == [b"first", b"second"]
+        await asyncio.sleep(0.5)
+        assert len({(each.replica.index, each.replica.digest) for each in (one, three, late)}) == 1
+
+    cluster.run(main())
+
+
+def test_restarted_replica_does_not_form_a_majority_with_one_survivor() -> None:
+    cluster = Cluster(3, seed=1)
+
+    async def main() -> None:
+        one, two, three = await start(cluster)
+        await one.replica.commit(b"kept")
+        two.process.kill()
+        three.process.kill()
+        two = Application(cluster, 2)
+        await asyncio.sleep(1)
+        assert isinstance(two.events[-1], unisono.Waiting)
+        assert not one.replica.is_synced
+        Application(cluster, 3)
+        await two.replica.commit()
+        assert two.words == [b"kept"]
+
+    cluster.run(main())

@@ -1,4 +1,4 @@
-"""A check that the randomised tests detect every access control and state transfer mutant."""
+"""A check that the randomised test detects every access control and state transfer mutant."""
 
 import pytest
 
@@ -11,18 +11,13 @@ SEEDS = 200
 
 
 def is_detected(mutant: Mutant) -> bool:
-    """Return True if any randomised test fails with the mutant in place."""
+    """Return True if the randomised test fails with the mutant in place."""
     with mutant.applied():
         for seed in range(SEEDS):
-            for run in (
-                runs.test_random_requests_keep_replicas_equal_and_match_dry_run,
-                runs.test_dist_13_replicas_converge_after_partitions_and_restarts,
-                runs.test_acknowledged_write_is_never_lost,
-            ):
-                try:
-                    run(seed)
-                except (AssertionError, LookupError):
-                    return True
+            try:
+                runs.test_random_requests_keep_replicas_equal_and_match_dry_run(seed)
+            except (AssertionError, LookupError):
+                return True
     return False
 
 

@@ -1,4 +1,4 @@
-"""Randomised tests with arbitrary requests, departures, partitions and merges."""
+"""Randomised tests with arbitrary requests, departures and state transfers."""
 
 from random import Random
 from typing import Any

@@ -336,7 +336,6 @@ def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
         operation(OperationType.CONNECT, encode(Principal, ANN)),
         operation(OperationType.SETTINGS, limits),
     ]
-    state.members = 1, 2
     valid += [operation(OperationType.JOINED), operation(9)]
     for sequence in range(1, 1500):
         body = encode_message(random.choice(requests))

@@ -46,10 +46,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'["HostInventory"]', b'["Other"]', b"[[]]",
-        b'["Heartbeat", 1]', b'["HostLost", 1, 2, "3"]', b'["HostLost", 1, 2, true]', b"[" * 100_000,
-        b'["StatusReply", 1, 2, "MAYBE", "", "", false]', b'["StatusReply", 1, 2, [], "", "", false]',
-        b'["HostInventory", 1, 2, "a", [["web", "", 1]], true]', b'["HostInventory", 1, 2, "a", {}, true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'["HostInventory"]',
+        b'["Other"]', b"[[]]",
+        b'["Heartbeat", 1]', b'["HostLost", 1, 2, "3"]', b'["HostLost", 1, 2, true]',
+        b"[" * 100_000,
+        b'["StatusReply", 1, 2, "MAYBE", "", "", false]',
+        b'["StatusReply", 1, 2, [], "", "", false]',
+        b'["HostInventory", 1, 2, "a", [["web", "", 1]], true]',
+        b'["HostInventory", 1, 2, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:

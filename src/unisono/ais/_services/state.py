@@ -580,7 +580,7 @@ class Snapshot:
         self.members: tuple[int, ...] = ()
 
     def add(self, record: bytes) -> None:
-        """Add a record with its deadlines, quotas and indexes. Raises WireError if it is invalid."""
+        """Add a record and rebuild its indexes. Raises WireError if it is invalid."""
         try:
             self._add(record[0], record[1:])
         except (WireError, LookupError) as reason:
