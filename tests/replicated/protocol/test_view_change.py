@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.replicated.protocol.builders import CLUSTER, process, report, voters
+from tests.replicated.protocol.builders import CLUSTER, local_state, process, report, voters
 from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
 from unisono.replicated._protocol.messages import DoViewChange, StartView
 from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
@@ -153,6 +153,20 @@ def test_durable_pair_survives_the_loss_of_one_disk() -> None:
     pair = voters("ab")
     view = start(report("a", pair), wiped("b", pair))
     assert (voter_ids(view), view.warning) == ("Ba", "")
+
+
+def test_refill_during_a_reconfiguration_still_needs_the_old_voters() -> None:
+    """Otherwise c and D could commit while a and b, a majority of the old voters, carry on."""
+    new = voters("cd")
+    old_voters = report("a", THREE), report("b", THREE)
+    view = start(*old_voters, report("c", THREE, new, view=2), wiped("d", new))
+    state = local_state(commit=1)
+    state.start_view(state.log.head, view.record)
+    assert view.record.is_forced
+    assert state.configurations == (THREE, view.record.configuration)
+    assert is_blocked(report("c", *state.configurations, view=9), wiped("d", new))
+    state.advance_commit(2)
+    assert state.configurations == (view.record.configuration,)
 
 
 def test_copies_start_only_if_each_member_has_its_own() -> None:

@@ -107,8 +107,10 @@ class LocalState:
         for entry in self.log.between(self.executor.position.index, self.log.head.index):
             if not entry.client:
                 record = decode_view_record(entry.data)
-                if record.is_forced or entry.index <= self.commit:
+                if entry.index <= self.commit:
                     configurations.clear()
+                elif record.is_forced:
+                    configurations = [*record.outgoing]
                 if record.configuration not in configurations[-1:]:
                     configurations.append(record.configuration)
         return tuple(configurations)

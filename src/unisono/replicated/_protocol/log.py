@@ -83,6 +83,9 @@ class ViewRecord(Struct, frozen=True, array_like=True):
     """The processes that are in the group but are unresponsive or still catching up."""
     is_forced: bool
     """Whether the configuration replaces its predecessors without a majority of their voters."""
+    outgoing: tuple[Configuration, ...] = ()
+    """If a forced view interrupts a reconfiguration, the earlier configurations with their places
+    refilled. They stay in force until this record commits, or their voters could carry on alone."""
 
     def to_entry(self, previous: Position) -> Entry:
         """Return the log entry for this record."""

@@ -50,6 +50,7 @@ class _Plan(NamedTuple):
     configuration: Configuration
     is_forced: bool
     warning: str = ""
+    outgoing: tuple[Configuration, ...] = ()
 
 
 @dataclass(slots=True)
@@ -96,7 +97,9 @@ class ViewChange:
             for process, report in plan.participants.items()
         )
         lagging = tuple(sorted(self.members - plan.participants.keys() - rejected.keys()))
-        record = ViewRecord(self.number, plan.configuration, participants, lagging, plan.is_forced)
+        record = ViewRecord(
+            self.number, plan.configuration, participants, lagging, plan.is_forced, plan.outgoing
+        )
         is_safe = all(report.has_safe_delivery for report in plan.participants.values())
         return StartView(
             self.id, record, position, plan.donor, is_safe, tuple(rejected.items()), plan.warning
@@ -188,7 +191,11 @@ def _plan_cluster(
         planned = replace(current, voters=refilled[-1], token_base=token_base)
         is_lossless = 2 * sum(each.id in counted for each in current.voters) >= len(current.voters)
         warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
-        return _Plan(donor, members, planned, is_forced=True, warning=warning)
+        outgoing = tuple(
+            replace(each, voters=voters)
+            for each, voters in zip(best.configurations[:-1], refilled, strict=False)
+        )
+        return _Plan(donor, members, planned, is_forced=True, warning=warning, outgoing=outgoing)
     return _explain_missing_quorum(best.configurations, counted)
 
 
