@@ -45,7 +45,7 @@ def open_store(data_dir: Path, log_name: bytes, *, is_main: bool = True) -> Stor
 
 
 class ThreadedStore:
-    """A `LogStore` that runs in a thread of its own. Cancelling a caller does not cancel its call."""
+    """A `LogStore` with a thread of its own. Cancelling a caller does not cancel its call."""
 
     def __init__(self, files: LogFiles, name: bytes) -> None:
         self.location = str(files.directory if files.is_main else files.database)
@@ -128,6 +128,6 @@ def _run(function: Callable[[], _T], future: asyncio.Future[_T]) -> None:
 
 
 def _drain(items: deque[_T]) -> Iterator[_T]:
-    """Yield and release the items, so that memory holds either them or the state built from them."""
+    """Yield and release the items, so that memory need not hold both them and the state."""
     while items:
         yield items.popleft()

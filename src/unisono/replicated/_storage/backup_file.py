@@ -44,7 +44,7 @@ def write_backup_file(path: Path, logs: Mapping[bytes, Contents], progress: Prog
         raise StorageError(f"{path} exists and is not a backup: choose another name")
     descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
-        with open(descriptor, "wb") as file:
+        with os.fdopen(descriptor, "wb") as file:
             file.write(MAGIC + _UINT32.pack(FORMAT_VERSION))
             checksum = 0
             for kind, payload in _encode(logs):

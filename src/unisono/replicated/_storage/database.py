@@ -21,8 +21,8 @@ SCHEMA: Final = [f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, data BLOB)" for
 COMMIT: Final = "INSERT INTO transactions VALUES (?, ?, ?)"
 """The statement that stores a sealed manifest and, optionally, the key and data of a batch.
 
-A typical transaction is just this statement. That matters because the writer competes with the event
-loop for the GIL after each call into SQLite.
+A typical transaction is just this statement. That matters because the writer competes with the
+event loop for the GIL after each call into SQLite.
 """
 _WRITER_SETUP: Final = f"""
 PRAGMA synchronous = FULL;

@@ -1,11 +1,11 @@
 """Inspection, backup, restore and disaster recovery.
 
 These functions block, and raise StorageError for any problem with the files. Their `progress`
-callbacks receive the work done and the total, in units that may differ between the phases of a call.
-The total is 0 while it is unknown.
+callbacks receive the work done and the total, in units that may differ between the phases of a
+call. The total is 0 while it is unknown.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -17,7 +17,7 @@ from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._linux.entropy import random_bytes
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
-from unisono.replicated._protocol.log import ORIGIN, Entry, ViewRecord, decode_view_record
+from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
 from unisono.replicated._protocol.settings import Tuning
 from unisono.replicated._protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
@@ -61,9 +61,9 @@ def _ignore_progress(_done: int, _total: int) -> None:
 def read_logs(path: Path, progress: Progress | None = None) -> dict[bytes, Contents]:
     """Read and verify a data directory or a backup without modifying it.
 
-    The member may be running; each log is then read as of one transaction. The main log comes first,
-    and chunks and entries are lists. A damaged log is reported in its `Contents`, under its file name
-    if its own name is lost. A damaged backup is an error.
+    The member may be running; each log is then read as of one transaction. The main log comes
+    first, and chunks and entries are lists. A damaged log is reported in its `Contents`, under its
+    file name if its own name is lost. A damaged backup is an error.
     """
     progress = progress or _ignore_progress
     with storage_errors("read", path):
@@ -78,7 +78,7 @@ def _name(stored: StoredLog) -> bytes:
 
 
 def verify(path: Path, progress: Progress | None = None) -> list[str]:
-    """Check a data directory or a backup, and return a description of each log's problem, if any."""
+    """Check a data directory or a backup, and return one message per log with a problem."""
     return _list_problems(read_logs(path, progress))
 
 
@@ -92,7 +92,7 @@ def _list_problems(logs: Mapping[bytes, Contents]) -> list[str]:
 
 
 def replay(contents: Contents, machine: StateMachine, progress: Progress | None = None) -> Executor:
-    """Load a log's snapshot into `machine` and execute the entries that are known to be committed."""
+    """Load a log's snapshot into `machine` and execute the entries known to be committed."""
     if contents.damage:
         raise StorageError(f"cannot replay a damaged log ({contents.damage})")
     executor = Executor(machine)
@@ -263,7 +263,7 @@ def _as_new_member(contents: Contents, *, member: bytes | None = None) -> Conten
 
 def _describe(contents: Contents, member: bytes) -> Metadata:
     number, configuration = _find_last_view(contents)
-    entries: Sequence[Entry] = [*contents.entries]
+    entries = [*contents.entries]
     base = contents.snapshot.position if contents.snapshot else ORIGIN
     head = entries[-1].position if entries else base
     cluster = configuration.cluster if configuration else b""

@@ -1,8 +1,9 @@
 """Reading a log back, and telling crashes from corruption.
 
 A crash leaves a prefix of the transactions that includes all acknowledged ones. Anything else is
-damage or a rollback, and is reported (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
-Storage"). An error that says nothing about the data, such as a lack of permission, is raised instead.
+damage or a rollback, and is reported (Alagappan et al., "Protocol-Aware Recovery for
+Consensus-Based Storage"). An error that says nothing about the data, such as a lack of permission,
+is raised instead.
 """
 
 import sqlite3
@@ -34,7 +35,7 @@ _DAMAGE_CHARS_MAX: Final = 200
 _HEADER_BYTES: Final = 100
 
 
-class _Damage(Exception):  # noqa: N818  # a finding that never leaves this module
+class _Damage(Exception):
     """Stored data has failed verification."""
 
 
@@ -141,7 +142,7 @@ class StoredLog:
         copies: list[object] = []
         for table in TABLES[:2]:
             with self._recording_damage():
-                rows = database.execute(f"SELECT data FROM {table}")  # noqa: S608  # a constant
+                rows = database.execute(f"SELECT data FROM {table}")
                 copies += [data for (data,) in rows]
         self.manifest = find_latest(copies, self.files.database)
         if self.manifest is None:
@@ -163,8 +164,9 @@ class StoredLog:
             on_bytes(len(data))
         if found != expected:
             raise _Damage("the snapshot fails its checksum")
-        if rows:
-            self.snapshot, self.chunks = decode_header(rows.pop()), rows
+        header = decode_header(rows.pop()) if rows else None
+        if header is not None and (rows or header.position != ORIGIN):  # else the initial state
+            self.snapshot, self.chunks = header, rows
 
     def _read_entries(
         self, database: sqlite3.Connection, manifest: Manifest, on_bytes: Callable[[int], object]

@@ -1,9 +1,9 @@
 """The witness file, which reveals that a database has been rolled back or copied.
 
 SQLite silently ignores its write-ahead log from the first bad frame onwards, and opens a database
-whose log is missing as an older state. Neither can be told from a crash without outside evidence, so
-each manifest is also written to the witness *after* it is durable. The witness is then a lower bound,
-which stays valid if its own update is lost or torn, and so needs no fsync.
+whose log is missing as an older state. Neither can be told from a crash without outside evidence,
+so each manifest is also written to the witness *after* it is durable. The witness is then a lower
+bound, which stays valid if its own update is lost or torn, and so needs no fsync.
 """
 
 import fcntl

@@ -186,7 +186,7 @@ class Writer:
         # Start with one row, which may be large, and take more at once while they are small.
         limit = 1
         while size < budget:
-            query = f"SELECT max(key), sum(size) FROM ({rows})"  # noqa: S608  # no outside input
+            query = f"SELECT max(key), sum(size) FROM ({rows})"
             last_key, step = execute(query, (first_key, end_key, limit)).fetchone()
             if last_key is None:
                 break

@@ -1,0 +1,213 @@
+"""Tests of inspection, backups, restores and forced clusters on the level of files."""
+
+import gzip
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.replicated.storage.model import (
+    CONFIGURATION,
+    MEMBER,
+    NAME,
+    Model,
+    create,
+    create_crashed,
+    flip,
+    load,
+    opened,
+    read_files,
+    replace_in,
+)
+from unisono._base.errors import StorageError
+from unisono.replicated._protocol.log import decode_view_record
+from unisono.replicated._protocol.storage import Contents
+from unisono.replicated._storage.maintenance import (
+    backup,
+    force_new_cluster,
+    read_logs,
+    restore,
+    verify,
+)
+
+VECTORS = Path(__file__).parents[2] / "vectors" / "object-file"
+
+
+def assert_is_forced(contents: Contents, model: Model, entries: int | None = None) -> None:
+    *kept, last = contents.entries
+    assert (contents.snapshot, contents.chunks) == (model.snapshot, model.chunks)
+    assert kept == model.entries[:entries]
+    record, metadata = decode_view_record(last.data), contents.metadata
+    configuration = record.configuration
+    assert record.is_forced
+    assert (configuration.cluster, configuration.voters) == (b"", ())
+    assert configuration.predecessor == CONFIGURATION.cluster
+    assert configuration.token_base == CONFIGURATION.token_base + 2**32
+    assert metadata is not None
+    assert (metadata.cluster, metadata.commit) == (b"", last.index)
+    assert metadata.member != MEMBER
+    assert not (contents.damage or contents.is_rolled_back or contents.is_copy)
+
+
+@pytest.mark.parametrize(
+    ("prepare", "missing"), [(create, "-"), (create_crashed, "-"), (create_crashed, "main.db-shm")]
+)
+def test_reading_modifies_nothing(
+    tmp_path: Path, prepare: Callable[[Path], Model], missing: str
+) -> None:
+    model = prepare(tmp_path)
+    (tmp_path / missing).unlink(missing_ok=True)
+    before = read_files(tmp_path), tmp_path.stat().st_mtime_ns
+    progress: list[tuple[int, int]] = []
+    assert read_logs(tmp_path, lambda *args: progress.append(args)) == {NAME: model.contents}
+    assert (read_files(tmp_path), tmp_path.stat().st_mtime_ns) == before
+    assert progress == sorted(progress)
+    assert progress[-1][0] == progress[-1][1] > 0
+
+
+def test_reading_something_else_is_an_error(tmp_path: Path) -> None:
+    with pytest.raises(StorageError, match="not a data directory"):
+        read_logs(tmp_path)
+    with pytest.raises(StorageError, match="No such file"):
+        read_logs(tmp_path / "missing")
+    create(tmp_path)
+    with pytest.raises(StorageError, match="is a database, not a backup"):
+        restore(tmp_path / "main.db", tmp_path / "new")
+    assert not (tmp_path / "new").exists()
+
+
+def test_restores_have_equal_logs_and_distinct_members(tmp_path: Path) -> None:
+    model = create_crashed(tmp_path / "source")
+    backup(tmp_path / "source", tmp_path / "backup")
+    assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o600
+    assert verify(tmp_path / "backup") == []
+    for name in "ab":
+        restore(tmp_path / "backup", tmp_path / name)
+    first, second = load(tmp_path / "a"), load(tmp_path / "b")
+    assert_is_forced(first, model)
+    assert first.entries == second.entries
+    assert first.metadata != second.metadata
+
+
+def test_damaged_backup_is_refused(tmp_path: Path) -> None:
+    create(tmp_path / "source")
+    file = tmp_path / "backup"
+    backup(tmp_path / "source", file)
+    data = file.read_bytes()
+    offsets = [*range(30), *range(30, len(data), 499), *range(len(data) - 14, len(data))]
+    variants = [data + b"\0", *(data[:n] for n in offsets), *(flip(data, n) for n in offsets)]
+    for number, variant in enumerate(variants):
+        (tmp_path / str(number)).write_bytes(variant)
+        with pytest.raises(StorageError, match=r"not a backup|damaged|format version"):
+            restore(tmp_path / str(number), tmp_path / "new")
+    assert not (tmp_path / "new").exists()
+
+
+def test_nothing_is_overwritten(tmp_path: Path) -> None:
+    source, file = tmp_path / "source", tmp_path / "backup"
+    model = create(source)
+    backup(source, file)
+    with pytest.raises(StorageError, match="exists and is not a backup"):
+        backup(source, source / "main.db")
+    with pytest.raises(StorageError, match="not empty"):
+        restore(file, source)
+    assert load(source) == model.contents
+
+
+def test_interrupted_backup_keeps_the_previous_one(tmp_path: Path) -> None:
+    def interrupt(_done: int, total: int) -> None:
+        if not total:
+            raise KeyboardInterrupt
+
+    create(tmp_path / "source")
+    backup(tmp_path / "source", tmp_path / "backup")
+    before = read_files(tmp_path)
+    with pytest.raises(KeyboardInterrupt):
+        backup(tmp_path / "source", tmp_path / "backup", interrupt)
+    assert read_files(tmp_path) == before
+
+
+def test_interrupted_restore_cannot_be_opened(tmp_path: Path) -> None:
+    def interrupt(_done: int, _total: int) -> None:
+        if (tmp_path / "new").exists():
+            raise KeyboardInterrupt
+
+    create(tmp_path / "source")
+    backup(tmp_path / "source", tmp_path / "backup")
+    with pytest.raises(KeyboardInterrupt):
+        restore(tmp_path / "backup", tmp_path / "new", interrupt)
+    with pytest.raises(StorageError, match="has not finished"):
+        load(tmp_path / "new")
+
+
+def test_member_without_data_is_neither_backed_up_nor_forced(tmp_path: Path) -> None:
+    with opened(tmp_path) as store:
+        store.write(Model().take())
+    with pytest.raises(StorageError, match="nothing to back up"):
+        backup(tmp_path, tmp_path / "backup")
+    with pytest.raises(StorageError, match="no usable data"):
+        force_new_cluster(tmp_path, salvage=True)
+
+
+def test_force_needs_a_stopped_member_and_keeps_its_log(tmp_path: Path) -> None:
+    model = create(tmp_path)
+    with opened(tmp_path), pytest.raises(StorageError, match="in use"):
+        force_new_cluster(tmp_path)
+    force_new_cluster(tmp_path)
+    assert_is_forced(load(tmp_path), model)
+
+
+@pytest.mark.parametrize("was_started", [False, True])
+def test_damaged_log_is_salvaged_only_on_request(tmp_path: Path, was_started: bool) -> None:
+    model = create(tmp_path)
+    replace_in(tmp_path / "main.db", b"balance=2000", b"balance=9000")
+    if was_started:
+        load(tmp_path)
+    before = read_files(tmp_path)
+    assert verify(tmp_path) == ["log 'log' is damaged (main.db: entry 8 fails its checksum)"]
+    with pytest.raises(StorageError, match="is damaged"):
+        backup(tmp_path, tmp_path / "backup")
+    with pytest.raises(StorageError, match="salvage"):
+        force_new_cluster(tmp_path)
+    assert read_files(tmp_path) == before
+    force_new_cluster(tmp_path, salvage=True)
+    assert_is_forced(load(tmp_path), model, entries=5)
+
+
+def test_log_without_its_witness_is_salvaged_whole(tmp_path: Path) -> None:
+    model = create(tmp_path)
+    (tmp_path / "main.witness").unlink()
+    with pytest.raises(StorageError, match="may have lost recent writes"):
+        force_new_cluster(tmp_path)
+    force_new_cluster(tmp_path, salvage=True)
+    assert_is_forced(load(tmp_path), model)
+
+
+def test_damaged_snapshot_cannot_be_salvaged(tmp_path: Path) -> None:
+    create(tmp_path)
+    replace_in(tmp_path / "main.db", b"other chunk", b"wrong chunk")
+    with pytest.raises(StorageError, match="no usable data"):
+        force_new_cluster(tmp_path, salvage=True)
+
+
+@pytest.mark.parametrize("name", ["carts", "main"])
+@pytest.mark.parametrize("vector", ["closed", "killed"])
+def test_old_object_file_is_refused_with_instructions(
+    tmp_path: Path, vector: str, name: str
+) -> None:
+    for path in VECTORS.glob(f"{vector}.*"):
+        with (
+            gzip.open(path) as source,
+            (tmp_path / path.stem.replace(vector, name)).open("wb") as to,
+        ):
+            shutil.copyfileobj(source, to)
+    file, before = tmp_path / f"{name}.db", read_files(tmp_path)
+    actions: list[Callable[[Path], object]] = [load, read_logs, force_new_cluster]
+    for action in actions:
+        for path in (file, tmp_path):
+            with pytest.raises(StorageError, match=r"earlier release.*To migrate"):
+                action(path)
+    with pytest.raises(StorageError, match="To migrate"):
+        restore(file, tmp_path / "new")
+    assert read_files(tmp_path) == before
