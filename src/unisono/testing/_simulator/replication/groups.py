@@ -77,7 +77,9 @@ class Groups:
 
     def kill_daemon(self, host: int) -> None:
         """Kill a host's daemon. Some of the messages that it has sent may still arrive."""
-        if self._daemons.pop(host, None):
+        if daemon := self._daemons.pop(host, None):
+            if daemon.ring:
+                self._break(daemon.ring)
             self._on_network_change()
 
     def partition(self, sides: Mapping[int, int]) -> None:
