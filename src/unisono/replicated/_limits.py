@@ -5,21 +5,12 @@ from typing import Final
 from unisono._base.limits import KIB, MIB
 
 # -- replicated state ------------------------------------------------------------------------------
-SNAPSHOT_PIECE_BYTES: Final = 256 * KIB
-"""Size of a snapshot chunk. Other messages can be sent between chunks."""
-SNAPSHOT_BYTES_MAX: Final = 4 * 1024 * MIB
-"""Largest snapshot that a replica accepts. A replica that is sent a larger one stops."""
 OPERATIONS_BYTES_MAX: Final = 4 * MIB
 """Maximum total size of one replica's pending operations. Further writers wait."""
-OPERATIONS_UNSTORED_MAX: Final = 4_096
-"""Maximum number of operations waiting for the disk. A replica that exceeds it stops."""
 BARRIERS_REMEMBERED_MAX: Final = 10_000
 """Number of barriers whose generation is remembered. The least recently opened is discarded."""
 WRITERS_REMEMBERED_MAX: Final = 1_024
-"""Number of writers whose last operation is remembered for deduplication.
-
-The least recently active is discarded. A group has at most CPG_MEMBERS_MAX writers at a time.
-"""
+"""Number of clients whose uncollected results an object keeps. The least recent is discarded."""
 
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
@@ -34,8 +25,10 @@ BATCHES_UNCERTAIN_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
 """Maximum number of queued commands per replica. Further commands are rejected."""
-HISTORY_BATCHES_MAX: Final = 64
-"""Number of batches whose effects are kept to identify the command that caused a divergence."""
+HISTORY_BYTES_MIN: Final = 4 * MIB
+"""Size that the history of a user-defined object may reach before an image replaces it."""
+STEPS_PER_VOTE_MAX: Final = 16_384
+"""Maximum number of batches whose effects are compared at a time."""
 CHANGES_UNREAD_MAX: Final = 100_000
 """Maximum number of unread changes per `changes()` iterator before it fails."""
 SESSIONS_MAX: Final = 1_024

@@ -1,570 +1,348 @@
-"""Command machine: runs the commands of a replicated object, and keeps what they came to.
+"""Execution of one object's commands, and images of its state.
 
-Interface:   a `LiveState` for `ReplicaCore`; `encode_batch`, `take_results` for who writes.
-Invariants:  a command that raises changes nothing; results stay, in all copies, until their writer
-             has them, so that it gets them however often it was cut off; copies compare a digest of
-             all effects with each batch.
-Must not:    wait, send, or know how often a batch was sent.
+A command that raises changes nothing. For a user class, the machine also keeps a digest of each
+step's effects until the holders have agreed on them.
 """
 
-import builtins
-import marshal
-import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from copy import copy as copy_shallow
 from functools import partial
-from itertools import islice
-from typing import Any, Final, Generic, NamedTuple, NoReturn, Self, TypeVar
-from zlib import crc32
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
-from unisono._base import errors
-from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError, WireError
+from unisono._base.errors import Diverged, UsageError, WireError
 from unisono.replicated._core.command_batch import Run, check_runs, split_run, split_runs
-from unisono.replicated._core.plain_values import ATOMS, copy_plain, decode, encode, pack
-from unisono.replicated._core.program import (
-    describe_program,
-    find_commands,
-    find_difference,
-    list_common_commands,
+from unisono.replicated._core.history import DIGEST_BYTES, Calls, Departure, Enable, Step, Verdict
+from unisono.replicated._core.plain_values import (
+    ATOMS,
+    copy_plain,
+    decode,
+    digest_trace,
+    encode,
+    pack,
 )
+from unisono.replicated._core.program import decode_program, describe_program, find_commands
 from unisono.replicated._core.replicated_object import (
     TOGETHER_ATTRIBUTE,
     Change,
     CommandContext,
     Replicated,
 )
-from unisono.replicated._core.tracked_values import DictImage, Journal, TrackedDict
-from unisono.replicated._limits import HISTORY_BATCHES_MAX, WRITERS_REMEMBERED_MAX
+from unisono.replicated._core.results import Failure, Results
+from unisono.replicated._core.tracked_values import DictImage, TrackedDict
+from unisono.replicated._protocol.log import ViewRecord
 
 S = TypeVar("S", bound=Replicated)
-MARSHAL_VERSION: Final = 2
-"""Equal values give equal bytes: later versions tell how often an object is referred to."""
-TEXT_CHARS_MAX: Final = 200
-_LONG: Final = 1 << 32
-"""Digests have the same number of digits."""
 
-
-class Failure(NamedTuple):
-    """What a command raised."""
-
-    error: Exception
-
-
-class Effect(NamedTuple):
-    """What a batch has changed."""
-
-    position: int
-    writer: str
-    number: int
-    digest: int
-    """Of this batch and all before it."""
-    trace: bytes
-    """Keys and values of all changes, and the results."""
-    ends: list[int]
-    """Where the trace of each command ends."""
-    operation: bytes
-    digests: list[int] | None = None
-    """Of each command's trace, where it is another copy's."""
-
-    def digest_commands(self) -> list[int]:
-        """A digest of each command's effect."""
-        return _digest_commands(self.trace, self.ends) if self.digests is None else self.digests
-
-
-class Copy(NamedTuple):
-    """Another copy, or an earlier state of this one."""
-
-    position: int
-    digest: int
-    history: list[Any]
-    results: list[Any]
-    fields: dict[str, Any]
-    """All attributes: those that an earlier version did not have are as `__init__` makes them."""
-    commands: list[str] | None
-    """Those that all copies had, if it is known."""
+DESCRIPTION_CHARS_MAX: Final = 200
 
 
 class CommandMachine(Generic[S]):
-    """One copy of an object."""
+    """One replica of an object."""
 
-    def __init__(self, kind: type[S], writer: str, *, is_merged: bool = False) -> None:
-        """`writer`: name of this replica, and who it is, as `encode_writer` has it."""
-        self.object = kind()
-        self.program = describe_program(kind, is_merged=is_merged)
-        self.find_difference = find_difference
-        self.doubted: Callable[[], object] = lambda: None
-        """Called when another copy has come to something else."""
-        self.changed: Callable[[list[Change]], object] | None = None
-        """Gets the commands that ran, if anybody wants to know."""
-        self.applied: Callable[[], object] | None = None
-        """Called when the object may have changed, if anybody wants to know."""
-        self._kind = kind
-        self._writer = writer
+    def __init__(self, cls: type[S], *, is_verified: bool) -> None:
+        """Create the object. If `is_verified`, its effects are compared with each `Verdict`."""
+        self.cls = cls
+        self.object = cls()
+        self.position = 0
+        self.results = Results()
+        self.on_changes: Callable[[list[Change]], object] | None = None
+        """Called with the successful commands of each batch."""
+        self._is_verified = is_verified
+        self._unverified: deque[tuple[bytes, Step]] = deque()
+        """The most recent steps, each with the digest of its effects."""
+        self._initial_attributes = frozenset(vars(self.object))
+        self._enabled: dict[str, str] = {}
+        """The signatures of the commands that may run."""
         self._commands: dict[str, Callable[..., Any]] = {}
-        """Those that all copies have."""
-        self._together: dict[str, Callable[..., Any]] = {}
-        self._use_commands(find_commands(kind))
-        self._attributes = frozenset(self.object.__dict__)
-        """With which an object begins."""
-        self._position, self._digest = 0, _LONG
-        self._history: deque[Effect] = deque(maxlen=HISTORY_BATCHES_MAX)
-        self._results: dict[str, dict[int, list[Any] | None]] = {}
-        """By writer and number of the batch; None where every command gave None."""
-        self._journal = self.object._link.journal
-        self._journal.close()
+        self._bulk_commands: dict[str, Callable[..., Any]] = {}
+        self._link = self.object._link
+        self._link.journal.close()
 
-    # -- for who writes ----------------------------------------------------------------------------
+    # -- execution ---------------------------------------------------------------------------------
 
-    def encode_batch(
-        self, runs: list[Run], number: int, received: int, time_ns: int, seed: int
-    ) -> bytes:
-        """An operation. `received`: results up to that batch are not needed any more."""
-        head = Head(self._writer, number, received, self._position, self._digest, time_ns, seed)
-        return encode([head, runs])
+    def execute(self, step: Step) -> None:
+        """Execute the next step. After an exception, the machine is of no further use.
 
-    def take_results(self, number: int) -> list[Any] | None:
-        """What an own batch that is certain came to; CommitUnknown if that was forgotten."""
-        try:
-            return self._results[self._writer][number]
-        except KeyError:
-            what = "the command was applied, but its result is no longer available"
-            raise CommitUnknown(what) from None
-
-    # -- for the replica ---------------------------------------------------------------------------
-
-    def encode_members(self, names: Iterable[bytes], programs: Iterable[bytes]) -> bytes:
-        """As `LiveState` has it."""
-        commands = list_common_commands(programs)
-        return encode({"members": [name.hex() for name in names], "commands": commands})
-
-    def apply(self, operation: bytes) -> None:
-        """Run the next commands of all; what is none changes nothing."""
-        journal, link = self._journal, self.object._link
-        writer, number = "", 0
+        Raises:
+            Diverged: If the step is a verdict that contradicts the effects seen here.
+            UsageError: If the step has a command that the class lacks or declares differently.
+        """
+        if type(step) is Verdict:
+            self._check(step)
+            return
         trace: list[Any] = []
-        ends: list[int] = []
-        journal.open()
-        journal.trace = trace
-        try:
-            head, runs, members = _decode_operation(operation)
-            if head is None:
-                number = crc32(operation)  # others can have known other members in its place
-                self._use_commands(members.commands)
-                self.object._on_members(members.names)
-            else:
-                writer, number, received, position, digest, _, _ = head
-                self._compare(position, digest)
-                link.context = _make_context(head)
-                results = self._run(runs, trace, ends)
-                self._keep_results(writer, number, received, results)
-        except WireError:
-            pass  # of a stranger; all copies do nothing
-        finally:
-            journal.close()
-            link.context = link.random = None
-        effect = marshal.dumps(trace, MARSHAL_VERSION)
-        self._position += 1
-        self._digest = _LONG | crc32(effect, self._digest & ~_LONG)
-        self._history.append(
-            Effect(self._position, writer, number, self._digest, effect, ends, operation)
-        )
-        if self.applied is not None:
-            self.applied()
+        if type(step) is Calls:
+            self._run_batch(step, trace)
+        elif type(step) is Departure:
+            names = frozenset(client.hex() for client in step.remaining)
+            self._run_hook(step.index, step.token_base, trace, lambda obj: obj._on_members(names))
+        elif type(step) is Enable:
+            self._enable({name: _format(each) for name, each in step.commands.items()})
+        self.position = step.position
+        if self._is_verified:
+            self._unverified.append((digest_trace(trace).to_bytes(DIGEST_BYTES), step))
 
-    def _use_commands(self, names: Iterable[str]) -> None:
-        """All copies have these. No other one runs, or it would run in some of them only."""
-        own = find_commands(self._kind)
-        self._commands = {name: own[name] for name in names if name in own}
-        self._together = {
-            name: getattr(getattr(self._kind, name), TOGETHER_ATTRIBUTE)
-            for name in self._commands
-            if hasattr(getattr(self._kind, name), TOGETHER_ATTRIBUTE)
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Pass a view record to the object."""
+        token_base = view.configuration.token_base
+        self._run_hook(index, token_base, [], lambda obj: obj._on_view(index, view))
+
+    def _enable(self, signatures: dict[str, str]) -> None:
+        own = decode_program(describe_program(self.cls)).commands
+        self._enabled = signatures
+        self._commands = {
+            name: function
+            for name, function in find_commands(self.cls).items()
+            if signatures.get(name) == _format(own[name])
         }
+        bulk = {name: getattr(getattr(self.cls, name), TOGETHER_ATTRIBUTE, None) for name in own}
+        self._bulk_commands = {name: each for name in self._commands if (each := bulk[name])}
 
-    def _run(self, runs: list[Run], trace: list[Any], ends: list[int]) -> list[Any]:
+    def _run_hook(
+        self, index: int, token_base: int, trace: list[Any], hook: Callable[[S], object]
+    ) -> None:
+        self._begin(CommandContext((0, 0), "", 0, 0, index, token_base), trace)
+        try:
+            hook(self.object)
+        finally:
+            self._end()
+
+    def _begin(self, context: CommandContext, trace: list[Any]) -> None:
+        link = self._link
+        link.context = context
+        link.journal.open()
+        link.journal.trace = trace
+
+    def _end(self) -> None:
+        link = self._link
+        link.journal.close()
+        link.context = link.random = None
+
+    def _run_batch(self, step: Calls, trace: list[Any]) -> None:
+        batch = step.batch
+        runs = decode_runs(batch.runs)
+        context = CommandContext(
+            step.writer, step.client.hex(), batch.time_ns, batch.seed, step.index, step.token_base
+        )
         results: list[Any] = []
-        for name, width, arguments in runs:
-            if len(arguments) > width > 0 and self._run_together(name, width, arguments):
-                calls = len(arguments) // width
-                results += [None] * calls
-                ends += [len(trace)] * calls
-            else:
-                self._run_each(name, split_run(width, arguments), trace, ends, results)
-        if self.changed is not None:
-            writer = self.object.writer
-            self.changed(
+        self._begin(context, trace)
+        try:
+            for name, width, arguments in runs:
+                if len(arguments) > width > 0 and self._run_in_bulk(name, width, arguments):
+                    results += [None] * (len(arguments) // width)
+                else:
+                    self._run_each(name, split_run(width, arguments), trace, results)
+        finally:
+            self._end()
+        self.results.add(step.client, batch.number, batch.received, results)
+        if self.on_changes is not None:
+            self.on_changes(
                 [
-                    Change(name, arguments, copy_plain(result), writer)
+                    Change(name, arguments, copy_plain(result), step.writer)
                     for (name, arguments), result in zip(split_runs(runs), results, strict=True)
                     if type(result) is not Failure
                 ]
             )
-        return results
 
-    def _run_together(self, name: str, width: int, arguments: list[Any]) -> bool:
-        """Run many calls as one; whether that can be done."""
-        function, journal = self._together.get(name), self._journal
+    def _run_in_bulk(self, name: str, width: int, arguments: list[Any]) -> bool:
+        """Run many calls as one. Return False if they have to run individually."""
+        function, journal = self._bulk_commands.get(name), self._link.journal
         if function is None:
             return False
-        changes = len(journal.trace)
+        start = len(journal.trace)
         try:
-            function(self.object, *(arguments[place::width] for place in range(width)))
-        except Exception:  # noqa: BLE001  # it belongs to one of the calls
+            function(self.object, *(arguments[column::width] for column in range(width)))
+        except Exception:  # noqa: BLE001  # the individual call raises it again
             journal.take_back()
-            del journal.trace[changes:]
+            del journal.trace[start:]
             return False
         journal.undo.clear()
         return True
 
     def _run_each(
-        self,
-        name: str,
-        calls: Iterable[tuple[Any, ...]],
-        trace: list[Any],
-        ends: list[int],
-        results: list[Any],
+        self, name: str, calls: Iterable[tuple[Any, ...]], trace: list[Any], results: list[Any]
     ) -> None:
-        target, journal = self.object, self._journal
-        function = self._commands.get(name) or partial(_refuse, name)
-        undo, start = journal.undo, len(trace)
+        target, journal = self.object, self._link.journal
+        function = self._commands.get(name) or self._substitute(name)
+        undo = journal.undo
         for arguments in calls:
+            start = len(trace)
             try:
                 result = function(target, *arguments)
                 if type(result) not in ATOMS:
                     result = copy_plain(result)
                 trace.append(result)
-            except Exception as error:  # noqa: BLE001  # it belongs to who called
+            except Exception as error:  # noqa: BLE001  # re-raised in the caller
                 journal.take_back()
                 del trace[start:]
                 trace.append(type(error).__name__)
                 result = Failure(error)
             undo.clear()
             results.append(result)
-            start = len(trace)
-            ends.append(start)
 
-    def _keep_results(self, writer: str, number: int, received: int, results: list[Any]) -> None:
-        kept = self._results.pop(writer, {})
-        for old in [old for old in kept if old <= received]:
-            del kept[old]
-        kept[number] = None if results.count(None) == len(results) else results
-        self._results[writer] = kept
-        while len(self._results) > WRITERS_REMEMBERED_MAX:
-            del self._results[next(iter(self._results))]
+    def _substitute(self, name: str) -> Callable[..., NoReturn]:
+        """Return a stand-in for a disabled command. Raises UsageError if it is enabled."""
+        if name not in self._enabled:
+            return partial(_refuse, name)
+        problem = "declares differently" if name in find_commands(self.cls) else "does not have"
+        raise UsageError(
+            f"the object's history contains the command {self.cls.__name__}.{name}"
+            f"({self._enabled[name]}), which this release {problem}: open and close the object "
+            "once with the release that wrote it"
+        )
 
-    def _compare(self, position: int, digest: int) -> None:
-        """The writer of the next batch had this digest at that place."""
-        back = self._position - position
-        if 0 <= back < len(self._history) and self._history[-1 - back].digest != digest:
-            self.doubted()
+    # -- verification ------------------------------------------------------------------------------
 
-    # -- copies ------------------------------------------------------------------------------------
+    def digests(self, count: int) -> bytes:
+        """Return the digests of the first `count` steps that have no verdict yet."""
+        return b"".join(each for (each, _), _ in zip(self._unverified, range(count), strict=False))
+
+    def _check(self, verdict: Verdict) -> None:
+        first = verdict.position + 1 - len(verdict.digests) // DIGEST_BYTES
+        differing = []
+        while self._unverified and self._unverified[0][1].position <= verdict.position:
+            digest, step = self._unverified.popleft()
+            offset = (step.position - first) * DIGEST_BYTES
+            if digest != verdict.digests[offset : offset + DIGEST_BYTES]:
+                differing.append(step)
+        if differing:
+            raise Diverged(
+                f"this replica of {self.cls.__name__} diverged at {_describe(differing[0])}: "
+                "commands must be deterministic and have the same effects in every release; use "
+                "self.now and self.random, and do not depend on set order or local settings"
+            )
+
+    # -- images ------------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """The object as it is now; it may change while the records are taken."""
-        history = [[*effect[:4], effect.digest_commands()] for effect in self._history]
-        results = [
-            [writer, [[number, _pack_results(some)] for number, some in kept.items()]]
-            for writer, kept in self._results.items()
-        ]
-        fields = self.object.__dict__
-        images = {
-            name: DictImage(each) for name, each in fields.items() if type(each) is TrackedDict
+        """Return an image of the object as of this call, even if it changes afterwards."""
+        attributes = vars(self.object)
+        dicts = {
+            name: DictImage(value)
+            for name, value in attributes.items()
+            if type(value) is TrackedDict
         }
-        others = [[name, name in images or pack(each)] for name, each in fields.items()]
-        deleted = sorted(self._attributes - fields.keys())
-        state = [self._position, self._digest, history, results]
-        head = encode([*state, others, [*images], deleted, [*self._commands]])
-        return _take_records(head, images)
+        values = {name: {} if name in dicts else pack(each) for name, each in attributes.items()}
+        deleted = sorted(self._initial_attributes - attributes.keys())
+        head = encode([self.position, values, deleted, self._enabled, self.results.pack()])
+        return _stream_image(head, dicts)
 
-    def restore(self, records: Iterator[bytes]) -> None:
-        """Be what another copy was. Diverged if both had run the same commands."""
-        copy = self._load(self.object, records)
-        self.check(copy)
-        self.take_over(copy)
+    def load(self) -> "Loader":
+        """Return a loader that puts an image into this machine, which must be new."""
+        return Loader(self)
 
-    def check(self, copy: Copy) -> None:
-        """Diverged if it has run the same commands as this one, and came to something else."""
-        if found := self._find_divergence(copy.history):
-            raise Diverged(found)
+    def become(self, other: "CommandMachine[S]") -> None:
+        """Take over the state of another machine, but keep the identity of the object."""
+        attributes = vars(self.object)
+        attributes.clear()
+        attributes.update(vars(other.object))
+        self._link.journal = other._link.journal
+        self.position, self.results = other.position, other.results
+        self._unverified = other._unverified
+        self._enable(other._enabled)
+        self._report_replacement()
 
-    def load(self, records: Iterator[bytes]) -> None:
-        """Be what `snapshot` gave in an earlier program."""
-        self.take_over(self._load(self.object, records))
+    def merge(self, other: "CommandMachine[S]", position: int) -> None:
+        """Absorb another partition's replica with the class's `merge`, and move to `position`."""
+        self._run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]
+        self.position = position
+        self.results.merge(other.results)
+        self._unverified.clear()
+        self._report_replacement()
 
-    def begin_copy(self) -> "MachineCopy[S]":
-        """As `LiveState` has it."""
-        return MachineCopy(self)
-
-    def make_other(self) -> Self:
-        """A machine that can become what this one is: with an object that nobody uses."""
-        other = copy_shallow(self)
-        other.object = self._kind()
-        object.__setattr__(other.object, "_link", self.object._link)
-        other._history, other._results = self._history.copy(), {}
-        other.doubted = lambda: None
-        other.changed = other.applied = None
-        return other
-
-    def become(self, other: Self) -> None:
-        """Be what `other` is, which `make_other` has made."""
-        self.object.__dict__.clear()
-        self.object.__dict__.update(other.object.__dict__)
-        self._position, self._digest = other._position, other._digest
-        self._history, self._results = other._history, other._results
-        self._commands, self._together = other._commands, other._together
-        self._tell_copied()
-
-    def take_over(self, copy: Copy) -> None:
-        """Be what `copy` is, without a look at what this machine was."""
-        self.object.__dict__.clear()
-        self.object.__dict__.update(copy.fields)
-        self._position, self._digest = copy.position, copy.digest
-        self._history.clear()
-        self._history += [
-            Effect(position, writer, number, digest, b"", [], b"", digests)
-            for position, writer, number, digest, digests in copy.history
-        ]
-        self._results = {
-            writer: {number: _unpack_results(some, self._kind) for number, some in kept}
-            for writer, kept in copy.results
-        }
-        if copy.commands is not None:
-            self._use_commands(copy.commands)
-        self._tell_copied()
-
-    def merge(self, records: Iterator[bytes]) -> None:
-        """Take over what another partition has changed, by the object's own rule."""
-        other = self._kind()
-        copy = self._load(other, records)
-        other.__dict__.clear()
-        other.__dict__.update(copy.fields)
-        other._link.journal.close()
-        self._journal.open()
-        try:
-            self.object.merge(other)  # type: ignore[attr-defined]  # looked for when it was opened
-        finally:
-            self._journal.close()
-        self._position += 1
-        self._digest = _LONG | crc32(copy.digest.to_bytes(8, "little"), self._digest & ~_LONG)
-        self._history.clear()
-        for writer, kept in copy.results:
-            own = self._results.setdefault(writer, {})
-            own |= {number: _unpack_results(some, self._kind) for number, some in kept}
-        self._tell_copied()
-
-    def _tell_copied(self) -> None:
-        if self.changed is not None:
-            self.changed([Change("copied")])
-        if self.applied is not None:
-            self.applied()
-
-    def _load(self, target: Replicated, records: Iterable[bytes]) -> Copy:
-        """What `snapshot` gave, with attributes that are ready to be those of `target`."""
-        loader = Loader(self._kind, target._link.journal)
-        for record in records:
-            loader.add(record)
-        return loader.finish()
-
-    def _find_divergence(self, theirs: list[Any]) -> str:
-        """The first command that had another effect here; empty if none did.
-
-        Where the commands themselves differ, this copy was cut off, and all is well.
-        """
-        own = {effect.position: effect for effect in self._history}
-        is_common = bool(own) and min(own) == 1
-        for position, writer, number, digest, effects in theirs:
-            mine = own.get(position)
-            if mine is None:
-                continue
-            if (mine.writer, mine.number) != (writer, number):
-                return ""
-            if mine.digest == digest:
-                is_common = True
-                continue
-            return self._tell_divergence(mine, effects) if is_common else ""
-        return ""
-
-    def _tell_divergence(self, mine: Effect, theirs: list[int]) -> str:
-        what = "that handled a membership change"
-        if mine.operation and mine.ends:
-            _, runs = decode(mine.operation)
-            pairs = enumerate(zip(mine.digest_commands(), theirs, strict=False))
-            index = next((index for index, (here, there) in pairs if here != there), 0)
-            name, arguments = next(islice(split_runs(runs), index, None))
-            what = f"{name}({', '.join(map(repr, arguments))})"[:TEXT_CHARS_MAX]
-        return (
-            f"this replica of {self._kind.__name__} diverged at the command {what}, written by "
-            f"{mine.writer.partition('/')[0] or 'all'}: commands must be deterministic; use "
-            "self.now and self.random, and do not depend on set order"
-        )
+    def _report_replacement(self) -> None:
+        if self.on_changes is not None:
+            self.on_changes([Change("copied")])
 
 
 class Loader:
-    """Takes what `snapshot` gave, record by record."""
+    """Loads an image record by record."""
 
-    def __init__(self, kind: type[Replicated], journal: Journal) -> None:
-        """`journal`: of the object that the attributes are for."""
-        self._kind = kind
-        self._journal = journal
-        self._head: list[Any] = []
-        self._fields: dict[str, Any] = {}
+    def __init__(self, machine: CommandMachine[Any]) -> None:
+        self._machine = machine
+        self._attributes = vars(machine.object)
+        self._journal = machine.object._link.journal
+        self._has_head = False
 
     def add(self, record: bytes) -> None:
-        """The next record. WireError."""
-        journal, fields = self._journal, self._fields
-        if not self._head:
-            self._head = decode(record)
-            others, images = self._head[4:6]
-            for name, value in others:
-                fields[name] = journal.adopt({} if name in images else value, None)
-            return
-        name, chunk = decode(record)
-        items = fields[name]
+        """Load the next record. Raises WireError if it is malformed."""
+        try:
+            if self._has_head:
+                self._add_items(*decode(record))
+            else:
+                self._add_head(*decode(record))
+        except (ValueError, TypeError, LookupError, AttributeError, UsageError) as error:
+            raise WireError(f"malformed object image: {error!r}") from error
+
+    def _add_head(
+        self,
+        position: int,
+        values: dict[str, Any],
+        deleted: list[str],
+        enabled: dict[str, str],
+        results: list[Any],
+    ) -> None:
+        # Attributes that the image's release did not have keep their values from `__init__`.
+        machine, self._has_head = self._machine, True
+        for name in deleted:
+            self._attributes.pop(name, None)
+        for name, value in values.items():
+            self._attributes[name] = self._journal.adopt(value, None)
+        machine.position = position
+        machine.results.load(results, machine.cls.__module__)
+        machine._enable(enabled)
+
+    def _add_items(self, name: str, chunk: list[Any]) -> None:
+        items, adopt = self._attributes[name], self._journal.adopt
         for key, value in chunk:
-            dict.__setitem__(items, key, journal.adopt(value, (items, key), items.depth))
-
-    def finish(self) -> Copy:
-        """After the last one."""
-        position, digest, history, results, _, _, *more = self._head
-        deleted, commands = more or ((), None)  # files of earlier versions have no more
-        for name, value in vars(self._kind()).items():
-            if name not in self._fields and name not in deleted:
-                self._fields[name] = self._journal.adopt(value, None)
-        return Copy(position, digest, history, results, self._fields, commands)
+            dict.__setitem__(items, key, adopt(value, (items, key), items.depth))
 
 
-class MachineCopy(Generic[S]):
-    """Another copy on its way here: see `StateCopy`."""
-
-    def __init__(self, machine: CommandMachine[S]) -> None:
-        self._machine = machine
-        self._other = machine.make_other()
-        self._loader = Loader(type(machine.object), machine.object._link.journal)
-        self.add, self.apply = self._loader.add, self._other.apply
-
-    def complete(self) -> None:
-        """As `StateCopy` has it. Diverged if both had run the same commands."""
-        found = self._loader.finish()
-        self._machine.check(found)
-        self._other.take_over(found)
-
-    def take_over(self) -> None:
-        """As `StateCopy` has it."""
-        self._machine.become(self._other)
+def read_attributes(records: Iterable[bytes]) -> dict[str, Any]:
+    """Return the attributes in an image as plain values, without the object's class."""
+    machine = CommandMachine(Replicated, is_verified=False)
+    loader = machine.load()
+    for record in records:
+        loader.add(record)
+    return {name: copy_plain(value) for name, value in vars(machine.object).items()}
 
 
-def _refuse(name: str, *_arguments: object) -> NoReturn:
-    """For a command that is not in all copies."""
-    what = "is not available in all replicas yet: start the new version everywhere first"
-    raise UsageError(f"command {name} {what}")
-
-
-def encode_writer(name: bytes, node: int, process: int) -> str:
-    """How batches name their writer."""
-    return f"{node}:{process}/{name.hex()}"
-
-
-class Head(NamedTuple):
-    """What comes with the commands of a batch."""
-
-    writer: str
-    """See `encode_writer`."""
-    number: int
-    """Of the batch among the writer's."""
-    received: int
-    """The writer has the results up to this batch."""
-    position: int
-    """Of the writer's copy, with its digest there."""
-    digest: int
-    time_ns: int
-    seed: int
-
-
-class Members(NamedTuple):
-    """Which replicas are there from here on."""
-
-    names: frozenset[str] = frozenset()
-    commands: tuple[str, ...] = ()
-    """Those that all of them have."""
-
-
-def _decode_operation(operation: bytes) -> tuple[Head | None, list[Run], Members]:
-    """Head and commands of a batch, or who is there; WireError."""
-    found = decode(operation)
+def decode_runs(data: bytes) -> list[Run]:
+    """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
     try:
-        if type(found) is dict:
-            names, commands = frozenset(map(str, found["members"])), map(str, found["commands"])
-            return None, [], Members(names, tuple(commands))
-        head, runs = found
-        writer, *numbers = head
-        if type(writer) is str and all(type(each) is int for each in numbers):
-            return Head(writer, *numbers), check_runs(runs), Members()
-    except (ValueError, TypeError, KeyError) as error:
-        raise WireError(f"malformed command batch of {len(operation)} bytes: {error!r}") from error
-    raise WireError(f"malformed command batch of {len(operation)} bytes")
+        return check_runs(decode(data))
+    except (WireError, ValueError, TypeError):
+        return []
 
 
-def _make_context(head: Head) -> CommandContext:
-    """What commands of a batch can ask for; WireError."""
-    who, _, name = head.writer.partition("/")
-    node, _, process = who.partition(":")
-    if not (node.isdecimal() and process.isdecimal()):
-        raise WireError(f"invalid writer {who!r}: expected NODE:PID")
-    return CommandContext((int(node), int(process)), name, head.time_ns, head.seed)
-
-
-def _take_records(head: bytes, images: dict[str, DictImage]) -> Iterator[bytes]:
+def _stream_image(head: bytes, dicts: dict[str, DictImage]) -> Iterator[bytes]:
     yield head
-    for name in [*images]:
-        for chunk in images.pop(name).chunks():
+    for name in [*dicts]:
+        for chunk in dicts.pop(name).chunks():
             yield encode([name, chunk])
 
 
-def _digest_commands(trace: bytes, ends: list[int]) -> list[int]:
-    """A digest of each command's effect."""
-    if not ends:
-        return []
-    values = marshal.loads(trace)  # made by this process
-    return [
-        crc32(marshal.dumps(values[start:end], MARSHAL_VERSION))
-        for start, end in zip([0, *ends], ends, strict=False)
-    ]
+def _format(parameters: Iterable[object]) -> str:
+    return ", ".join(map(str, parameters))
 
 
-def _pack_results(results: list[Any] | None) -> Any:
-    if results is None:
-        return None
-    packed = []
-    for each in results:
-        if isinstance(each, Failure):
-            error = each.error
-            try:
-                arguments = pack([*error.args])
-            except UsageError:
-                arguments = []
-            packed.append([type(error).__name__, arguments])
-        else:
-            packed.append([None, pack(each)])
-    return packed
+def _refuse(name: str, *_arguments: object) -> NoReturn:
+    raise UsageError(
+        f"command {name} is not available in all replicas yet: start the new release everywhere "
+        "first"
+    )
 
 
-def _unpack_results(packed: Any, kind: type) -> list[Any] | None:
-    if packed is None:
-        return None
-    return [
-        value if name is None else Failure(_make_error(name, value, kind)) for name, value in packed
-    ]
-
-
-def _make_error(name: str, arguments: list[Any], kind: type) -> Exception:
-    """An error that a command raised in another process: of Python, of ours, or of its module."""
-    for place in (sys.modules.get(kind.__module__), builtins, errors):
-        found = getattr(place, name, None)
-        if isinstance(found, type) and issubclass(found, Exception):
-            try:
-                return found(*arguments)
-            except Exception:  # noqa: BLE001  # it is made otherwise than its arguments say
-                break
-    return UnisonoError(f"{name}: {', '.join(map(str, arguments))}")
+def _describe(step: Step) -> str:
+    if type(step) is not Calls:
+        return "a membership change"
+    runs = decode_runs(step.batch.runs)
+    calls = [*split_runs(runs)]
+    if len(calls) == 1:
+        ((name, arguments),) = calls
+        text = f"the command {name}({', '.join(map(repr, arguments))})"
+    else:
+        names = ", ".join(dict.fromkeys(name for name, _ in calls))
+        text = f"one of {len(calls)} calls of {names}"
+    node, process = step.writer
+    return f"{text[:DESCRIPTION_CHARS_MAX]}, written by {node}:{process}"

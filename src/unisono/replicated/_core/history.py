@@ -1,41 +1,80 @@
-"""History: which operations are in a state.
+"""The history of an object: an image and the steps that follow it.
 
-Invariants:  an operation counts once, however often its writer had to send it.
+The catalog turns log entries into steps without running any application code, so all members derive
+the same steps, whether or not they have the object's class.
 """
 
-from collections.abc import Iterable
-from hashlib import sha256
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, Self, TypeAlias
 
-from unisono.replicated._limits import WRITERS_REMEMBERED_MAX
+from msgspec import Struct, msgpack
+
+from unisono.replicated._core.operations import Batch
+from unisono.replicated._core.program import Parameter
+from unisono.replicated._protocol.configuration import ProcessId
+
+DIGEST_BYTES: Final = 4
+"""The size of the digest of one step's effects."""
 
 
+class _Step(Struct, frozen=True, array_like=True, gc=False):
+    position: int
+    """The number of steps up to and including this one, not counting verdicts."""
+
+
+class Calls(_Step, frozen=True, tag=1):
+    """A batch of commands."""
+
+    index: int
+    token_base: int
+    writer: ProcessId
+    client: bytes
+    batch: Batch
+
+
+class Departure(_Step, frozen=True, tag=2):
+    """Some clients have left the cluster or closed the object."""
+
+    index: int
+    token_base: int
+    remaining: tuple[bytes, ...]
+
+
+class Enable(_Step, frozen=True, tag=3):
+    """The commands that all holders have. Any other command is refused from here on."""
+
+    commands: dict[str, tuple[Parameter, ...]]
+
+
+class Verdict(_Step, frozen=True, tag=4):
+    """The digests on which the holders have agreed, for the steps that end at `position`."""
+
+    digests: bytes
+
+
+Step: TypeAlias = Calls | Departure | Enable | Verdict
+
+decode_step: Final = msgpack.Decoder(Step).decode
+
+
+@dataclass(slots=True)
 class History:
-    """Of one copy of the state."""
+    """What is needed to rebuild a user-defined object, and to verify the result."""
 
-    __slots__ = ("chain", "count", "last")
+    position: int
+    """The position of the image."""
+    read_image: Callable[[], Iterator[bytes]]
+    steps: list[Step] = field(default_factory=list)
 
-    def __init__(
-        self, count: int = 0, chain: bytes = bytes(32), last: Iterable[tuple[bytes, int]] = ()
-    ) -> None:
-        self.count = count
-        """Operations in the state."""
-        self.chain = chain
-        """Digest of which operations these are, in their order."""
-        self.last = dict(last)
-        """Number of each writer's last one; who wrote last stands last."""
+    @classmethod
+    def from_records(cls, position: int, records: Sequence[bytes]) -> Self:
+        """Return a history that consists of an image."""
+        return cls(position, partial(iter, records))
 
-    def note(self, writer: bytes, number: int) -> bool:
-        """Whether this operation is new; it is not from now on."""
-        last = self.last
-        if number <= last.get(writer, 0):
-            return False
-        last.pop(writer, None)
-        last[writer] = number
-        while len(last) > WRITERS_REMEMBERED_MAX:
-            del last[next(iter(last))]
-        return True
-
-    def add(self, writer: bytes, number: int) -> None:
-        """One more operation is in the state."""
-        self.count += 1
-        self.chain = sha256(self.chain + writer + number.to_bytes(8, "little")).digest()
+    def with_image(self, position: int, records: Sequence[bytes]) -> Self:
+        """Return the history with a later image in place of the steps that it covers."""
+        history = self.from_records(position, records)
+        history.steps = [step for step in self.steps if step.position > position]
+        return history

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import wraps
+from functools import cache, wraps
 from itertools import islice
 from random import Random
 from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast
@@ -18,7 +18,8 @@ from unisono._base.errors import UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
 from unisono.replicated._core.plain_values import ATOMS, copy_plain
-from unisono.replicated._core.state import Member
+from unisono.replicated._protocol.configuration import ProcessId
+from unisono.replicated._protocol.log import ViewRecord
 from unisono.replicated._core.tracked_values import ABSENT, Journal
 
 S = TypeVar("S", bound="Replicated")
@@ -31,6 +32,7 @@ COMMAND_ATTRIBUTE: Final = "_unisono_command"
 TOGETHER_ATTRIBUTE: Final = "_unisono_together"
 """The attribute of a command wrapper that holds its bulk implementation."""
 ITEMS_SHOWN_MAX: Final = 10
+_ALWAYS_READABLE: Final = frozenset({"_driver", "_link", "is_synced"})
 _NOT_OPEN: Final = "the object is not open: use `await node.replicated(name, {})`"
 
 
@@ -56,18 +58,22 @@ class Change:
     command: str
     arguments: tuple[Any, ...] = ()
     result: Any = None
-    writer: Member | None = None
+    writer: ProcessId | None = None
 
 
 @event
 class CommandContext:
     """The deterministic inputs that accompany a command's arguments."""
 
-    writer: Member
+    writer: ProcessId
     writer_name: str
-    """The writing replica's unique name, which changes if a process reopens the object."""
+    """The writer's client ID in hex, which is new each time its member starts."""
     time_ns: int
     seed: int
+    index: int
+    """The log index of the entry that is being executed."""
+    token_base: int
+    """The offset from log indexes to fencing tokens."""
 
 
 class Driver(Protocol):
@@ -93,12 +99,13 @@ class Driver(Protocol):
 class Link:
     """An object's runtime attachments, which are not part of its replicated state."""
 
-    __slots__ = ("context", "driver", "journal", "random")
+    __slots__ = ("context", "driver", "failure", "journal", "random")
 
     def __init__(self) -> None:
         self.journal = Journal()
         self.driver: Driver | None = None
         self.context: CommandContext | None = None
+        self.failure: BaseException | None = None
         self.random: Random | None = None
 
 
@@ -172,9 +179,14 @@ class Replicated:
     other methods read the local replica. `__init__` takes no arguments. Open the object with
     `Node.replicated`, and use it only from that node's event loop.
 
-    All processes must run the same code, or they are rejected. To allow rolling upgrades, declare a
-    version, as in `class Stock(Replicated, version=2)`; then only the versions must match. For
-    `writes="always"`, define `merge(self, other)` to absorb another partition's changes.
+    Processes can share an object if they agree on the class name, the declared version and the
+    signatures of the commands that they have in common. A new command becomes available once every
+    process that has the object open knows it. To change a signature, stop all processes and raise
+    the version, as in `class Stock(Replicated, version=2)`. For `writes="always"`, define
+    `merge(self, other)` to absorb another partition's changes.
+
+    If the local replica fails, `is_synced` becomes False, and reads and commands raise the reason:
+    `Diverged`, `StorageError` or `ConnectionLost`. An object that was closed keeps its last state.
 
     Besides its own exceptions, any command can raise `UsageError` if an argument is not a plain
     value or the object is closed, `ClusterError` with code TOO_BIG or QUEUE_FULL, and
@@ -257,7 +269,7 @@ class Replicated:
         return link.random
 
     @property
-    def writer(self) -> Member:
+    def writer(self) -> ProcessId:
         """The node ID and process ID of the command's caller. Available only in commands."""
         return self._context.writer
 
@@ -269,6 +281,9 @@ class Replicated:
 
     def _on_members(self, names: frozenset[str]) -> None:
         """Handle a membership change, like a command. `names` holds the remaining writers."""
+
+    def _on_view(self, index: int, view: ViewRecord) -> None:
+        """Handle a view record, before `_on_members`. Only built-in types receive this call."""
 
     # -- outside commands --------------------------------------------------------------------------
 
@@ -287,6 +302,7 @@ class Replicated:
             This object.
 
         Raises:
+            Diverged: If one of those commands had other effects here than in the other replicas.
             UsageError: If the object is not open, or belongs to another event loop.
         """
         await self._driver.catch_up()
@@ -322,6 +338,33 @@ class Replicated:
         if self._link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
         return self._link.driver
+
+
+def set_failure(target: Replicated, error: BaseException | None) -> None:
+    """Make all reads of `target` raise `error`, or work again if it is None.
+
+    The object changes its class for as long as it has failed, so healthy reads cost nothing extra.
+    """
+    link = target._link
+    cls = type(target) if link.failure is None else type(target).__mro__[1]
+    link.failure = error
+    object.__setattr__(target, "__class__", cls if error is None else _failed_class(cls))
+
+
+@cache
+def _failed_class(cls: type[Replicated]) -> type[Replicated]:
+    def get_attribute(self: Replicated, name: str) -> Any:
+        link = object.__getattribute__(self, "_link")
+        # Committed commands still run, because a built-in object is part of the member's state.
+        if link.context is None and name not in _ALWAYS_READABLE and not name.startswith("__"):
+            raise link.failure.with_traceback(None)
+        return object.__getattribute__(self, name)
+
+    def describe(self: Replicated) -> str:
+        return f"<{cls.__name__}, failed: {self._link.failure}>"
+
+    namespace = {"__slots__": (), "__getattribute__": get_attribute, "__repr__": describe}
+    return type(cls)(cls.__name__, (cls,), namespace)
 
 
 def _shorten(value: Any) -> str:

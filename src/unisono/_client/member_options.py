@@ -1,0 +1,48 @@
+"""The arguments of `connect` and `embedded` that concern replicated objects and locks."""
+
+import os
+from pathlib import Path
+from typing import Final, NamedTuple, NoReturn
+
+from unisono._base.errors import UsageError
+from unisono._base.limits import NODES_MAX
+
+DEFAULT_NAMESPACE: Final = "default"
+NAMESPACE_BYTES_MAX: Final = 64
+
+
+class MemberOptions(NamedTuple):
+    """How a node takes part in the replicated log."""
+
+    data_dir: Path | None = None
+    namespace: str = DEFAULT_NAMESPACE
+    voters: int | None = None
+    joins_on_open: bool = False
+    """Whether the node becomes a member when it opens, rather than on first use."""
+
+
+def parse_member_options(
+    data_dir: str | os.PathLike[str] | None, namespace: str, voters: int | None
+) -> MemberOptions:
+    """Validate the arguments. Raises UsageError."""
+    if voters is not None and not 0 < voters <= NODES_MAX:
+        raise UsageError(f"voters must be between 1 and {NODES_MAX}, got {voters}")
+    is_valid = namespace.isprintable() and "/" not in namespace
+    if not (is_valid and 0 < len(namespace.encode()) <= NAMESPACE_BYTES_MAX):
+        raise UsageError(
+            f"namespace must be 1 to {NAMESPACE_BYTES_MAX} bytes of printable text without a "
+            f"slash, got {namespace!r}"
+        )
+    if data_dir is not None and not os.fspath(data_dir):
+        raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
+    directory = None if data_dir is None else Path(data_dir).absolute()
+    return MemberOptions(directory, namespace, voters, directory is not None or voters is not None)
+
+
+def reject_file_argument() -> NoReturn:
+    """Explain what has replaced the `file` argument of `Node.replicated`."""
+    raise UsageError(
+        "`file` is no longer supported: pass `data_dir` to connect() or embedded(), which stores "
+        "all objects and locks. To keep the contents of an old file, read them with the release "
+        "that wrote it and write them to the new object"
+    )

@@ -1,0 +1,23 @@
+"""The number of configured nodes, as a daemon that speaks only libqb reports it."""
+
+import re
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import UsageError
+from unisono._client.cmap_client import CmapClient
+
+_NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
+
+
+def count_configured_nodes(instance: Path | None) -> int:
+    """Return the length of the node list, or else the expected votes. The call blocks.
+
+    The size of the current ring would not do: each partition would start a cluster of its own.
+    """
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        entries = {found[1] for key in cmap.keys("nodelist.") if (found := _NODE_KEY.match(key))}
+        count = len(entries) or cmap.number("quorum.expected_votes")
+    if not count:
+        raise UsageError("the daemon has no node list: pass `voters` to connect()")
+    return count

@@ -1,0 +1,138 @@
+"""The background duties of a process that has a user-defined object open.
+
+The holders vote on digests of the commands' effects, which exposes a replica that has diverged and
+gives later replays something to check against. They also publish images, so that the history that
+every member keeps stays bounded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import chain
+from typing import Any, Final
+
+from unisono._base.errors import CommitUnknown, UnisonoError
+from unisono._base.limits import KIB
+from unisono.replicated._aio.session import Session
+from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.operations import ImageChunk, Vote, encode_operation
+from unisono.replicated._limits import HISTORY_BYTES_MIN, STEPS_PER_VOTE_MAX
+from unisono.replicated._protocol.snapshot import cut_into_chunks
+
+VOTE_INTERVAL_SECONDS: Final = 0.1
+"""The minimum time between ballots, unless a reader is waiting for one."""
+BALLOT_INTERVALS_MAX: Final = 10
+"""How long a ballot waits for a holder that does not vote."""
+PUBLISH_DELAY_SECONDS: Final = 1.0
+"""How long a holder waits for each older holder to publish an image."""
+IMAGE_CHUNK_BYTES: Final = 256 * KIB
+
+
+class Auditor:
+    """Votes and publishes on behalf of one open object."""
+
+    def __init__(
+        self,
+        session: Session,
+        target: CatalogObject,
+        wait_until: Callable[[Callable[[], Any]], Awaitable[Any]],
+    ) -> None:
+        self._session = session
+        self._target = target
+        self._wait_until = wait_until
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_voting = False
+        self._is_stopped = False
+        self._awaited = 0
+        """The highest position whose verdict a reader has asked for."""
+        self._ballot_start = self._ballot_age = 0
+        self._publisher: asyncio.Task[None] | None = None
+
+    def poll(self) -> None:
+        """Vote or start publishing, if either is due."""
+        state = self._target.state
+        if self._is_stopped or self._session.client not in state.holders:
+            return
+        if state.position > state.verified and not self._is_voting:
+            if state.votes or self._timer is None or self._awaited > state.verified:
+                self._vote()
+        if self._publisher is None and state.needs_image and self._session.is_synced:
+            self._publisher = self._loop.create_task(self._publish_when_due())
+
+    def stop(self) -> None:
+        """Cancel all background work."""
+        self._is_stopped = True
+        for pending in (self._timer, self._publisher):
+            if pending is not None:
+                pending.cancel()
+
+    # -- voting ------------------------------------------------------------------------------------
+
+    async def verify(self) -> None:
+        """Wait for the verdict on all steps so far. Raises Diverged if it goes against us."""
+        self._awaited = position = self._target.state.position
+        self.poll()
+        await self._wait_until(lambda: self._target.state.verified >= position)
+
+    def _vote(self) -> None:
+        session, state, machine = self._session, self._target.state, self._target.machine
+        if machine is None or not session.is_synced:
+            return
+        if self._timer is None:
+            self._timer = self._loop.call_later(VOTE_INTERVAL_SECONDS, self._on_timer)
+        if self._ballot_start != state.verified:
+            self._ballot_start, self._ballot_age = state.verified, 0
+        is_final = self._ballot_age >= BALLOT_INTERVALS_MAX
+        if is_final or session.client not in state.votes:
+            digests = machine.digests(state.ballot_size or STEPS_PER_VOTE_MAX)
+            vote = Vote(state.name, state.verified, digests, is_final)
+            self._is_voting = True
+            session.submit((encode_operation(vote),), self._on_voted)
+
+    def _on_voted(self, _unknown: CommitUnknown | None) -> None:
+        self._is_voting = False
+        self.poll()
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._ballot_age += bool(self._target.state.votes)
+        self.poll()
+
+    # -- images ------------------------------------------------------------------------------------
+
+    async def _publish_when_due(self) -> None:
+        target = self._target
+        try:
+            rank = [*target.state.holders, self._session.client].index(self._session.client)
+            progress = None
+            while target.state.needs_image and progress != target.state.image_bytes:
+                progress = target.state.image_bytes  # it changes while another holder publishes
+                await asyncio.sleep(rank * PUBLISH_DELAY_SECONDS)
+            if target.state.needs_image:
+                with suppress(UnisonoError):  # the next poll starts over
+                    await self.publish()
+        finally:
+            self._publisher = None
+
+    async def publish(self) -> None:
+        """Send an image of the local replica through the log, once its state is verified."""
+        target = self._target
+        assert target.machine is not None
+        position, records = target.machine.position, target.machine.snapshot()
+        replacements = target.replacements
+        await self.verify()
+        if replacements != target.replacements:  # the verdict was not about this image
+            return
+        for number, data in enumerate(chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])):
+            chunk = ImageChunk(target.state.name, position, number, data)
+            await self._session.commit(encode_operation(chunk))
+
+    async def finish(self) -> None:
+        """Verify the state, and publish it if it is small, so that no replay is needed later."""
+        await self.verify()
+        state = self._target.state
+        if state.has_unpublished_commands and state.image_bytes <= HISTORY_BYTES_MIN:
+            await self.publish()

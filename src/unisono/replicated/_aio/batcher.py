@@ -1,0 +1,215 @@
+"""Batches the commands of one open object and delivers their results.
+
+Commands submitted in the same event loop iteration are sent together. While the maximum number of
+batches is in flight, the next batch keeps growing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable
+from functools import partial
+from threading import get_ident
+from typing import Any, Final, TypeAlias
+
+from unisono._base.errors import ClusterError, CommitUnknown, CsError, Diverged, UsageError
+from unisono._linux.entropy import random_bytes
+from unisono._linux.wall_clock import wall_time
+from unisono.replicated._aio.session import Session
+from unisono.replicated._core.command_batch import CommandBatch, Run
+from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.operations import Batch, encode_operation
+from unisono.replicated._core.plain_values import ATOMS, copy_plain, encode
+from unisono.replicated._core.results import Failure
+from unisono.replicated._limits import (
+    BATCH_BYTES,
+    BATCHES_UNCERTAIN_MAX,
+    COMMANDS_PER_BATCH_MAX,
+    COMMANDS_WAITING_MAX,
+)
+
+Futures: TypeAlias = "list[asyncio.Future[Any]]"
+
+SEED_BYTES: Final = 7
+_OTHER_LOOP: Final = (
+    "the object belongs to another event loop: from other threads, use "
+    "`asyncio.run_coroutine_threadsafe()` with the loop that opened it"
+)
+
+
+class Batcher:
+    """The queue of one object's commands and read barriers."""
+
+    def __init__(self, session: Session, name: bytes, machine: CommandMachine[Any]) -> None:
+        self.error: BaseException | None = None
+        """The reason why calls are rejected, if they are."""
+        self._session = session
+        self._name = name
+        self._machine = machine
+        self._loop = asyncio.get_running_loop()
+        self._thread = get_ident()
+        self._batches: deque[CommandBatch] = deque()
+        """Batches that have not been sent yet."""
+        self._count = 0
+        """The number of commands in those batches."""
+        self._barriers: Futures = []
+        """Read barriers, which complete when the next batch commits."""
+        self._in_flight: dict[int, tuple[Futures, Futures]] = {}
+        """The commands and barriers that have been sent, by batch number."""
+        self._received = 0
+        self._is_flush_scheduled = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all commands have completed."""
+        return not (self._batches or self._in_flight)
+
+    def submit(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
+        """Queue a command and return a future for its result.
+
+        Raises:
+            ClusterError: With code QUEUE_FULL, if too many commands are queued.
+            UsageError: If an argument cannot be serialised.
+        """
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+        if get_ident() != self._thread:  # cheaper than get_running_loop()
+            raise UsageError(_OTHER_LOOP)
+        if self._count >= COMMANDS_WAITING_MAX:
+            message = (
+                f"too many queued commands (maximum {COMMANDS_WAITING_MAX}): await some "
+                "before sending more"
+            )
+            raise ClusterError(CsError.QUEUE_FULL, message)
+        batches = self._batches
+        batch = batches[-1] if batches else CommandBatch()
+        if batch.size > BATCH_BYTES or len(batch.waiting) >= COMMANDS_PER_BATCH_MAX:
+            batch = CommandBatch()
+        batch.add(name, arguments)
+        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+        batch.waiting.append(future)
+        if len(batch.waiting) == 1:
+            batches.append(batch)
+        self._count += 1
+        if not self._is_flush_scheduled:
+            if self._count == 1 and not self._in_flight:
+                self._flush()  # send now; later commands in this iteration are batched
+            else:
+                self._schedule_flush()
+        return future
+
+    async def barrier(self) -> None:
+        """Wait until the replica has executed everything that was committed before this call."""
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+        if asyncio.get_running_loop() is not self._loop:
+            raise UsageError(_OTHER_LOOP)
+        future = self._loop.create_future()
+        self._barriers.append(future)
+        self._schedule_flush()
+        await future
+
+    async def drain(self) -> None:
+        """Wait until the commands that have been submitted so far have completed."""
+        while not self.is_idle:
+            await self.barrier()
+
+    def reject(self, error: BaseException) -> None:
+        """Fail all pending calls, and further ones until `error` is reset."""
+        self.error = error
+        outcome = error
+        if not isinstance(error, Diverged):
+            outcome = CommitUnknown(f"the command may or may not have been committed: {error}")
+        for commands, barriers in self._in_flight.values():
+            fail_all(commands, outcome)
+            fail_all(barriers, error)
+        for futures in (self._barriers, *(batch.waiting for batch in self._batches)):
+            fail_all(futures, error)
+        self._in_flight.clear()
+        self._batches.clear()
+        self._barriers, self._count = [], 0
+
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        """Send queued batches up to the in-flight limit. One is sent even if the log is busy."""
+        self._is_flush_scheduled = False
+        while (self._batches or self._barriers) and len(self._in_flight) < BATCHES_UNCERTAIN_MAX:
+            if self._session.is_stopping or (self._in_flight and self._session.is_full):
+                return
+            barriers, self._barriers = self._barriers, []
+            batch = self._batches.popleft() if self._batches else CommandBatch()
+            self._count -= len(batch.waiting)
+            try:
+                self._send(batch.runs, batch.waiting, barriers)
+            except ClusterError:  # too large: isolate the offending command
+                self._send_individually(batch)
+                self._barriers += barriers
+
+    def _send_individually(self, batch: CommandBatch) -> None:
+        for runs, future in batch.divide():
+            try:
+                self._send(runs, [future], [])
+            except ClusterError as error:
+                fail_all([future], error)
+
+    def _send(self, runs: list[Run], commands: Futures, barriers: Futures) -> None:
+        operation, number = b"", next(self._session.batch_numbers)
+        if runs:
+            version, seed = self._machine.cls._version, int.from_bytes(random_bytes(SEED_BYTES))
+            operation = encode_operation(
+                Batch(self._name, version, number, self._received, wall_time(), seed, encode(runs))
+            )
+        self._session.submit((operation,), partial(self._on_done, number))
+        self._in_flight[number] = commands, barriers
+
+    def _on_done(self, number: int, unknown: CommitUnknown | None) -> None:
+        """Resolve the futures of a batch that has been executed or whose outcome is unknown."""
+        if self._session.is_stopping or number not in self._in_flight:
+            return  # `reject` reports the reason
+        commands, barriers = self._in_flight.pop(number)
+        results = None
+        if commands and unknown is None:
+            self._received = number
+            try:
+                results = self._machine.results.get(self._session.client, number)
+            except CommitUnknown as expired:
+                unknown = expired
+        if unknown is not None:
+            fail_all(commands, unknown)
+            self._barriers += barriers  # a read can simply be repeated
+        else:
+            for future in barriers if results is not None else (*barriers, *commands):
+                if not future.done():
+                    future.set_result(None)
+            for future, result in zip(commands, results or (), strict=False):
+                _finish(future, result)
+        if self._batches or self._barriers:
+            self._schedule_flush()
+
+
+def _finish(future: asyncio.Future[Any], result: Any) -> None:
+    if not future.done():
+        if type(result) is Failure:
+            raise_in(future, result.error)
+        else:  # copy it: the state machine keeps the original for state transfers
+            future.set_result(result if type(result) in ATOMS else copy_plain(result))
+
+
+def raise_in(future: asyncio.Future[Any], error: Exception) -> None:
+    """Fail `future` with an exception raised by application code."""
+    if isinstance(error, StopIteration):  # coroutines cannot raise it (PEP 479)
+        error = RuntimeError(f"user code raised {error!r}")
+    future.set_exception(error)
+
+
+def fail_all(futures: Futures, error: BaseException) -> None:
+    """Fail futures with a replication error, without a warning if they are never awaited."""
+    for future in futures:
+        if not future.done():
+            future.set_exception(error)
+            future.exception()

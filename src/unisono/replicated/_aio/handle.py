@@ -1,0 +1,303 @@
+"""The local handle on an open object, which connects it to a `Session`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
+from weakref import WeakSet
+
+from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError
+from unisono._base.values import Gap, Ring, View
+from unisono.replicated._aio.auditor import Auditor
+from unisono.replicated._aio.batcher import Batcher, fail_all, raise_in
+from unisono.replicated._aio.change_stream import ChangeStream
+from unisono.replicated._aio.events import Synced, Waiting, Watch
+from unisono.replicated._aio.session import CLOSED, LOG, Session
+from unisono.replicated._core.catalog import is_builtin
+from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.operations import Close, Open, RequestImage, encode_operation
+from unisono.replicated._core.program import describe_program
+from unisono.replicated._core.replicated_object import Change, Replicated, set_failure
+
+S = TypeVar("S", bound=Replicated)
+
+REPLAY_STEPS_PER_ITERATION: Final = 64
+IMAGE_REQUESTS_MAX: Final = 3
+IMAGE_POLL_SECONDS: Final = 0.05
+CLOSE_SECONDS_MAX: Final = 2.0
+"""How long closing waits for pending commands and for the final image."""
+
+
+class Handle(Generic[S]):
+    """An open object's link to the cluster. It implements `replicated_object.Driver`."""
+
+    def __init__(self, session: Session, name: bytes, cls: type[S], watch: Watch | None) -> None:
+        self.ended = asyncio.Event()
+        self.error: BaseException | None = None
+        """The reason why calls are rejected, if they are."""
+        self.submit: Callable[[str, tuple[Any, ...]], Awaitable[Any]]
+        self._session = session
+        self._name = name
+        self._label = repr(name.decode(errors="backslashreplace"))
+        self._cls = cls
+        self._watch = watch
+        self._program = describe_program(cls, is_merged=session.is_mergeable)
+        self._target: CatalogObject | None = None
+        self._machine: CommandMachine[S] | None = None
+        self._batcher: Batcher | None = None
+        self._auditor: Auditor | None = None
+        self._has_registered = False
+        self._is_registering = False
+        self._conditions: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
+        self._readers: WeakSet[ChangeStream] = WeakSet()
+
+    # -- opening -----------------------------------------------------------------------------------
+
+    async def open(self, *, verify_replay: bool) -> S:
+        """Create or join the object, and return it once it is up to date."""
+        session = self._session
+        session.subscribe(self)
+        was_forced = False
+        if not is_builtin(self._cls):
+            # Replay first, so that a release that cannot do so does not upgrade the object.
+            await session.commit(b"")
+            if self._name in session.catalog.objects:
+                self._raise_if_refused()
+                was_forced = await self._attach(verify_replay=verify_replay)
+        while not self._is_holder:
+            self._raise_if_refused()
+            self._has_registered = True
+            with suppress(CommitUnknown):  # opening is idempotent
+                await session.commit(self._encode_open())
+        if self._target is None:
+            was_forced = await self._attach(verify_replay=verify_replay)
+        opened = self._connect()
+        if was_forced and self._auditor is not None:
+            await self._auditor.publish()
+        return opened
+
+    @property
+    def _is_holder(self) -> bool:
+        target = self._session.catalog.objects.get(self._name)
+        return self._has_registered and target is not None and (
+            target.state.holders.get(self._session.client) == self._program
+        )
+
+    def _raise_if_refused(self) -> None:
+        self._raise_if_failed()
+        target = self._session.catalog.objects.get(self._name)
+        if target is None:
+            return
+        if reason := target.state.find_refusal(self._program, is_builtin=is_builtin(self._cls)):
+            raise UsageError(f"cannot open {self._label}: {reason}")
+
+    def _encode_open(self) -> bytes:
+        image: tuple[bytes, ...] = ()
+        if not is_builtin(self._cls) and self._name not in self._session.catalog.objects:
+            image = tuple(CommandMachine(self._cls, is_verified=False).snapshot())
+        return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
+
+    async def _attach(self, *, verify_replay: bool) -> bool:
+        """Rebuild the object, from a holder's image if need be. Return True if that was forced."""
+        target = self._session.catalog.objects[self._name]
+        for _ in range(IMAGE_REQUESTS_MAX):
+            try:
+                await self._replay(target, None)
+            except (Diverged, UsageError):
+                if not self._has_other_holders(target):
+                    break
+                await self._request_image(target)
+            else:
+                return False
+        mismatches: list[Diverged] = []
+        is_strict = verify_replay or self._has_other_holders(target)
+        await self._replay(target, None if is_strict else mismatches.append)
+        if mismatches:
+            LOG.warning("Opening %s although %s", self._label, mismatches[0])
+        return bool(mismatches)
+
+    async def _replay(
+        self, target: CatalogObject, on_mismatch: Callable[[Diverged], object] | None
+    ) -> None:
+        for count, _ in enumerate(target.attach(self._cls, self, on_mismatch), 1):
+            if count % REPLAY_STEPS_PER_ITERATION == 0:
+                await asyncio.sleep(0)
+        self._target = target
+
+    def _has_other_holders(self, target: CatalogObject) -> bool:
+        others = target.state.holders.keys() - {self._session.client}
+        return not others.isdisjoint(self._session.catalog.participants)
+
+    async def _request_image(self, target: CatalogObject) -> None:
+        await self._session.commit(encode_operation(RequestImage(self._name)))
+        while target.state.is_image_requested and self._has_other_holders(target):
+            await asyncio.sleep(IMAGE_POLL_SECONDS)
+
+    def _connect(self) -> S:
+        self._raise_if_failed()
+        target = self._target
+        assert target is not None
+        assert target.machine is not None
+        self._machine = machine = target.machine
+        self._batcher = Batcher(self._session, self._name, machine)
+        self.submit = self._batcher.submit
+        if target.history is not None:
+            self._auditor = Auditor(self._session, target, self.wait_until)
+        machine.object._link.driver = self
+        set_failure(machine.object, None)
+        self.on_status()
+        opened: S = machine.object
+        return opened
+
+    # -- closing and failure -----------------------------------------------------------------------
+
+    async def settle(self) -> None:
+        """Finish pending commands, and leave an image that any later release can open."""
+        if self._batcher is None or not self.is_synced:
+            return
+        with suppress(TimeoutError, UnisonoError):
+            async with asyncio.timeout(CLOSE_SECONDS_MAX):
+                await self._batcher.drain()
+                if self._auditor is not None:
+                    await self._auditor.finish()
+
+    def end(self, failure: BaseException | None = None) -> None:
+        """Close the handle. If it has failed, reads of the object raise `failure` too."""
+        if self.ended.is_set():
+            return
+        self.ended.set()
+        session = self._session
+        session.unsubscribe(self)
+        if self._auditor is not None:
+            self._auditor.stop()
+        if self._target is not None and self._target.observer is self:
+            self._target.detach()
+        if self._has_registered and not session.is_stopping:
+            session.submit((encode_operation(Close(self._name)),), lambda _: None)
+        self._reject(failure or UsageError(CLOSED), blocks_reads=failure is not None)
+
+    def _reject(self, error: BaseException, *, blocks_reads: bool) -> None:
+        self.error = error
+        if self._batcher is not None:
+            self._batcher.reject(error)
+        if blocks_reads and self._machine is not None:
+            set_failure(self._machine.object, error)
+        fail_all([future for _, future in self._conditions], error)
+        for reader in self._readers:
+            reader.end(error)
+
+    def disown(self) -> None:
+        """Reject further calls in a forked child."""
+        message = "the object belongs to the parent process: open a new node after fork()"
+        self.error = UsageError(message)
+        if self._batcher is not None:
+            self._batcher.error = self.error
+
+    def _raise_if_failed(self) -> None:
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+
+    # -- notifications -----------------------------------------------------------------------------
+
+    def on_failed(self, error: Exception) -> None:
+        """Close the handle because the local replica of the object is unusable."""
+        LOG.error("Object %s has failed in this process: %s", self._label, error)
+        self.end(error)
+
+    def on_event(self, event: View | Ring | Gap | Synced | Waiting) -> None:
+        """Pass an event to the application."""
+        if self._watch is not None and not self.ended.is_set():
+            try:
+                self._watch(event)
+            except Exception as error:  # noqa: BLE001  # the other objects are not affected
+                self.on_failed(error)
+        self.on_applied()  # conditions may also depend on events
+
+    def on_status(self) -> None:
+        """Follow the health of the session."""
+        session, batcher = self._session, self._batcher
+        if self.ended.is_set():
+            return
+        if session.has_ended or (session.error is not None and batcher is None):
+            self.end(session.error if session.has_failed else None)
+        elif session.error is not None:
+            self._reject(session.error, blocks_reads=True)
+        elif batcher is not None and self._machine is not None and session.is_synced:
+            if self.error is not None:  # the disk has recovered, and the replica has caught up
+                self.error = batcher.error = None
+                set_failure(self._machine.object, None)
+            self._register_again()
+        self.on_applied()
+
+    def _register_again(self) -> None:
+        """Rejoin the holders after an absence, unless the object was upgraded in the meantime."""
+        if self._is_holder or self._is_registering or not self.is_synced:
+            return
+        try:
+            self._raise_if_refused()
+        except UsageError as error:
+            self.on_failed(error)
+        else:
+            self._is_registering = True
+            self._session.submit((self._encode_open(),), self._on_registered)
+
+    def _on_registered(self, _unknown: CommitUnknown | None) -> None:
+        self._is_registering = False
+        self._register_again()
+
+    def on_applied(self) -> None:
+        """Evaluate the conditions that tasks are waiting for."""
+        if self._auditor is not None:
+            self._auditor.poll()
+        for condition, future in self._conditions:
+            if future.done():
+                continue
+            try:
+                if found := condition():
+                    future.set_result(found)
+            except Exception as error:  # noqa: BLE001  # re-raised in the waiter
+                raise_in(future, error)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica is healthy and takes part in a view."""
+        return self.error is None and self._session.is_synced
+
+    async def catch_up(self) -> None:
+        """Wait until the replica has applied, and verified, all commands committed so far."""
+        assert self._batcher is not None
+        await self._batcher.barrier()
+        if self._auditor is not None:
+            await self._auditor.verify()
+
+    async def wait_until(self, condition: Callable[[], Any]) -> Any:
+        """Wait until `condition()` is true for the local replica, and return its value."""
+        self._raise_if_failed()
+        if found := condition():
+            return found
+        entry = condition, asyncio.get_running_loop().create_future()
+        self._conditions.append(entry)
+        try:
+            return await entry[1]
+        finally:
+            self._conditions.remove(entry)
+
+    def changes(self) -> ChangeStream:
+        """Return an iterator over the commands applied from now on."""
+        self._raise_if_failed()
+        assert self._machine is not None
+        reader = ChangeStream()
+        self._readers.add(reader)
+        self._machine.on_changes = self._on_changes
+        return reader
+
+    def _on_changes(self, changes: list[Change]) -> None:
+        for reader in self._readers:
+            reader.add(changes)
+        if not self._readers and self._machine is not None:
+            self._machine.on_changes = None

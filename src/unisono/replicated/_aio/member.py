@@ -1,0 +1,98 @@
+"""A node's membership in the cluster that replicates objects and locks."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.interfaces import GroupProvider
+from unisono.replicated._aio.session import Session
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._protocol.settings import ReplicaSettings
+
+GROUP_NAME_BYTES_MAX: Final = 128
+_HASH_BYTES: Final = 16
+
+
+def log_name(namespace: str, mergeable_object: bytes | None = None) -> bytes:
+    """Return the name of a namespace's group and log, or that of a `writes="always"` object."""
+    name = b"unisono/" + namespace.encode()
+    if mergeable_object is not None:
+        name += b"/" + mergeable_object
+    if len(name) <= GROUP_NAME_BYTES_MAX:
+        return name
+    digest = blake2b(name, digest_size=_HASH_BYTES).hexdigest().encode()
+    return name[: GROUP_NAME_BYTES_MAX - len(digest)] + digest
+
+
+class Member:
+    """The replica of the log that holds a namespace's objects and lock table."""
+
+    def __init__(self, node: GroupProvider, data_dir: Path | None, namespace: str) -> None:
+        self.data_dir = data_dir
+        self.namespace = namespace
+        self.session: Session
+        self.mergeable_sessions: dict[bytes, Session] = {}
+        """The replicas of the open `writes="always"` objects, by log name."""
+        self._node = node
+        self._name = ""
+
+    @property
+    def driver(self) -> ReplicaDriver:
+        """The driver of the shared log."""
+        return self.session.driver
+
+    @property
+    def catalog(self) -> Catalog:
+        """The objects in the shared log."""
+        return self.session.catalog
+
+    @property
+    def drivers(self) -> dict[bytes, ReplicaDriver]:
+        """The drivers of all running logs, by log name."""
+        sessions = {log_name(self.namespace): self.session} | self.mergeable_sessions
+        return {name: each.driver for name, each in sessions.items() if not each.has_ended}
+
+    async def start(self, voters: int | None) -> None:
+        """Load the store and join the group, without waiting for the other members."""
+        self._name = await self._node._member_name()
+        size = voters or await self._node._count_nodes()
+        self.session = await self._start_session(log_name(self.namespace), size, None)
+
+    async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
+        """Start the replica of a `writes="always"` object. Pass it to `close_mergeable` later."""
+        log = log_name(self.namespace, name)
+        session = self.mergeable_sessions[log] = await self._start_session(log, 1, cls)
+        return session
+
+    async def close_mergeable(self, name: bytes) -> None:
+        """Stop the replica of a `writes="always"` object, if it is running."""
+        if session := self.mergeable_sessions.pop(log_name(self.namespace, name), None):
+            await session.close()
+
+    async def _start_session(
+        self, log: bytes, size: int, mergeable_class: type[Replicated] | None
+    ) -> Session:
+        store = None
+        if self.data_dir is not None:
+            from unisono.replicated._aio.store import open_store  # lazy: avoids loading SQLite
+
+            store = open_store(self.data_dir, log)
+        settings = ReplicaSettings(
+            self._name,
+            size,
+            is_durable=store is not None,
+            is_mergeable=mergeable_class is not None,
+            has_safe_delivery=self._node.protocol != "qb",
+        )
+        session = Session(settings, Catalog(mergeable_class), store)
+        await session.start(self._node, log)
+        return session
+
+    async def close(self) -> None:
+        """Leave all groups and close the store."""
+        for session in (*self.mergeable_sessions.values(), self.session):
+            await session.close()

@@ -1,0 +1,335 @@
+"""The catalog: the state machine that holds all objects of a log."""
+
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from msgspec import DecodeError, Struct, msgpack
+
+from unisono._base.errors import StorageError, UsageError, WireError
+from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
+from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.command_batch import split_runs
+from unisono.replicated._core.command_machine import (
+    CommandMachine,
+    Loader,
+    decode_runs,
+    read_attributes,
+)
+from unisono.replicated._core.coordination import Coordination
+from unisono.replicated._core.history import Calls, History, decode_step
+from unisono.replicated._core.object_state import ObjectState
+from unisono.replicated._core.operations import (
+    Batch,
+    Close,
+    ImageChunk,
+    Open,
+    Operation,
+    RequestImage,
+    Vote,
+    decode_operation,
+)
+from unisono.replicated._core.plain_values import copy_plain
+from unisono.replicated._core.program import decode_program
+from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._core.tracked_values import ITEMS_PER_CHUNK
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._protocol.configuration import ProcessId
+from unisono.replicated._protocol.log import Entry, ViewRecord
+
+BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
+    cls.__name__: cls for cls in (Counter, Dict, Queue, Set, Coordination)
+}
+PENDING_KEY: Final = "<pending commands>"
+"""The key under which `export` lists the commands that it cannot execute."""
+FORMAT: Final = 1
+SAMPLED_RECORDS: Final = 64
+
+# The first byte of each snapshot record.
+_HEADER: Final = b"H"
+_OBJECT: Final = b"O"
+_IMAGE: Final = b"I"
+_STEP: Final = b"S"
+
+_EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
+    Counter: lambda counter: counter.value,
+    Dict: lambda items: dict(items.items()),
+    Queue: list,
+    Set: list,
+}
+
+
+class ObjectInfo(NamedTuple):
+    """A summary of a stored object."""
+
+    name: str
+    class_name: str
+    version: int | None
+    size: int
+    """The approximate size of its snapshot, in bytes."""
+    is_builtin: bool
+    holders: int
+    """The number of processes that have it open."""
+
+
+class _Header(Struct, frozen=True, array_like=True):
+    format: int
+    token_base: int
+    clients: dict[bytes, ProcessId]
+    participants: tuple[bytes, ...]
+
+
+class Catalog:
+    """All objects of one log. It needs none of the application's classes."""
+
+    def __init__(self, mergeable_class: type[Replicated] | None = None) -> None:
+        """Create an empty catalog. A log whose partitions merge needs the class of its object."""
+        self.objects: dict[bytes, CatalogObject] = {}
+        self.participants: tuple[bytes, ...] = ()
+        """The clients that take part in the current view."""
+        self.malformed_operations = 0
+        self._clients: dict[bytes, ProcessId] = {}
+        """The participants, and the former ones whose processes are still in the group."""
+        self._token_base = 0
+        self._mergeable_class = mergeable_class
+
+    # -- execution ---------------------------------------------------------------------------------
+
+    def apply(self, entry: Entry) -> None:
+        """Execute an operation. One that is malformed is counted and ignored."""
+        try:
+            operation = decode_operation(entry.data)
+            if type(operation) is Open:
+                self._open(entry.client, operation)
+            target = self.objects.get(operation.name)
+            if target is None:
+                return
+            if type(operation) is Batch:
+                target.run_batch(entry, operation, self._token_base)
+            else:
+                self._control(target, entry, operation)
+        except (DecodeError, WireError):
+            self.malformed_operations += 1
+            return
+        if target.observer is not None:
+            target.observer.on_applied()
+
+    def _open(self, client: bytes, operation: Open) -> None:
+        target = self.objects.get(operation.name)
+        if target is None:
+            state = ObjectState(
+                operation.name, operation.is_builtin, decode_program(operation.program)
+            )
+            machine = _create_builtin(state)
+            history = None if machine else History.from_records(0, operation.image)
+            target = self.objects[operation.name] = CatalogObject(state, machine, history)
+        if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
+            target.state.add_holder(client, operation.program)
+            target.execute(target.state.update_enabled())
+
+    def _control(self, target: CatalogObject, entry: Entry, operation: Operation) -> None:
+        state = target.state
+        match operation:
+            case Close():
+                others = [client for client in self._clients if client != entry.client]
+                target.retain(others, entry.index, self._token_base)
+                target.execute(state.decide(self.participants))
+            case Vote() if state.add_vote(entry.client, operation):
+                target.execute(state.decide(self.participants, is_final=operation.is_final))
+            case RequestImage():
+                state.is_image_requested = True
+            case ImageChunk():
+                target.add_chunk(entry.client, operation)
+            case _:
+                pass
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Execute a view record."""
+        self._token_base = view.configuration.token_base
+        self.participants = tuple(each.client for each in view.participants)
+        lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
+        self._clients = lagging | {each.client: each.process for each in view.participants}
+        for target in self.objects.values():
+            if target.history is None and target.machine is not None:
+                target.machine.start_view(index, view)
+            target.retain(self._clients, index, self._token_base)
+            target.execute(target.state.decide(self.participants))
+        self._notify_all()
+
+    def _notify_all(self) -> None:
+        for target in self.objects.values():
+            if target.observer is not None:
+                target.observer.on_applied()
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state as of this call. The records are encoded as they are consumed."""
+        header = _Header(FORMAT, self._token_base, self._clients, self.participants)
+        parts = [_snapshot_object(target) for target in self.objects.values()]
+        return chain([_HEADER + msgpack.encode(header)], *parts)
+
+    def begin_restore(self) -> "_Receiver":
+        """Return a receiver for a snapshot."""
+        return _Receiver(self._restore)
+
+    def _restore(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
+        self._token_base, self._clients = header.token_base, header.clients
+        self.participants = header.participants
+        previous, self.objects = self.objects, objects
+        for name, target in previous.items():
+            if name in objects and _class_of(objects[name]) == _class_of(target):
+                replacement, objects[name] = objects[name], target
+                target.become(replacement)
+            else:
+                target.fail(StorageError("the object does not exist in the cluster's data"))
+        self._notify_all()
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Absorb another partition's snapshot. Raises UsageError if the classes differ."""
+        receiver = _Receiver(self._merge)
+        for record in records:
+            receiver.add(record)
+        receiver.finish()
+
+    def _merge(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
+        assert self._mergeable_class is not None
+        self._clients = header.clients | self._clients
+        for name, other in objects.items():
+            target = self.objects.setdefault(name, other)
+            if _class_of(target) != _class_of(other):
+                raise UsageError(
+                    f"another partition uses this name for a {other.state.program.name}, not a "
+                    f"{target.state.program.name}: choose another name"
+                )
+            if target is not other:
+                target.merge(other, self._mergeable_class)
+        self._notify_all()
+
+    # -- inspection --------------------------------------------------------------------------------
+
+    def describe(self) -> list[ObjectInfo]:
+        """Return a summary of each object, sorted by name."""
+        return [
+            ObjectInfo(
+                name.decode(errors="backslashreplace"),
+                target.state.program.name,
+                target.state.program.version,
+                _estimate_size(target),
+                target.state.is_builtin,
+                len(target.state.holders),
+            )
+            for name, target in sorted(self.objects.items())
+        ]
+
+    def export(self, name: str | bytes) -> Any:
+        """Return the contents of an object as plain values.
+
+        A `Dict` is a dict, a `Set` or `Queue` a list and a `Counter` an int. Any other object is a
+        dict of its attributes. If its class is absent, they are those of the last image, and the
+        commands that follow it are listed under `PENDING_KEY`.
+
+        Raises:
+            UsageError: If there is no such object.
+        """
+        target = self.objects.get(name.encode() if isinstance(name, str) else name)
+        if target is None:
+            raise UsageError(f"there is no object named {name!r}")
+        if (machine := target.machine) is not None:
+            return copy_plain(_EXPORTERS.get(machine.cls, vars)(machine.object), PLAIN_DEPTH_MAX + 1)
+        assert target.history is not None
+        pending = [
+            [command, [*arguments]]
+            for step in target.history.steps
+            if type(step) is Calls
+            for command, arguments in split_runs(decode_runs(step.batch.runs))
+        ]
+        attributes = read_attributes(target.history.read_image())
+        return attributes | {PENDING_KEY: pending} if pending else attributes
+
+
+class _Receiver:
+    """Builds a separate set of objects from a snapshot."""
+
+    def __init__(self, install: Callable[[_Header, dict[bytes, CatalogObject]], None]) -> None:
+        self._install = install
+        self._header = _Header(FORMAT, 0, {}, ())
+        self._objects: dict[bytes, CatalogObject] = {}
+        self._history: History | None = None
+        self._image: Loader | list[bytes] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError if it is malformed."""
+        tag, body = record[:1], record[1:]
+        try:
+            if tag == _IMAGE and isinstance(self._image, Loader):
+                self._image.add(body)
+            elif tag == _IMAGE and isinstance(self._image, list):
+                self._image.append(body)
+            elif tag == _STEP and self._history is not None:
+                self._history.steps.append(decode_step(body))
+            elif tag == _OBJECT:
+                self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
+            elif tag == _HEADER:
+                self._header = msgpack.decode(body, type=_Header)
+            else:
+                raise WireError(f"unexpected snapshot record of type {tag!r}")
+        except DecodeError as error:
+            raise WireError(f"malformed snapshot record: {error}") from error
+        if self._header.format != FORMAT:
+            raise StorageError(
+                f"the objects are stored in format {self._header.format}, but this release reads "
+                f"format {FORMAT}: use the release of Unisono that wrote them"
+            )
+
+    def _begin_object(self, state: ObjectState, image_position: int) -> None:
+        machine = _create_builtin(state)
+        if machine is None:
+            self._image = []
+            self._history = History.from_records(image_position, self._image)
+        else:
+            self._image, self._history = machine.load(), None
+        self._objects[state.name] = CatalogObject(state, machine, self._history)
+
+    def finish(self) -> None:
+        """Install the objects."""
+        self._install(self._header, self._objects)
+
+
+def is_builtin(cls: type[Replicated]) -> bool:
+    """Return True if every member executes `cls`. That is not so for a subclass of such a type."""
+    return BUILTIN_TYPES.get(cls.__name__) is cls
+
+
+def _create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
+    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
+    return None if cls is None else CommandMachine(cls, is_verified=False)
+
+
+def _class_of(target: CatalogObject) -> tuple[str, bool]:
+    return target.state.program.name, target.state.is_builtin
+
+
+def _snapshot_object(target: CatalogObject) -> Iterator[bytes]:
+    history = target.history
+    if history is None:
+        assert target.machine is not None
+        history = History(target.machine.position, target.machine.snapshot)
+    return chain(
+        [_OBJECT + msgpack.encode((target.state, history.position))],
+        (_IMAGE + record for record in history.read_image()),
+        (_STEP + msgpack.encode(step) for step in history.steps.copy()),
+    )
+
+
+def _estimate_size(target: CatalogObject) -> int:
+    """Measure a small object, and extrapolate from the first records of a large one."""
+    if target.history is not None:
+        return sum(map(len, _snapshot_object(target)))
+    assert target.machine is not None
+    head, *sample = map(len, islice(target.machine.snapshot(), SAMPLED_RECORDS + 1))
+    if len(sample) < SAMPLED_RECORDS:
+        return head + sum(sample)
+    attributes = vars(target.machine.object).values()
+    items = sum(len(value) for value in attributes if isinstance(value, dict))
+    return head + sum(sample) * items // (SAMPLED_RECORDS * ITEMS_PER_CHUNK)

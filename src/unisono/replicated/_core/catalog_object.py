@@ -1,0 +1,226 @@
+"""One object of a catalog.
+
+Every member executes the built-in types. For a user class, every member keeps a `History`, and only
+a process that has opened the object also runs a machine. Snapshots contain the history rather than
+the machine, so a replica that has diverged remains a valid voter and donor.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from copy import deepcopy
+from typing import Any, Final, Protocol
+
+from unisono._base.errors import Diverged, UsageError, WireError
+from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.history import Calls, Departure, History, Step
+from unisono.replicated._core.object_state import ObjectState
+from unisono.replicated._core.operations import Batch, ImageChunk
+from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._protocol.log import Entry
+from unisono.replicated._protocol.snapshot import RecordAssembler
+
+STEP_OVERHEAD_BYTES: Final = 400
+"""The approximate memory that a step occupies besides its commands."""
+
+
+class Observer(Protocol):
+    """The local handle on an object."""
+
+    def on_applied(self) -> None:
+        """Handle a change of the object or of its bookkeeping."""
+
+    def on_failed(self, error: Exception) -> None:
+        """Handle the failure of the local machine, which has been detached."""
+
+
+class _Upload:
+    def __init__(self, position: int) -> None:
+        self.position = position
+        self.chunks = 0
+        self.records: list[bytes] = []
+        self.assembler = RecordAssembler()
+
+
+class CatalogObject:
+    """An object's bookkeeping, together with its machine, its history or both."""
+
+    def __init__(
+        self, state: ObjectState, machine: CommandMachine[Any] | None, history: History | None
+    ) -> None:
+        self.state = state
+        self.machine = machine
+        self.history = history
+        self.observer: Observer | None = None
+        self.replacements = 0
+        """How often the state has been replaced by a state transfer or a merge."""
+        self._uploads: dict[bytes, _Upload] = {}
+        """Incomplete images. Snapshots omit them, since missing one only keeps a history longer."""
+
+    # -- operations --------------------------------------------------------------------------------
+
+    def execute(self, step: Step | None) -> None:
+        """Add a step to the history, and run it if there is a machine."""
+        if step is None:
+            return
+        if self.history is None:
+            assert self.machine is not None
+            self.machine.execute(step)
+            return
+        self.history.steps.append(step)
+        self.state.step_bytes += STEP_OVERHEAD_BYTES
+        if self.machine is not None:
+            try:
+                self.machine.execute(step)
+            except Exception as error:  # noqa: BLE001  # the other objects are not affected
+                self.fail(error)
+
+    def run_batch(self, entry: Entry, batch: Batch, token_base: int) -> None:
+        """Execute a batch, unless it is meant for another version of the class."""
+        state = self.state
+        if batch.version != state.program.version:
+            return
+        if entry.client not in state.writers:
+            state.writers.append(entry.client)
+        state.position += 1
+        state.step_bytes += len(batch.runs)
+        self.execute(
+            Calls(state.position, entry.index, token_base, entry.sender, entry.client, batch)
+        )
+
+    def retain(self, clients: Collection[bytes], index: int, token_base: int) -> None:
+        """Remove the holders and writers that are not among `clients`."""
+        state = self.state
+        if not all(client in clients for client in state.holders):
+            state.holders = {key: each for key, each in state.holders.items() if key in clients}
+            self._uploads = {key: each for key, each in self._uploads.items() if key in clients}
+            self.execute(state.update_enabled())
+        writers = [client for client in state.writers if client in clients]
+        # An idle history must not grow with every view.
+        if writers != state.writers or state.is_builtin:
+            state.writers = writers
+            self.execute(Departure(state.advance(), index, token_base, tuple(clients)))
+
+    def add_chunk(self, client: bytes, chunk: ImageChunk) -> None:
+        """Collect a holder's image, and adopt it once it is complete. Raises WireError."""
+        state = self.state
+        if self.history is None or client not in state.holders or chunk.position > state.verified:
+            return
+        if not chunk.data:
+            state.is_image_requested, state.step_bytes = False, 0
+        elif chunk.number:
+            state.image_bytes += len(chunk.data)
+        else:
+            state.image_bytes = len(chunk.data)
+            self._uploads[client] = _Upload(chunk.position)
+        upload = self._uploads.pop(client, None)
+        if upload is None or (upload.position, upload.chunks) != (chunk.position, chunk.number):
+            return
+        if chunk.data:
+            upload.chunks += 1
+            upload.records += upload.assembler.feed(chunk.data)
+            self._uploads[client] = upload
+        elif not upload.assembler.is_complete:
+            raise WireError("an object image ends in the middle of a record")
+        elif upload.position >= self.history.position:
+            self.history = self.history.with_image(upload.position, upload.records)
+
+    # -- the local machine -------------------------------------------------------------------------
+
+    def attach(
+        self,
+        cls: type[Replicated],
+        observer: Observer,
+        on_mismatch: Callable[[Diverged], object] | None = None,
+    ) -> Iterator[None]:
+        """Start a machine for a user class, yielding so that the caller can do other work.
+
+        Args:
+            cls: The object's class.
+            observer: The handle to notify from then on.
+            on_mismatch: If given, it is called instead of raising Diverged.
+
+        Raises:
+            Diverged: If the replay has other effects than those recorded.
+            UsageError: If the history has a command that `cls` lacks or declares differently.
+        """
+        history = self.history
+        if history is not None:
+            machine = CommandMachine(cls, is_verified=True)
+            yield from _replay(history, machine, on_mismatch)
+            self.machine = machine if history is self.history else self._rebuild(cls, on_mismatch)
+        self.observer = observer
+
+    def detach(self) -> None:
+        """Stop the machine of a user class. If its state is verified, it becomes the image."""
+        machine, self.observer = self.machine, None
+        if machine is None:
+            return
+        machine.on_changes = None
+        if self.history is not None:
+            self.machine = None
+            if machine.position == self.state.position == self.state.verified:
+                self.history = History(machine.position, machine.snapshot)
+
+    def fail(self, error: Exception) -> None:
+        """Discard the machine and tell the observer why."""
+        observer, self.observer, self.machine = self.observer, None, None
+        if observer is not None:
+            observer.on_failed(error)
+
+    def _rebuild(
+        self, cls: type[Replicated], on_mismatch: Callable[[Diverged], object] | None = None
+    ) -> CommandMachine[Any]:
+        assert self.history is not None
+        machine = CommandMachine(cls, is_verified=True)
+        for _ in _replay(self.history, machine, on_mismatch):
+            pass
+        return machine
+
+    # -- state transfer ----------------------------------------------------------------------------
+
+    def become(self, other: "CatalogObject") -> None:
+        """Take over another replica's state, but keep the object that the application holds."""
+        self.state, self.history, self._uploads = other.state, other.history, {}
+        self.replacements += 1
+        if self.machine is not None:
+            try:
+                self.machine.become(other.machine or self._rebuild(self.machine.cls))
+            except Exception as error:  # noqa: BLE001  # the other objects are not affected
+                self.fail(error)
+
+    def merge(self, other: "CatalogObject", cls: type[Replicated]) -> None:
+        """Absorb another partition's replica. Raises UsageError if its class is incompatible."""
+        state = deepcopy(self.state)
+        for client, fingerprint in other.state.holders.items():
+            if reason := state.find_refusal(fingerprint, is_builtin=other.state.is_builtin):
+                raise UsageError(f"cannot merge with another partition: {reason}")
+            state.add_holder(client, fingerprint)
+        state.writers = [*dict.fromkeys(state.writers + other.state.writers)]
+        state.position = state.verified = max(state.position, other.state.position) + 1
+        state.votes, state.step_bytes = {}, 0
+        machine = self.machine or self._rebuild(cls)
+        machine.merge(other.machine or other._rebuild(cls), state.position)
+        self.state, self._uploads = state, {}
+        self.replacements += 1
+        if self.history is not None:
+            self.history = History.from_records(state.position, [*machine.snapshot()])
+        self.execute(state.update_enabled())
+
+
+def _replay(
+    history: History,
+    machine: CommandMachine[Any],
+    on_mismatch: Callable[[Diverged], object] | None,
+) -> Iterator[None]:
+    """Bring a new machine up to date, including any steps that are added in the meantime."""
+    loader = machine.load()
+    for record in history.read_image():
+        loader.add(record)
+        yield
+    for step in history.steps:
+        try:
+            machine.execute(step)
+        except Diverged as error:
+            if on_mismatch is None:
+                raise
+            on_mismatch(error)
+        yield

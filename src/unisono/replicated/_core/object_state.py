@@ -1,0 +1,120 @@
+"""The bookkeeping for one object, which is the same on every member whether or not it has the class.
+
+It decides who may open the object, which commands are enabled and which effects count as correct.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from unisono.replicated._core.history import DIGEST_BYTES, Enable, Verdict
+from unisono.replicated._core.operations import Vote
+from unisono.replicated._core.program import (
+    Program,
+    decode_program,
+    find_difference,
+    list_common_commands,
+)
+from unisono.replicated._limits import HISTORY_BYTES_MIN
+
+
+class ObjectState(Struct, array_like=True):
+    """A row of the catalog."""
+
+    name: bytes
+    is_builtin: bool
+    program: Program
+    """The class, with every command that any release of its current version has declared."""
+    holders: dict[bytes, bytes] = {}  # noqa: RUF012  # msgspec copies it
+    """The class fingerprint of each client that has the object open, oldest first."""
+    enabled: tuple[str, ...] | None = None
+    """The commands that all holders have, or None if that has yet to be determined."""
+    writers: list[bytes] = []  # noqa: RUF012  # msgspec copies it
+    """The clients that have sent commands, and whose departure the object has not seen yet."""
+    position: int = 0
+    verified: int = 0
+    """The position up to which the holders have agreed on the effects."""
+    votes: dict[bytes, bytes] = {}  # noqa: RUF012  # msgspec copies it
+    """The digests of the steps after `verified`, by holder. All cover the same steps."""
+    image_bytes: int = 0
+    """The size of the last image that was published."""
+    step_bytes: int = 0
+    """The size of the steps since then."""
+    is_image_requested: bool = False
+
+    def advance(self) -> int:
+        """Return the position of a new step."""
+        self.position += 1
+        return self.position
+
+    # -- compatibility -----------------------------------------------------------------------------
+
+    def find_refusal(self, fingerprint: bytes, *, is_builtin: bool) -> str:
+        """Return why a class cannot open the object, or an empty string if it can."""
+        stored, candidate = self.program, decode_program(fingerprint)
+        if stored.name == candidate.name and is_builtin != self.is_builtin:
+            origin = "the built-in" if self.is_builtin else "an application's own"
+            return f"this name is used for {origin} {stored.name}: choose another name"
+        if not self.holders and _rank(candidate) > _rank(stored):
+            stored = replace(stored, version=candidate.version, commands={})
+        return find_difference(msgpack.encode(stored), fingerprint)
+
+    def add_holder(self, client: bytes, fingerprint: bytes) -> None:
+        """Register a holder that `find_refusal` has accepted."""
+        program = decode_program(fingerprint)
+        if program.version == self.program.version:
+            program = replace(program, commands=self.program.commands | program.commands)
+        else:
+            self.enabled = None
+        self.program = program
+        self.holders[client] = fingerprint
+
+    def update_enabled(self) -> Enable | None:
+        """Return a step if the commands that all holders have are no longer the same."""
+        if not self.holders:
+            return None
+        common = tuple(list_common_commands(self.holders.values()))
+        if common == self.enabled:
+            return None
+        self.enabled = common
+        return Enable(self.advance(), {name: self.program.commands[name] for name in common})
+
+    # -- verification ------------------------------------------------------------------------------
+
+    @property
+    def ballot_size(self) -> int:
+        """The number of steps that are being voted on, or 0."""
+        return len(next(iter(self.votes.values()), b"")) // DIGEST_BYTES
+
+    def add_vote(self, client: bytes, vote: Vote) -> bool:
+        """Record a vote. Return False if it is out of date or invalid."""
+        size, remainder = divmod(len(vote.digests), DIGEST_BYTES)
+        if client not in self.holders or vote.start != self.verified or remainder:
+            return False
+        if not 0 < size <= self.position - self.verified or self.ballot_size not in (0, size):
+            return False
+        self.votes.setdefault(client, vote.digests)
+        return True
+
+    def decide(self, participants: Collection[bytes], *, is_final: bool = False) -> Verdict | None:
+        """Return the verdict once most holders agree or all have voted. The earliest wins a tie."""
+        if not self.votes:
+            return None
+        voters = self.holders.keys() & participants | self.votes.keys()
+        ((digests, count),) = Counter(self.votes.values()).most_common(1)
+        if not (is_final or 2 * count > len(voters) or len(self.votes) == len(voters)):
+            return None
+        self.verified += self.ballot_size
+        self.votes = {}
+        return Verdict(self.verified, digests)
+
+    @property
+    def needs_image(self) -> bool:
+        """Whether a holder should publish an image."""
+        return self.is_image_requested or self.step_bytes > max(HISTORY_BYTES_MIN, self.image_bytes)
+
+
+def _rank(program: Program) -> tuple[bool, int]:
+    return program.version is not None, program.version or 0

@@ -1,0 +1,64 @@
+"""The operations that a catalog executes. They are stored in the log, so their layout is fixed."""
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct, msgpack
+
+
+class _Operation(Struct, frozen=True, array_like=True, gc=False):
+    name: bytes
+    """The name of the object."""
+
+
+class Batch(_Operation, frozen=True, tag=1):
+    """Commands of one client."""
+
+    version: int | None
+    """The version of the client's class. The batch is ignored if the object has been upgraded."""
+    number: int
+    received: int
+    """The number of the last batch whose results the client has collected."""
+    time_ns: int
+    seed: int
+    runs: bytes
+
+
+class Open(_Operation, frozen=True, tag=2):
+    """Register the client as a holder of the object, and create the object if necessary."""
+
+    program: bytes
+    is_builtin: bool
+    image: tuple[bytes, ...]
+    """The initial state of a user class, because `__init__` need not be deterministic."""
+
+
+class Close(_Operation, frozen=True, tag=3):
+    """Remove the client from the holders."""
+
+
+class Vote(_Operation, frozen=True, tag=4):
+    """A holder's digests of the effects of the steps that follow position `start`."""
+
+    start: int
+    digests: bytes
+    is_final: bool
+    """Whether to decide without the holders that have not voted yet."""
+
+
+class RequestImage(_Operation, frozen=True, tag=5):
+    """Ask the holders to publish an image, because the client cannot replay the history."""
+
+
+class ImageChunk(_Operation, frozen=True, tag=6):
+    """A part of the state of a user class at `position`."""
+
+    position: int
+    number: int
+    data: bytes
+    """The next bytes of the image, or empty after the last of them."""
+
+
+Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk
+
+encode_operation: Final = msgpack.Encoder().encode
+decode_operation: Final = msgpack.Decoder(Operation).decode
