@@ -10,14 +10,11 @@ from typing import Any, cast
 import pytest
 
 import unisono
-from tests.replicated.aio.workload import set_transitional_delivery
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
 from unisono.replicated import Change, Counter, Dict, Diverged, Queue, Replicated, Set, command
-from unisono.replicated._aio import objects
-from unisono.replicated._aio.objects import ObjectDriver
-from unisono.replicated._core import snapshot
-from unisono.replicated._core.replica import ReplicaCore
+from unisono.replicated._aio import batcher, change_stream
+from unisono.replicated._aio.handle import Handle
 from unisono.testing import Cluster, Process
 
 Work = Callable[[unisono.Node, int], Awaitable[Any]]
@@ -154,7 +151,7 @@ def test_state_transfer_survives_misbehaving_callers() -> None:
 def test_unsendable_command_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(objects, "COMMANDS_WAITING_MAX", 5)
+    monkeypatch.setattr(batcher, "COMMANDS_WAITING_MAX", 5)
 
     async def work(node: unisono.Node, _: int) -> None:
         shop = await node.replicated("shop", Shop)
@@ -456,7 +453,7 @@ def test_api_misuse_raises_helpful_errors() -> None:
 def test_slow_change_reader_gets_overflow_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(objects, "CHANGES_UNREAD_MAX", 2)
+    monkeypatch.setattr(change_stream, "CHANGES_UNREAD_MAX", 2)
 
     async def work(node: unisono.Node, _: int) -> None:
         tags = await node.replicated("tags", Set)
@@ -574,7 +571,7 @@ def test_cancelled_get_stays_cancelled_when_object_closes() -> None:
             getting = asyncio.ensure_future(queue.get())
             await asyncio.sleep(0)
             getting.cancel()
-            cast(ObjectDriver[Queue], queue._link.driver).end(unisono.UsageError("closed"))
+            cast(Handle[Queue], queue._link.driver).end()
             await asyncio.wait([getting])
             assert getting.cancelled()
 
@@ -631,7 +628,7 @@ def test_closed_object_raises_usage_error() -> None:
             await anext(changes)
         with pytest.raises(unisono.UsageError, match="closed"):
             carts.set("a", 1)
-        async with node.replicated("carts", Dict, nodes=1) as again:
+        async with node.replicated("carts", Dict) as again:
             assert isinstance(again, Dict)
             assert Change("set") != Change("delete")
 

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, cast
 
 import pytest
+from unisono.replicated._core.replica import ReplicaCore
 
 import unisono
 from tests.replicated.aio.linearizability import History
@@ -16,7 +17,6 @@ from unisono.replicated import Counter, Dict, Replicated
 from unisono.replicated._aio import objects
 from unisono.replicated._aio.objects import ObjectDriver, ReplicatedContextManager
 from unisono.replicated._core.coordination import Coordination
-from unisono.replicated._core.replica import ReplicaCore
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.fault import Fault, FaultWindow
 from unisono.testing._simulator.fault_profiles import FaultProfile, load_fault_profiles

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from collections.abc import Callable
@@ -18,12 +19,19 @@ from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
+from unisono._client.member_options import (
+    DEFAULT_NAMESPACE,
+    MemberOptions,
+    parse_member_options,
+    reject_file_argument,
+)
 
 if TYPE_CHECKING:
+    from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.interfaces import OpenObject
     from unisono.replicated._aio.locks import Barrier, Leader, Lock
+    from unisono.replicated._aio.member import Member as ClusterMember
     from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
-    from unisono.replicated._aio.replica import Watch
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -38,6 +46,9 @@ def connect(
     protocol: str = "auto",
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
+    data_dir: str | os.PathLike[str] | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
+    voters: int | None = None,
 ) -> Node:
     """Create a node that connects to the local daemon when it is opened with `async with`.
 
@@ -49,19 +60,28 @@ def connect(
         reconnect: Whether to reconnect automatically if the daemon is lost. Groups then rejoin and
             deliver a `Gap` instead of raising `ConnectionLost`.
         timeout: Maximum time for connecting, joining, leaving and queries, in seconds.
+        data_dir: The directory in which this process stores all replicated objects and locks. It
+            is created if necessary. With None, the cluster keeps them in memory only.
+        namespace: Separates applications that share a cluster. Each has its own objects and locks.
+        voters: The number of nodes on which the application runs. Defaults to all configured
+            nodes. A new cluster starts once all of them are present; afterwards a majority is
+            enough. With `data_dir` or `voters`, the process joins as soon as the node is opened,
+            and otherwise when it first uses an object or a lock.
 
     Returns:
         A node that is not yet open.
 
     Raises:
-        UsageError: If `protocol` is not one of the values above.
+        UsageError: If `protocol`, `namespace` or `voters` is invalid.
 
     Example:
         >>> async with unisono.connect() as node:
         ...     print(node.node_id, node.protocol)
         1 stream
     """
-    return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
+    node = Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
+    node._member_options = parse_member_options(data_dir, namespace, voters)
+    return node
 
 
 # -- the node --------------------------------------------------------------------------------------
@@ -83,12 +103,15 @@ class Node:
     """
 
     __slots__ = (
+        "_cluster_member",  # only with an event loop
         "_connection",
         "_directory",
         "_protocol",
         "_reconnect_lock",
         "_groups",
         "_hang_seconds_max",  # only with an event loop
+        "_member_lock",  # only with an event loop
+        "_member_options",  # only with an event loop
         "_objects",  # only with an event loop
         "_reconnect",
         "_timeout",
@@ -110,6 +133,9 @@ class Node:
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
         """The groups that are joined through this node."""
+        self._member_options = MemberOptions()  # only with an event loop
+        self._member_lock = Mutex()  # only with an event loop
+        self._cluster_member: ClusterMember | None = None  # only with an event loop
         self._objects: set[OpenObject] = set()  # only with an event loop
         self._hang_seconds_max: float | None = None  # only with an event loop
 
@@ -134,11 +160,13 @@ class Node:
             ClusterTimeout: If the daemon does not respond within the node's timeout.
             ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
                 if the daemon is still not ready when the timeout expires.
+            StorageError: If the node has a data directory that cannot be used.
             UsageError: If the node is already open.
         """
         if self._connection is not None:
             raise UsageError("the node is already open")
         self._connection = await self._open_connection(now() + self._timeout)
+        await self._join_if_configured()  # only with an event loop
 
     def close(self) -> None:
         """Close the connection and every group that is still joined. This is idempotent."""
@@ -179,11 +207,11 @@ class Node:
         kind: type[S],
         *,
         writes: Writes = "majority",
-        nodes: int | None = None,
-        file: str | os.PathLike[str] | None = None,
         watch: Watch | None = None,
+        verify_replay: bool = True,
+        file: None = None,
     ) -> ReplicatedContextManager[S]:
-        """Open an object that is replicated in every process that opens it under this name.
+        """Open a replicated object, creating it if it does not exist.
 
         `await node.replicated(...)` keeps the object open until the node is closed, whereas `async
         with` closes it at the end of the block. Both wait until the local replica is in sync.
@@ -192,31 +220,52 @@ class Node:
         Args:
             name: The name of the object. A string is encoded as UTF-8.
             kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
-            writes: With "majority", committed writes survive as long as a majority of the nodes
+            writes: With "majority", committed writes survive as long as a majority of the voters
                 does. With "always", every partition accepts writes, and the class must define a
-                `merge` method.
-            nodes: The number of nodes that hold a replica. Defaults to all configured nodes. A new
-                object becomes available once all of them have opened it.
-            file: The file in which this process persists its replica. Committed writes are then on
-                the disks of a majority, and survive a power failure of the whole cluster.
+                `merge` method. The two modes have separate objects, even under the same name.
             watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
+            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
+                effects than they had originally. Pass False once to accept the new effects.
+            file: No longer supported. Pass `data_dir` when creating the node.
 
         Returns:
             An awaitable and asynchronous context manager that produces the object.
 
         Raises:
             UsageError: If an argument is invalid. Awaiting the result raises it if the object is
-                already open on this node, or if other replicas run a different version of the
-                class.
+                already open on this node, or if the class is incompatible with the object.
+            Diverged: On awaiting the result, if the replay fails as described above.
+            StorageError: On awaiting the result, if the data directory cannot be used.
         """
-        from unisono.replicated._aio.locks import start_coordination
         from unisono.replicated._aio.objects import ReplicatedContextManager
 
-        opening = ReplicatedContextManager(
-            self, name, kind, writes=writes, nodes=nodes, file=file, watch=watch
+        if file is not None:
+            reject_file_argument()
+        return ReplicatedContextManager(
+            self, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
         )
-        start_coordination(self, name, nodes)
-        return opening
+
+    async def _member(self) -> ClusterMember:
+        """Return this node's member, starting it if it is not running. It may be out of sync."""
+        from unisono.replicated._aio.member import Member as ClusterMember
+
+        async with self._member_lock:
+            member, options = self._cluster_member, self._member_options
+            if member is None or member.session.is_stopping:
+                if member is not None:
+                    await member.session.close()
+                member = ClusterMember(self, options.data_dir, options.namespace)
+                await member.start(options.voters)
+                self._cluster_member = member
+            return member
+
+    async def _join_if_configured(self) -> None:
+        if self._member_options.joins_on_open:
+            try:
+                await self._member()
+            except BaseException:
+                self.close()
+                raise
 
     async def _member_name(self) -> str:
         """Return the name under which replicas on this node appear in the list of voters."""
@@ -224,60 +273,64 @@ class Node:
 
     async def _count_nodes(self) -> int:
         """Return the number of configured nodes."""
-        return len((await self.status())["nodes"])
+        if self.protocol != "qb":
+            return len((await self.status())["nodes"])
+        from unisono._client.node_count import count_configured_nodes
+
+        return await asyncio.to_thread(count_configured_nodes, self._directory)
 
     async def _close_objects(self) -> None:
-        """Close all replicated objects cleanly, so that later versions can read their files."""
-        for obj in sorted(self._objects, key=lambda obj: obj.name):
-            await obj.close()
+        """Close all replicated objects, and then the member."""
+        try:
+            if objects := sorted(self._objects, key=lambda each: each.name):
+                await asyncio.gather(*(each.close() for each in objects))
+        finally:
+            member, self._cluster_member = self._cluster_member, None
+            if member is not None:
+                await member.close()
 
-    def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
+    def lock(self, name: str, *, ttl: float | None = None) -> Lock:
         """Create a cluster-wide lock, to be acquired with `async with`.
 
-        The lock is held until the block ends or the process exits. All locks share one replicated
-        object, which becomes available once a process on every node has used a lock or opened a
-        replicated object.
+        The lock is held until the block ends or the process exits.
 
         Args:
             name: The name of the lock.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             The lock, not yet acquired.
         """
         from unisono.replicated._aio.locks import Lock
 
-        return Lock(self, name, ttl=ttl, nodes=nodes)
+        return Lock(self, name, ttl=ttl)
 
-    def leader(self, name: str, *, nodes: int | None = None) -> Leader:
+    def leader(self, name: str) -> Leader:
         """Create a leader election, to be entered with `async for`.
 
         Args:
             name: The name of the election.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             An asynchronous iterable that yields the current leader and then each change.
         """
         from unisono.replicated._aio.locks import Leader
 
-        return Leader(self, name, nodes=nodes)
+        return Leader(self, name)
 
-    def barrier(self, name: str, parties: int, *, nodes: int | None = None) -> Barrier:
+    def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.
 
         Args:
             name: The name of the barrier.
             parties: The number of callers that must be waiting before all of them proceed.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             The barrier. Call its `wait` method to wait for the other parties.
         """
         from unisono.replicated._aio.locks import Barrier
 
-        return Barrier(self, name, parties, nodes=nodes)
+        return Barrier(self, name, parties)
 
     # -- queries -----------------------------------------------------------------------------------
 

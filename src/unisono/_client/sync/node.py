@@ -89,6 +89,7 @@ class Node:
             ClusterTimeout: If the daemon does not respond within the node's timeout.
             ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
                 if the daemon is still not ready when the timeout expires.
+            StorageError: If the node has a data directory that cannot be used.
             UsageError: If the node is already open.
         """
         if self._connection is not None:

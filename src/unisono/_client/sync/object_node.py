@@ -11,6 +11,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ConnectionLost
+from unisono._client.member_options import (
+    DEFAULT_NAMESPACE,
+    MemberOptions,
+    parse_member_options,
+    reject_file_argument,
+)
 from unisono._client.sync import node
 from unisono._client.sync.node import TIMEOUT_SECONDS
 
@@ -18,9 +24,9 @@ if TYPE_CHECKING:
     from unisono._client.aio.node import Node as AsyncioNode
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.locks import Leadership
     from unisono.replicated._aio.objects import Writes
-    from unisono.replicated._aio.replica import Watch
     from unisono.replicated._core.replicated_object import Replicated
 
 
@@ -30,6 +36,9 @@ def connect(
     protocol: str = "auto",
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
+    data_dir: str | os.PathLike[str] | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
+    voters: int | None = None,
 ) -> Node:
     """Create a node that connects to the local daemon when it is opened with `with`.
 
@@ -41,19 +50,27 @@ def connect(
         reconnect: Whether to reconnect automatically if the daemon is lost. Groups then rejoin and
             deliver a `Gap` instead of raising `ConnectionLost`.
         timeout: Maximum time for connecting, joining, leaving and queries, in seconds.
+        data_dir: The directory in which this process stores all replicated objects and locks. It
+            is created if necessary. With None, the cluster keeps them in memory only.
+        namespace: Separates applications that share a cluster. Each has its own objects and locks.
+        voters: The number of nodes on which the application runs. Defaults to all configured
+            nodes. A new cluster starts once all of them are present; afterwards a majority is
+            enough. With `data_dir` or `voters`, the process joins as soon as the node is opened,
+            and otherwise when it first uses an object or a lock.
 
     Returns:
         A node that is not yet open.
 
     Raises:
-        UsageError: If `protocol` is not one of the values above.
+        UsageError: If `protocol`, `namespace` or `voters` is invalid.
 
     Example:
         >>> with blocking.connect() as node:
         ...     print(node.node_id, node.protocol)
         1 stream
     """
-    return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
+    options = parse_member_options(data_dir, namespace, voters)
+    return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout, options=options)
 
 
 class Node(node.Node):
@@ -69,7 +86,7 @@ class Node(node.Node):
         True
     """
 
-    __slots__ = ("_start_lock", "_background")
+    __slots__ = ("_background", "_member_options", "_start_lock")
 
     def __init__(
         self,
@@ -78,11 +95,32 @@ class Node(node.Node):
         protocol: str,
         reconnect: bool,
         timeout: float,
+        options: MemberOptions | None = None,
     ) -> None:
         super().__init__(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
+        self._member_options = options or MemberOptions()
         self._start_lock = threading.Lock()
         self._background: tuple[LoopThread, AsyncioNode] | None = None
         """The background loop and the asyncio node that hosts the objects, created on first use."""
+
+    def open(self) -> None:
+        """Connect to the daemon, waiting while it is starting up.
+
+        Raises:
+            ConnectionLost: If the daemon is not running.
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
+                if the daemon is still not ready when the timeout expires.
+            StorageError: If the node has a data directory that cannot be used.
+            UsageError: If the node is already open.
+        """
+        super().open()
+        if self._member_options.joins_on_open:
+            try:
+                self._open_async_node()
+            except BaseException:
+                self.close()
+                raise
 
     def close(self) -> None:
         """Close the connection, its groups and its replicated objects. This is idempotent."""
@@ -106,11 +144,11 @@ class Node(node.Node):
         kind: type[Replicated],
         *,
         writes: Writes = "majority",
-        nodes: int | None = None,
-        file: str | os.PathLike[str] | None = None,
         watch: Watch | None = None,
+        verify_replay: bool = True,
+        file: None = None,
     ) -> Any:
-        """Open an object that is replicated in every process that opens it under this name.
+        """Open a replicated object, creating it if it does not exist.
 
         This blocks until the local replica is in sync. The object stays open until the node is
         closed or, if it is used as a context manager, until the end of the `with` block.
@@ -118,14 +156,14 @@ class Node(node.Node):
         Args:
             name: The name of the object. A string is encoded as UTF-8.
             kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
-            writes: With "majority", committed writes survive as long as a majority of the nodes
+            writes: With "majority", committed writes survive as long as a majority of the voters
                 does. With "always", every partition accepts writes, and the class must define a
-                `merge` method.
-            nodes: The number of nodes that hold a replica. Defaults to all configured nodes. A new
-                object becomes available once all of them have opened it.
-            file: The file in which this process persists its replica.
+                `merge` method. The two modes have separate objects, even under the same name.
             watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event. It runs in
                 the node's background thread and must return quickly.
+            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
+                effects than they had originally. Pass False once to accept the new effects.
+            file: No longer supported. Pass `data_dir` when creating the node.
 
         Returns:
             A thread-safe proxy with the methods and attributes of the class. Commands block until
@@ -134,24 +172,27 @@ class Node(node.Node):
         Raises:
             ClusterTimeout: If an enclosing `timeout` block expires.
             UsageError: If an argument is invalid, the node is not open, the object is already open
-                on this node, or other replicas run a different version of the class.
+                on this node, or the class is incompatible with the object.
+            Diverged: If the replay fails as described above.
+            StorageError: If the data directory cannot be used.
         """
         from unisono._client.sync.objects import open_proxy
 
+        if file is not None:
+            reject_file_argument()
         loop, node = self._open_async_node()
         return loop.run(
             lambda: open_proxy(
-                loop, node, name, kind, writes=writes, nodes=nodes, file=file, watch=watch
+                loop, node, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
             )
         )
 
-    def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
+    def lock(self, name: str, *, ttl: float | None = None) -> Lock:
         """Create a cluster-wide lock, to be acquired with `with`.
 
         Args:
             name: The name of the lock.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             The lock, not yet acquired.
@@ -162,14 +203,13 @@ class Node(node.Node):
         from unisono._client.sync.locks import Lock
 
         loop, node = self._open_async_node()
-        return Lock(loop, node.lock(name, ttl=ttl, nodes=nodes))
+        return Lock(loop, node.lock(name, ttl=ttl))
 
-    def leader(self, name: str, *, nodes: int | None = None) -> Iterator[Leadership]:
+    def leader(self, name: str) -> Iterator[Leadership]:
         """Create a leader election, to be entered with a `for` loop.
 
         Args:
             name: The name of the election.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             An iterator that yields the current leader and then blocks until each change.
@@ -178,15 +218,14 @@ class Node(node.Node):
             UsageError: If the node is not open.
         """
         loop, node = self._open_async_node()
-        return loop.iterate(aiter(node.leader(name, nodes=nodes)))
+        return loop.iterate(aiter(node.leader(name)))
 
-    def barrier(self, name: str, parties: int, *, nodes: int | None = None) -> Barrier:
+    def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.
 
         Args:
             name: The name of the barrier.
             parties: The number of callers that must be waiting before all of them proceed.
-            nodes: The number of participating nodes. Defaults to all configured nodes.
 
         Returns:
             The barrier. Call its `wait` method to wait for the other parties.
@@ -197,7 +236,7 @@ class Node(node.Node):
         from unisono._client.sync.locks import Barrier
 
         loop, node = self._open_async_node()
-        return Barrier(loop, node.barrier(name, parties, nodes=nodes))
+        return Barrier(loop, node.barrier(name, parties))
 
     # -- the background node -----------------------------------------------------------------------
 
@@ -206,12 +245,14 @@ class Node(node.Node):
         from unisono._client.aio.node import connect
 
         _ = self._control_connection  # raises UsageError if this node is not open
-        return connect(
+        async_node = connect(
             self._directory,
             protocol=self.protocol,
             reconnect=self._reconnect,
             timeout=self._timeout,
         )
+        async_node._member_options = self._member_options
+        return async_node
 
     def _open_async_node(self) -> tuple[LoopThread, AsyncioNode]:
         from unisono._client.sync.loop_thread import LoopThread

@@ -11,6 +11,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from unisono._base.errors import ClusterError, UsageError
+from unisono._client.member_options import (
+    DEFAULT_NAMESPACE,
+)
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_node import Node
@@ -25,6 +28,8 @@ def embedded(
     peers: Iterable[str] = (),
     size: int | None = None,
     key_file: str | os.PathLike[str] | None = None,
+    data_dir: str | os.PathLike[str] | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
@@ -45,6 +50,9 @@ def embedded(
             `peers` then only needs to name some of them.
         key_file: The file that holds the cluster's shared key. It is created if it does not exist,
             and is required if the cluster has more than one member.
+        data_dir: The directory in which this process stores all replicated objects and locks. It
+            is created if necessary. With None, the cluster keeps them in memory only.
+        namespace: Separates applications that share a cluster. Each has its own objects and locks.
         reconnect: Ignored; accepted for compatibility with `connect`.
         timeout: Maximum time for starting the member, and for joining, leaving and queries, in
             seconds.
@@ -68,6 +76,8 @@ def embedded(
         peers=peers,
         size=size,
         key_file=key_file,
+        data_dir=data_dir,
+        namespace=namespace,
         reconnect=reconnect,
         timeout=timeout,
     )
@@ -93,6 +103,7 @@ class EmbeddedNode(Node):
         Raises:
             UsageError: If the node is already open or its own address cannot be determined.
             ConfigError: If the address or the key file cannot be used.
+            StorageError: If the data directory cannot be used.
         """
         if self._background is not None:
             raise UsageError("the node is already open")

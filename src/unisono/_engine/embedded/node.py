@@ -16,6 +16,10 @@ from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
+from unisono._client.member_options import (
+    DEFAULT_NAMESPACE,
+    parse_member_options,
+)
 from unisono._engine.embedded.addresses import Peer, parse_peers
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.running_member import (
@@ -35,6 +39,8 @@ def embedded(
     peers: Iterable[str] = (),
     size: int | None = None,
     key_file: str | os.PathLike[str] | None = None,
+    data_dir: str | os.PathLike[str] | None = None,
+    namespace: str = DEFAULT_NAMESPACE,
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
@@ -47,8 +53,8 @@ def embedded(
 
     Entering the block waits until the member is in a ring, which need not have a majority yet. It
     raises UsageError if the local address cannot be determined, ConfigError if the address or key
-    file cannot be used, and UnisonoError if no ring forms within `timeout`. If entering is
-    cancelled, the member is stopped.
+    file cannot be used, StorageError if `data_dir` cannot be used, and UnisonoError if no ring
+    forms within `timeout`. If entering is cancelled, the member is stopped.
 
     Args:
         name: The cluster name, which must be the same on all members.
@@ -61,6 +67,9 @@ def embedded(
         key_file: The file that holds the cluster's shared key. It is created if it does not exist;
             copy it to the other hosts, because members with a different key are rejected. Required
             if the cluster has more than one member.
+        data_dir: The directory in which this process stores all replicated objects and locks. It
+            is created if necessary. With None, the cluster keeps them in memory only.
+        namespace: Separates applications that share a cluster. Each has its own objects and locks.
         reconnect: Ignored; accepted for compatibility with `connect`. A member rejoins its peers
             automatically, and one that has failed is not restarted.
         timeout: Maximum time for starting the member, and for joining, leaving and queries, in
@@ -99,18 +108,21 @@ def embedded(
     hosts = frozenset((*parsed_peers, local) if local else parsed_peers)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
     spec = MemberSpec(name, members, hosts, file)
-    return EmbeddedNode(spec, timeout=timeout)
+    node = EmbeddedNode(spec, timeout=timeout)
+    options = parse_member_options(data_dir, namespace, None)
+    node._member_options = options._replace(joins_on_open=True)
+    return node
 
 
 class EmbeddedNode(Node):
     """A node backed by a member in this process."""
 
-    __slots__ = ("_member", "_owner_pid", "_spec", "_stop_task")
+    __slots__ = ("_owner_pid", "_ring_member", "_spec", "_stop_task")
 
     def __init__(self, spec: MemberSpec, *, timeout: float) -> None:
         super().__init__(None, protocol="stream", reconnect=False, timeout=timeout)
         self._spec = spec
-        self._member: RunningMember | None = None
+        self._ring_member: RunningMember | None = None
         self._owner_pid = 0
         self._stop_task: asyncio.Task[None] | None = None
 
@@ -128,17 +140,18 @@ class EmbeddedNode(Node):
         Raises:
             UsageError: If the node is already open or its own address cannot be determined.
             ConfigError: If the address or the key file cannot be used.
+            StorageError: If the data directory cannot be used.
             UnisonoError: If no ring forms in time.
         """
-        if self._member is not None:
+        if self._ring_member is not None:
             raise UsageError("the node is already open")
         if self._stop_task is not None:  # the previous member still holds the address
             await self._stop_task
         start = starter.get() or start_member
-        self._member = await start(self._spec, now() + self._timeout)
+        self._ring_member = await start(self._spec, now() + self._timeout)
         self._owner_pid = os.getpid()
         if self._spec.members.count > 1:
-            self._hang_seconds_max = self._member.hang_seconds_max
+            self._hang_seconds_max = self._ring_member.hang_seconds_max
         try:
             await super().open()
         except BaseException:
@@ -160,7 +173,7 @@ class EmbeddedNode(Node):
     def close(self) -> None:
         """Close all groups. The member then leaves the ring in a background task."""
         super().close()
-        member, self._member = self._member, None
+        member, self._ring_member = self._ring_member, None
         # After a fork, the member belongs to the parent, and the child has no event loop.
         if member is not None and self._owner_pid == os.getpid():
             self._stop_task = asyncio.ensure_future(member.stop())
@@ -185,8 +198,8 @@ class EmbeddedNode(Node):
 
     @property
     def _running(self) -> RunningMember:
-        if self._member is None:
+        if self._ring_member is None:
             raise ConnectionLost(
                 "the embedded member is not running: open the node with `async with`"
             )
-        return self._member
+        return self._ring_member

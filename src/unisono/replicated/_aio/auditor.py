@@ -134,5 +134,5 @@ class Auditor:
         """Verify the state, and publish it if it is small, so that no replay is needed later."""
         await self.verify()
         state = self._target.state
-        if state.has_unpublished_commands and state.image_bytes <= HISTORY_BYTES_MIN:
+        if state.written > state.published and state.image_bytes <= HISTORY_BYTES_MIN:
             await self.publish()

@@ -188,7 +188,7 @@ class ReplicaDriver:
             problem = f"is damaged ({contents.damage})"
         elif contents.is_rolled_back:
             problem = "has lost recent writes"
-        if problem and settings.size == 1:
+        if problem and settings.size == 1 and not settings.is_mergeable:
             raise StorageError(
                 f"{location} {problem}, and there is no other member to repair it from: restore a "
                 "backup, or force a new cluster from what is left"

@@ -36,10 +36,11 @@ class Handle(Generic[S]):
 
     def __init__(self, session: Session, name: bytes, cls: type[S], watch: Watch | None) -> None:
         self.ended = asyncio.Event()
+        self.on_end: Callable[[], object] = lambda: None
         self.error: BaseException | None = None
         """The reason why calls are rejected, if they are."""
         self.submit: Callable[[str, tuple[Any, ...]], Awaitable[Any]]
-        self._session = session
+        self.session = session
         self._name = name
         self._label = repr(name.decode(errors="backslashreplace"))
         self._cls = cls
@@ -58,7 +59,7 @@ class Handle(Generic[S]):
 
     async def open(self, *, verify_replay: bool) -> S:
         """Create or join the object, and return it once it is up to date."""
-        session = self._session
+        session = self.session
         session.subscribe(self)
         was_forced = False
         if not is_builtin(self._cls):
@@ -81,14 +82,16 @@ class Handle(Generic[S]):
 
     @property
     def _is_holder(self) -> bool:
-        target = self._session.catalog.objects.get(self._name)
-        return self._has_registered and target is not None and (
-            target.state.holders.get(self._session.client) == self._program
+        target = self.session.catalog.objects.get(self._name)
+        return (
+            self._has_registered
+            and target is not None
+            and (target.state.holders.get(self.session.client) == self._program)
         )
 
     def _raise_if_refused(self) -> None:
         self._raise_if_failed()
-        target = self._session.catalog.objects.get(self._name)
+        target = self.session.catalog.objects.get(self._name)
         if target is None:
             return
         if reason := target.state.find_refusal(self._program, is_builtin=is_builtin(self._cls)):
@@ -96,13 +99,13 @@ class Handle(Generic[S]):
 
     def _encode_open(self) -> bytes:
         image: tuple[bytes, ...] = ()
-        if not is_builtin(self._cls) and self._name not in self._session.catalog.objects:
+        if not is_builtin(self._cls) and self._name not in self.session.catalog.objects:
             image = tuple(CommandMachine(self._cls, is_verified=False).snapshot())
         return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
 
     async def _attach(self, *, verify_replay: bool) -> bool:
         """Rebuild the object, from a holder's image if need be. Return True if that was forced."""
-        target = self._session.catalog.objects[self._name]
+        target = self.session.catalog.objects[self._name]
         for _ in range(IMAGE_REQUESTS_MAX):
             try:
                 await self._replay(target, None)
@@ -128,11 +131,11 @@ class Handle(Generic[S]):
         self._target = target
 
     def _has_other_holders(self, target: CatalogObject) -> bool:
-        others = target.state.holders.keys() - {self._session.client}
-        return not others.isdisjoint(self._session.catalog.participants)
+        others = target.state.holders.keys() - {self.session.client}
+        return not others.isdisjoint(self.session.catalog.participants)
 
     async def _request_image(self, target: CatalogObject) -> None:
-        await self._session.commit(encode_operation(RequestImage(self._name)))
+        await self.session.commit(encode_operation(RequestImage(self._name)))
         while target.state.is_image_requested and self._has_other_holders(target):
             await asyncio.sleep(IMAGE_POLL_SECONDS)
 
@@ -142,10 +145,10 @@ class Handle(Generic[S]):
         assert target is not None
         assert target.machine is not None
         self._machine = machine = target.machine
-        self._batcher = Batcher(self._session, self._name, machine)
+        self._batcher = Batcher(self.session, self._name, machine)
         self.submit = self._batcher.submit
         if target.history is not None:
-            self._auditor = Auditor(self._session, target, self.wait_until)
+            self._auditor = Auditor(self.session, target, self.wait_until)
         machine.object._link.driver = self
         set_failure(machine.object, None)
         self.on_status()
@@ -169,7 +172,7 @@ class Handle(Generic[S]):
         if self.ended.is_set():
             return
         self.ended.set()
-        session = self._session
+        session = self.session
         session.unsubscribe(self)
         if self._auditor is not None:
             self._auditor.stop()
@@ -178,6 +181,7 @@ class Handle(Generic[S]):
         if self._has_registered and not session.is_stopping:
             session.submit((encode_operation(Close(self._name)),), lambda _: None)
         self._reject(failure or UsageError(CLOSED), blocks_reads=failure is not None)
+        self.on_end()
 
     def _reject(self, error: BaseException, *, blocks_reads: bool) -> None:
         self.error = error
@@ -218,7 +222,7 @@ class Handle(Generic[S]):
 
     def on_status(self) -> None:
         """Follow the health of the session."""
-        session, batcher = self._session, self._batcher
+        session, batcher = self.session, self._batcher
         if self.ended.is_set():
             return
         if session.has_ended or (session.error is not None and batcher is None):
@@ -242,7 +246,7 @@ class Handle(Generic[S]):
             self.on_failed(error)
         else:
             self._is_registering = True
-            self._session.submit((self._encode_open(),), self._on_registered)
+            self.session.submit((self._encode_open(),), self._on_registered)
 
     def _on_registered(self, _unknown: CommitUnknown | None) -> None:
         self._is_registering = False
@@ -266,7 +270,7 @@ class Handle(Generic[S]):
     @property
     def is_synced(self) -> bool:
         """Whether the replica is healthy and takes part in a view."""
-        return self.error is None and self._session.is_synced
+        return self.error is None and self.session.is_synced
 
     async def catch_up(self) -> None:
         """Wait until the replica has applied, and verified, all commands committed so far."""

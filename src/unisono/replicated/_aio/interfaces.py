@@ -6,10 +6,13 @@ and `OrderedGroup` with a group that authenticates its members.
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._protocol.storage import Contents, Transaction
+
+if TYPE_CHECKING:
+    from unisono.replicated._aio.member import Member as ClusterMember
 
 
 class OrderedGroup(Protocol):
@@ -65,18 +68,15 @@ class GroupProvider(Protocol):
         ...
 
 
-class ObjectGroup(OrderedGroup, Protocol):
-    """The group of a replicated object."""
-
-    async def leave(self) -> None:
-        """Leave the group."""
-        ...
-
-
 class OpenObject(Protocol):
     """A replicated object, as seen by the node that has to close it."""
 
     name: bytes
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the object has been closed or has failed for good."""
+        ...
 
     async def close(self) -> None:
         """Close the object."""
@@ -91,13 +91,8 @@ class ObjectHost(GroupProvider, Protocol):
     _hang_seconds_max: float | None
     """How long the event loop of an embedded node may stall before its locks count as lost."""
 
-    @property
-    def protocol(self) -> str:
-        """The IPC protocol in use: "stream" or "qb"."""
-        ...
-
-    def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[ObjectGroup]:
-        """Return a context manager that joins and leaves the group `name`."""
+    async def _member(self) -> "ClusterMember":
+        """Return the node's member, which is running but not necessarily in sync."""
         ...
 
 

@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple, Self
 from unisono._base.errors import ClusterTimeout, LockLost, UnisonoError, UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Gap, Member, View
+from unisono.replicated._aio.events import Synced
 from unisono.replicated._aio.interfaces import ObjectHost
 from unisono.replicated._aio.loss_guard import LossGuard
-from unisono.replicated._aio.objects import LOG, STALL_WARNING_SECONDS, ReplicatedContextManager
+from unisono.replicated._aio.objects import ReplicatedContextManager
 from unisono.replicated._core.coordination import GROUP, Coordination
-from unisono.replicated._core.state import Synced
 
 TTL_MARGIN_SECONDS: Final = 1.0
 """Extra time that waiters allow after a holder's TTL, since the holder may be the last to learn of
@@ -43,15 +43,13 @@ class Coordinator:
         self._expiring: set[int] = set()
         """Fencing tokens for which an expiry timer is running."""
 
-    async def open(self, node: ObjectHost, nodes: int | None) -> Self:
+    async def open(self, node: ObjectHost) -> Self:
         """Open the table on `node`, which keeps it open until it is closed itself."""
         manager = ReplicatedContextManager(
             node,
             GROUP,
             Coordination,
             writes="majority",
-            nodes=nodes,
-            file=None,
             watch=self._on_event,
         )
         manager.on_end = lambda: _coordinators.pop(node, None)
@@ -87,31 +85,18 @@ _coordinators: Final[dict[ObjectHost, asyncio.Task[Coordinator]]] = {}
 """The coordinator of each open node that has used a lock or opened an object."""
 
 
-def start_coordination(node: ObjectHost, name: str | bytes, nodes: int | None) -> None:
-    """Join the lock table in the background when the object `name` is opened.
-
-    A new table needs a replica on every node, including nodes whose clients never take a lock.
-    """
-    if name != GROUP:
-        _start_coordinator(node, nodes)
-
-
-def _start_coordinator(node: ObjectHost, nodes: int | None) -> asyncio.Task[Coordinator]:
+def _start_coordinator(node: ObjectHost) -> asyncio.Task[Coordinator]:
     task = _coordinators.get(node)
     if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
-        task = asyncio.create_task(Coordinator().open(node, nodes))
+        task = asyncio.create_task(Coordinator().open(node))
         _ignore_result(task)
         _coordinators[node] = task
     return task
 
 
-async def open_coordinator(node: ObjectHost, nodes: int | None) -> Coordinator:
+async def open_coordinator(node: ObjectHost) -> Coordinator:
     """Return the coordinator that all of `node`'s locks share, waiting until it is in sync."""
-    task = _start_coordinator(node, nodes)
-    if not (await asyncio.wait([task], timeout=STALL_WARNING_SECONDS))[0]:
-        LOG.warning(
-            "Waiting for the lock table: a client on every node must use a lock or open an object"
-        )
+    task = _start_coordinator(node)
     return await asyncio.shield(task)
 
 
@@ -150,15 +135,12 @@ class Lock:
         True
     """
 
-    def __init__(
-        self, node: ObjectHost, name: str, *, ttl: float | None, nodes: int | None
-    ) -> None:
+    def __init__(self, node: ObjectHost, name: str, *, ttl: float | None) -> None:
         if ttl is not None and ttl <= 0:
             raise UsageError(f"ttl must be a positive number of seconds or None, got {ttl}")
         self._node = node
         self._name = name
         self._ttl = ttl
-        self._nodes = nodes
         self._coordinator: Coordinator | None = None
         self._ticket = 0
         self._token = 0
@@ -210,7 +192,7 @@ class Lock:
                 raise ClusterTimeout(message) from None
         self._ticket = next(_tickets)
         try:
-            self._coordinator = coordinator = await open_coordinator(self._node, self._nodes)
+            self._coordinator = coordinator = await open_coordinator(self._node)
             self._granted_at = asyncio.get_running_loop().time()
             table = coordinator.table
             await table.enter(self._name, self._ticket, self._ttl, wait)
@@ -380,16 +362,15 @@ class Leader:
         elected
     """
 
-    def __init__(self, node: ObjectHost, name: str, *, nodes: int | None) -> None:
+    def __init__(self, node: ObjectHost, name: str) -> None:
         self._node = node
         self._name = f"leader/{name}"
-        self._nodes = nodes
 
     def __aiter__(self) -> AsyncGenerator[Leadership, None]:
         return self._campaign()
 
     async def _campaign(self) -> AsyncGenerator[Leadership, None]:
-        coordinator = await open_coordinator(self._node, self._nodes)
+        coordinator = await open_coordinator(self._node)
         table, ticket = coordinator.table, next(_tickets)
         reported = None
         try:
@@ -435,13 +416,12 @@ class Barrier:
         [None, None]
     """
 
-    def __init__(self, node: ObjectHost, name: str, parties: int, *, nodes: int | None) -> None:
+    def __init__(self, node: ObjectHost, name: str, parties: int) -> None:
         if parties < 1:
             raise UsageError(f"parties must be at least 1, got {parties}")
         self._node = node
         self._name = name
         self._parties = parties
-        self._nodes = nodes
 
     async def wait(self) -> None:
         """Wait until `parties` tasks in the cluster are waiting, then release them all.
@@ -451,7 +431,7 @@ class Barrier:
         Raises:
             ConnectionLost: If the connection to the daemon is lost and not restored.
         """
-        coordinator = await open_coordinator(self._node, self._nodes)
+        coordinator = await open_coordinator(self._node)
         table, ticket = coordinator.table, next(_tickets)
         try:
             while True:

@@ -63,15 +63,12 @@ class Member:
         self.session = await self._start_session(log_name(self.namespace), size, None)
 
     async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
-        """Start the replica of a `writes="always"` object. Pass it to `close_mergeable` later."""
+        """Start the replica of a `writes="always"` object. The caller must close it."""
         log = log_name(self.namespace, name)
-        session = self.mergeable_sessions[log] = await self._start_session(log, 1, cls)
+        session = await self._start_session(log, 1, cls)
+        running = {key: each for key, each in self.mergeable_sessions.items() if not each.has_ended}
+        self.mergeable_sessions = running | {log: session}
         return session
-
-    async def close_mergeable(self, name: bytes) -> None:
-        """Stop the replica of a `writes="always"` object, if it is running."""
-        if session := self.mergeable_sessions.pop(log_name(self.namespace, name), None):
-            await session.close()
 
     async def _start_session(
         self, log: bytes, size: int, mergeable_class: type[Replicated] | None

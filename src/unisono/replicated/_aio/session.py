@@ -42,6 +42,7 @@ class Session:
         self.driver.on_status = self._on_status
         self.client = self.driver.core.client.id
         """The ID under which this process appears in the log."""
+        self.is_mergeable = settings.is_mergeable
         self.submit = self.driver.submit
         self.batch_numbers = count(1)
         self._closed = UsageError(CLOSED)

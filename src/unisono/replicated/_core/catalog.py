@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple
 from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import StorageError, UsageError, WireError
-from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
 from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
 from unisono.replicated._core.command_batch import split_runs
 from unisono.replicated._core.command_machine import (
     CommandMachine,
@@ -29,10 +29,9 @@ from unisono.replicated._core.operations import (
     Vote,
     decode_operation,
 )
-from unisono.replicated._core.plain_values import copy_plain
+from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
 from unisono.replicated._core.replicated_object import Replicated
-from unisono.replicated._core.tracked_values import ITEMS_PER_CHUNK
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
@@ -43,7 +42,7 @@ BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
 PENDING_KEY: Final = "<pending commands>"
 """The key under which `export` lists the commands that it cannot execute."""
 FORMAT: Final = 1
-SAMPLED_RECORDS: Final = 64
+SAMPLED_RECORDS: Final = 8
 
 # The first byte of each snapshot record.
 _HEADER: Final = b"H"
@@ -236,7 +235,9 @@ class Catalog:
         if target is None:
             raise UsageError(f"there is no object named {name!r}")
         if (machine := target.machine) is not None:
-            return copy_plain(_EXPORTERS.get(machine.cls, vars)(machine.object), PLAIN_DEPTH_MAX + 1)
+            return copy_plain(
+                _EXPORTERS.get(machine.cls, vars)(machine.object), PLAIN_DEPTH_MAX + 1
+            )
         assert target.history is not None
         pending = [
             [command, [*arguments]]
@@ -327,9 +328,10 @@ def _estimate_size(target: CatalogObject) -> int:
     if target.history is not None:
         return sum(map(len, _snapshot_object(target)))
     assert target.machine is not None
-    head, *sample = map(len, islice(target.machine.snapshot(), SAMPLED_RECORDS + 1))
-    if len(sample) < SAMPLED_RECORDS:
-        return head + sum(sample)
-    attributes = vars(target.machine.object).values()
-    items = sum(len(value) for value in attributes if isinstance(value, dict))
-    return head + sum(sample) * items // (SAMPLED_RECORDS * ITEMS_PER_CHUNK)
+    head, *sample = islice(target.machine.snapshot(), SAMPLED_RECORDS + 1)
+    size = sum(map(len, sample))
+    if len(sample) == SAMPLED_RECORDS:
+        attributes = vars(target.machine.object).values()
+        items = sum(len(value) for value in attributes if isinstance(value, dict))
+        size = size * items // sum(len(decode(record)[1]) for record in sample)
+    return len(head) + size

@@ -80,11 +80,10 @@ class CatalogObject:
             return
         if entry.client not in state.writers:
             state.writers.append(entry.client)
-        state.position += 1
+        state.position = state.written = state.position + 1
         state.step_bytes += len(batch.runs)
-        self.execute(
-            Calls(state.position, entry.index, token_base, entry.sender, entry.client, batch)
-        )
+        writer = entry.sender[0], entry.sender[1]  # commands may store it, so it must be plain
+        self.execute(Calls(state.position, entry.index, token_base, writer, entry.client, batch))
 
     def retain(self, clients: Collection[bytes], index: int, token_base: int) -> None:
         """Remove the holders and writers that are not among `clients`."""
@@ -106,6 +105,7 @@ class CatalogObject:
             return
         if not chunk.data:
             state.is_image_requested, state.step_bytes = False, 0
+            state.published = chunk.position
         elif chunk.number:
             state.image_bytes += len(chunk.data)
         else:

@@ -292,10 +292,8 @@ class Loader:
         machine.results.load(results, machine.cls.__module__)
         machine._enable(enabled)
 
-    def _add_items(self, name: str, chunk: list[Any]) -> None:
-        items, adopt = self._attributes[name], self._journal.adopt
-        for key, value in chunk:
-            dict.__setitem__(items, key, adopt(value, (items, key), items.depth))
+    def _add_items(self, name: str, keys: list[Any], values: list[Any]) -> None:
+        self._attributes[name].load(keys, values)
 
 
 def read_attributes(records: Iterable[bytes]) -> dict[str, Any]:
@@ -318,8 +316,7 @@ def decode_runs(data: bytes) -> list[Run]:
 def _stream_image(head: bytes, dicts: dict[str, DictImage]) -> Iterator[bytes]:
     yield head
     for name in [*dicts]:
-        for chunk in dicts.pop(name).chunks():
-            yield encode([name, chunk])
+        yield from dicts.pop(name).records(name)
 
 
 def _format(parameters: Iterable[object]) -> str:

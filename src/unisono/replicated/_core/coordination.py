@@ -10,8 +10,8 @@ Invariants:  who comes first gets the lock first; tokens only grow, also when th
 from typing import Any, Final, NamedTuple
 
 from unisono.replicated._core.replicated_object import Replicated, command
-from unisono.replicated._core.state import Member
 from unisono.replicated._limits import BARRIERS_REMEMBERED_MAX
+from unisono.replicated._protocol.configuration import ProcessId as Member
 
 GROUP: Final = "unisono/coordination"
 TOKENS_PER_SECOND: Final = 1_000_000

@@ -1,4 +1,4 @@
-"""The bookkeeping for one object, which is the same on every member whether or not it has the class.
+"""An object's bookkeeping, which is the same on every member, whether or not it has the class.
 
 It decides who may open the object, which commands are enabled and which effects count as correct.
 """
@@ -27,19 +27,23 @@ class ObjectState(Struct, array_like=True):
     is_builtin: bool
     program: Program
     """The class, with every command that any release of its current version has declared."""
-    holders: dict[bytes, bytes] = {}  # noqa: RUF012  # msgspec copies it
+    holders: dict[bytes, bytes] = {}
     """The class fingerprint of each client that has the object open, oldest first."""
     enabled: tuple[str, ...] | None = None
     """The commands that all holders have, or None if that has yet to be determined."""
-    writers: list[bytes] = []  # noqa: RUF012  # msgspec copies it
+    writers: list[bytes] = []
     """The clients that have sent commands, and whose departure the object has not seen yet."""
     position: int = 0
     verified: int = 0
     """The position up to which the holders have agreed on the effects."""
-    votes: dict[bytes, bytes] = {}  # noqa: RUF012  # msgspec copies it
+    votes: dict[bytes, bytes] = {}
     """The digests of the steps after `verified`, by holder. All cover the same steps."""
+    written: int = 0
+    """The position of the last batch."""
+    published: int = 0
+    """The position of the last image that was published."""
     image_bytes: int = 0
-    """The size of the last image that was published."""
+    """The size of that image."""
     step_bytes: int = 0
     """The size of the steps since then."""
     is_image_requested: bool = False

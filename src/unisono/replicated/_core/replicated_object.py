@@ -18,9 +18,9 @@ from unisono._base.errors import UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
 from unisono.replicated._core.plain_values import ATOMS, copy_plain
+from unisono.replicated._core.tracked_values import ABSENT, Journal
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import ViewRecord
-from unisono.replicated._core.tracked_values import ABSENT, Journal
 
 S = TypeVar("S", bound="Replicated")
 P = ParamSpec("P")
@@ -186,7 +186,7 @@ class Replicated:
     `merge(self, other)` to absorb another partition's changes.
 
     If the local replica fails, `is_synced` becomes False, and reads and commands raise the reason:
-    `Diverged`, `StorageError` or `ConnectionLost`. An object that was closed keeps its last state.
+    `Diverged`, `StorageError` or `ConnectionLost`. An object that was closed can still be read.
 
     Besides its own exceptions, any command can raise `UsageError` if an argument is not a plain
     value or the object is closed, `ClusterError` with code TOO_BIG or QUEUE_FULL, and

@@ -19,7 +19,6 @@ from unisono.replicated._core.plain_values import (
     are_atom_types,
     check_container,
     copy_plain,
-    decode,
     encode,
     pack,
     walk_levels,
@@ -382,11 +381,6 @@ class DictImage:
             yield encode([*labels, keys, self._source.journal.pack(values)])
             start += len(keys)
             count = len(keys) * IMAGE_RECORD_BYTES * 3 // 4 // size or 1
-
-    def chunks(self) -> Iterator[list[list[Any]]]:
-        """Yield lists of packed `[key, value]` pairs."""
-        for record in self.records():
-            yield [[pack(key), pack(value)] for key, value in zip(*decode(record), strict=True)]
 
 
 def _estimate_size(values: list[Any]) -> int:
