@@ -9,10 +9,12 @@ uses a random subset of the faults (Groce et al., "Swarm Testing").
 from collections.abc import Sequence
 from math import inf
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 from unisono.replicated._protocol.settings import Tuning
 from unisono.testing._simulator.replication.plan import HOSTS, MEMBERS_MAX, Action, Plan, Step
+
+_T = TypeVar("_T")
 
 _OUTAGES: Final = (
     Action.STOP,
@@ -25,6 +27,7 @@ _OUTAGES: Final = (
 )
 _DISK_OUTAGES: Final = (Action.DELAY_DISK, Action.FILL_DISK)
 _DISK_FAULTS: Final = (Action.WIPE, Action.FLIP_BIT, Action.TEAR, Action.USE_STALE_COPY)
+_REQUESTS: Final = (Action.WRITE, Action.STREAM, Action.READ, Action.LOCK, Action.LOCK)
 _SHUTDOWNS: Final = (Action.STOP, Action.KILL, Action.POWER_OFF)
 
 
@@ -76,15 +79,23 @@ class _Generator:
         self._steps: list[Step] = []
         self._haste = random.choice((0.1, 0.4, 0.8))
         """The probability that a pause is too short for the cluster to settle."""
+        self._lost: set[int] = set()
+        """The members that have lost data since the cluster last recovered."""
+        self._is_reckless = random.random() < 0.3
+        """Whether a majority may lose its data, after which little is promised."""
         self._outages = self._subset(_OUTAGES + _DISK_OUTAGES * plan.is_durable)
-        tampering = [Action.SET_CLOCK, Action.KILL]
+        self._requests = self._subset(_REQUESTS)
+        self._clock_faults = random.choice((0, 0, 0.3))
+        """The probability that a member returns with another time on its clock."""
+        tampering = [Action.KILL]
         operations = [Action.EXPECT_SERVICE]
         if plan.is_durable:
             tampering += _DISK_FAULTS
         if not plan.is_mergeable:
             operations += [Action.RECONFIGURE]
         if plan.is_durable and not plan.is_mergeable:
-            tampering += [Action.USE_FOREIGN_DISK, Action.OPEN_ALONE, Action.CHANGE_PEERS]
+            tampering += [Action.USE_FOREIGN_DISK, Action.OPEN_ALONE]
+            tampering += [Action.CHANGE_PEERS] * 3
             operations += [Action.REVERT_DISK, Action.RESTORE, Action.FORCE_NEW_CLUSTER]
         self._tampering = self._subset(tampering)
         self._operations = self._subset(operations)
@@ -96,9 +107,11 @@ class _Generator:
         else:
             self._away = {host: {Action.STOP} for host in self._peers}
             self._return_in_order()
-        strategies = (self._rotate, self._churn, self._operate, self._recover)
-        for strategy in random.choices(strategies, (5, 3, 2, 2), k=random.randint(3, 7)):
+        strategies = (self._rotate, self._alternate, self._churn, self._operate)
+        for strategy in random.choices(strategies, (5, 3, 3, 2), k=random.randint(3, 7)):
             strategy()
+            if random.random() < 0.45:
+                self._recover()
         return tuple(self._steps)
 
     # -- strategies --------------------------------------------------------------------------------
@@ -116,6 +129,28 @@ class _Generator:
         for _ in range(random.choice((0, 1, 1, 2))):
             self._tamper()
         self._return_in_order()
+
+    def _alternate(self) -> None:
+        """Run one bare majority after another, so that their logs diverge."""
+        random = self._random
+        for _ in range(random.randint(2, 4)):
+            for host in self._present:
+                self._take_away(host)
+            if random.random() < 0.4:
+                self._tamper()
+            size = len(self._peers) // 2 + 1
+            order = self._sample(self._peers, size) if random.random() < 0.5 else [*self._away]
+            for host in order[:size]:
+                self._bring_back(host)
+            if self._plan.is_durable and random.random() < 0.4:  # the view reaches only some disks
+                self._steps[-1] = self._steps[-1]._replace(pause=random.uniform(0, 0.01))
+                slow = random.choice(order[:size])
+                self._add(Action.DELAY_DISK, [slow], inf, pause=0)
+                self._work()
+                self._add(Action.POWER_OFF, [slow], pause=0)
+                self._away[slow] = {Action.DELAY_DISK}
+            else:
+                self._work()
 
     def _return_in_order(self) -> None:
         """Bring members back one at a time, usually the least informed first."""
@@ -157,6 +192,7 @@ class _Generator:
 
     def _recover(self) -> None:
         self._away.clear()
+        self._lost.clear()
         self._add(Action.RECOVER)
         self._work()
         if self._plan.is_durable:
@@ -167,8 +203,10 @@ class _Generator:
 
     def _work(self, pause: float | None = None) -> None:
         random = self._random
-        for host in self._sample(self._present, random.randint(1, 2)):
-            action = random.choice((Action.WRITE, Action.STREAM, Action.READ, Action.LOCK))
+        for host in self._sample(self._present, random.randint(1, 2)) + self._sample(
+            [*self._away], 1
+        ):
+            action = random.choice(self._requests)
             count = random.choice((1, 2, 4, 12)) if action in (Action.WRITE, Action.STREAM) else 0
             self._add(action, [host], count, pause=0)
         self._add(Action.WRITE, self._sample(self._present, 1), 1, pause)
@@ -176,8 +214,11 @@ class _Generator:
     def _take_away(self, host: int) -> None:
         random = self._random
         action = random.choice(self._outages)
+        is_amnesia = not self._plan.is_durable and action in (*_SHUTDOWNS, Action.RESTART_DAEMON)
+        if is_amnesia and not self._allow_loss(host):
+            action = Action.PARTITION
         values = {
-            Action.PARTITION: (1, 1, 2, 3),
+            Action.PARTITION: (1, host, host),
             Action.RESTART_DAEMON: (0.001, 0.05, 2),
             Action.DELAY_PROCESS: (inf, inf, 0.02, 0.3),
             Action.DELAY_DISK: (inf, inf, 0.02, 0.3),
@@ -192,23 +233,37 @@ class _Generator:
             self._add(Action.PARTITION, [host], pause=0)
         if causes & {Action.DELAY_PROCESS, *_DISK_OUTAGES}:
             self._add(Action.REPAIR, [host], pause=0)
+        if self._random.random() < self._clock_faults:
+            self._add(Action.SET_CLOCK, [host], self._random.randint(-86_400, 86_400), pause=0)
         self._add(Action.START, [host])
 
     def _tamper(self) -> None:
         """Do something to a member while it is down, and make it the first to return."""
         random = self._random
         action, host = random.choice(self._tampering), random.choice(self._peers)
+        if self._away and random.random() < 0.5:
+            host = [*self._away][-1]  # it probably knows the most
         if action is Action.CHANGE_PEERS:
             self._change_peers(action)
             return
+        is_loss = action in (*_DISK_FAULTS, Action.USE_FOREIGN_DISK) or not self._plan.is_durable
+        if is_loss and not self._allow_loss(host):
+            return
         self._add(random.choice(_SHUTDOWNS), [host], pause=0)
-        offset = random.choice((-86_400, -300, 0, 300, 300, 86_400))
-        self._add(action, [host], offset if action is Action.SET_CLOCK else 0)
+        self._add(action, [host])
         self._away = {host: self._away.pop(host, set()), **self._away}
+
+    def _allow_loss(self, host: int) -> bool:
+        if not self._is_reckless and 2 * len(self._lost | {host}) > len(self._peers):
+            return False
+        self._lost.add(host)
+        return True
 
     def _change_peers(self, action: Action) -> None:
         peers = self._peers
-        added, removed = self._random.choice(((1, 1), (1, 1), (1, 0), (2, 0), (0, 1), (0, 2)))
+        added, removed = self._random.choice(
+            ((1, 1), (1, 1), (1, 1), (2, 2), (1, 0), (2, 0), (0, 1), (0, 2))
+        )
         removed = min(removed, (len(peers) - 1) // 2 if action is Action.CHANGE_PEERS else 2)
         old = self._sample(peers, min(removed, len(peers) - 1 - 2 * self._plan.spares))
         unused = [host for host in HOSTS if host not in peers]
@@ -236,8 +291,8 @@ class _Generator:
     def _present(self) -> list[int]:
         return [host for host in self._peers if host not in self._away]
 
-    def _sample(self, hosts: Sequence[int], count: int) -> list[int]:
-        return self._random.sample(hosts, max(min(count, len(hosts)), 0))
+    def _sample(self, items: Sequence[_T], count: int) -> list[_T]:
+        return self._random.sample(items, max(min(count, len(items)), 0))
 
     def _subset(self, actions: Sequence[Action]) -> list[Action]:
-        return self._random.sample(actions, self._random.randint(1, len(actions)))
+        return self._sample(actions, self._random.choice((1, 2, 3, 5, len(actions))))
