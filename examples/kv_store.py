@@ -2,9 +2,8 @@
 
     python examples/kv_store.py [INSTANCE]     then type commands; `help` lists them
 
-When `replica.commit` returns, every member has the write. It survives crashes and partitions as
-long as one member with quorum keeps running. To stop an isolated node from accepting writes,
-corosync.conf needs `quorum { provider: corosync_votequorum }`.
+Start it on every node. When `replica.commit` returns, a majority of the replicas has the write. It
+survives crashes and partitions as long as a majority keeps running.
 """
 
 import argparse
@@ -66,8 +65,8 @@ async def main(instance: str | None = None) -> None:
         match event:
             case unisono.View(members):
                 report("members:", *members)
-            case unisono.Waiting(nodes):
-                report(f"waiting for replicas on {nodes} more nodes")
+            case unisono.Waiting(reason=reason):
+                report("waiting:", reason)
             case unisono.Synced():
                 report(f"ready, {len(store.data)} keys")
 

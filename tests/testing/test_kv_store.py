@@ -81,10 +81,10 @@ def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> No
             await asyncio.sleep(random.random())
         await inject_faults(c, random)
         await asyncio.sleep(90)
+        assert all(copy.replica.is_synced for copy in replicas_by_node.values())
 
     c.run(main())
     assert len(replicas_by_node) == NODES
-    assert all(copy.replica.is_synced for copy in replicas_by_node.values())
     assert len({copy.replica.digest for copy in replicas_by_node.values()}) == 1
     data = [copy.store.data for copy in replicas_by_node.values()]
     assert data[0] == data[1] == data[2]

@@ -205,7 +205,7 @@ async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> Non
         assert sections(cluster) == [b"1"]
 
 
-@simulated(nodes=2)
+@simulated(nodes=3)
 async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice")) as alice,

@@ -56,7 +56,10 @@ PROMISES: Final = (
         "run by root, by its own user or by a user that root has designated. A node reports "
         "only on itself.",
         (38, 39),
-        ("ais/services: test_d_clm_2_...", "ais/daemon: test_forged_membership_is_rejected"),
+        (
+            "ais/services: test_d_clm_2_...",
+            "ais/daemon: test_node_cannot_release_clients_of_another_node",
+        ),
     ),
     Promise(
         "By default, a checkpoint is accessible only with its creator's effective user and "

@@ -218,9 +218,11 @@ def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
         daemons[3].kill()
         cluster._pids[victim.node_id] = itertools.count(victim.pid)
         cluster.spawn(2, impersonate)
+        cluster.spawn(2, Words().replicate, b"successor")
         late = Words()
         cluster.spawn(3, late.replicate, b"late")
         await until(lambda: b"late" in states[1].words)
+        await asyncio.sleep(1)
         assert late.words == states[1].words
         assert recorded
         assert not any(victim in view for view in late.views)

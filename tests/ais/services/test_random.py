@@ -19,6 +19,7 @@ from unisono.ais._wire.identity import (
     Entry,
     Right,
 )
+from unisono.ais._wire.messages import OperationType, encode_message
 from unisono.ais._wire.objects import END, Limit, Quota, Settings
 
 FREQUENT = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
@@ -116,6 +117,13 @@ def check_rights(state: State) -> None:
                     assert not open_handle.rights & ~(Right.OPEN | shared[obj.policy])
 
 
+def check_duplicate_has_no_effect(client: Client, request: Any) -> None:
+    cluster = client.cluster
+    before = cluster.states[0].digests()
+    cluster.order(OperationType.REQUEST, encode_message(request), client.ident, client.sequence)
+    assert cluster.states[0].digests() == before
+
+
 def check_locks(state: State) -> None:
     """Check that only locks with the ORPHAN flag outlive their handles."""
     for resource in state.collections[objects.Kind.RESOURCE].objects.values():
@@ -170,6 +178,8 @@ def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> Non
             if "handle" in request._fields and request.handle not in known[client].own_handles():
                 assert isinstance(response, CsError)
             check_rights(cluster.states[0])
+            if chance > 0.98:
+                check_duplicate_has_no_effect(client, request)
     cluster.check()
     check_limits(cluster.states[0])
     check_locks(cluster.states[0])

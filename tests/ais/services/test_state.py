@@ -58,11 +58,12 @@ ATTRIBUTES = CheckpointAttributes(1, 1000, 0, 10, 100, 10)
 QUEUE = QueueAttributes((100,) * 4)
 ANN = Principal(1, 1001, 1001)
 HERE = ConnectionId(1, 5, 1)
+RECOVERY_TESTS = Path(__file__).parents[1] / "daemon" / "test_recovery.py"
 
 
 def test_rules_and_test_names_match() -> None:
     shown = set()
-    for path in Path(__file__).parent.glob("test_*.py"):
+    for path in (*Path(__file__).parent.glob("test_*.py"), RECOVERY_TESTS):
         for name in re.findall(r"def test_(\w+)", path.read_text()):
             while found := re.match(r"((?:d_)?(?:clm|ckpt|evt|msg|lck|tmr|dist)_\d+)_", name):
                 shown.add(found[1].replace("_", "-").upper())

@@ -1,9 +1,11 @@
 """Tests of host daemons that hang or replay the log, on a simulated cluster."""
 
 import asyncio
+from collections.abc import Collection
 
 import pytest
 
+from tests.fencing.core.runs import Run
 from tests.fencing.core.simulation import Simulation
 from tests.support.hanging import HungNodes
 from unisono._fencing.core.backend import Outcome
@@ -56,3 +58,32 @@ def test_hung_daemon_that_never_announced_itself_blocks_off(
         assert await simulation.request(STATUS, machine.name, [1]) is None
 
     simulation.cluster.run(main())
+
+
+class RunWithHangs(Run):
+    """A run in which host daemons also hang, alone or on top of another fault."""
+
+    def __init__(self, seed: int, hung: HungNodes) -> None:
+        super().__init__(seed)
+        self.hung = hung
+
+    def _break(self, number: int) -> None:
+        victim = self.random.choice((number, *self.hosts))
+        self.log("fault", f"the daemon of host{victim} hangs")
+        self.hung.add(victim)
+        if self.random.random() < 0.6:
+            super()._break(number)
+
+    def repair_except(self, off: Collection[int]) -> None:
+        self.hung.clear()
+        super().repair_except(off)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_responses_are_correct_while_daemons_hang(
+    monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    run = RunWithHangs(seed, HungNodes(monkeypatch))
+    run.cluster.run(run.main())
+    assert run.answers

@@ -41,7 +41,7 @@ class Report:
     is_synced: bool = False
     keys: int = 0
     applied: int = 0
-    """Number of operations that the replica has applied."""
+    """Index of the last log entry that the replica has applied."""
     order: str = ""
     """Digest of the applied operations, in the order of their application."""
     nodes: Sequence[int] = ()

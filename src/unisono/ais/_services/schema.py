@@ -84,7 +84,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
                 "nodes",
                 0,
                 "Number of nodes that run unisono-aisd. All of them must have joined before the "
-                "first request is served. 0 means all configured nodes.",
+                "first request is served; after that, a majority of them is needed. 0 means all "
+                "configured nodes.",
                 high=NODES_MAX,
             ),
             keyword(
