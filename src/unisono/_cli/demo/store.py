@@ -1,7 +1,7 @@
 """The replicated key-value store of the demo, and the report that each replica publishes."""
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from struct import Struct
@@ -45,9 +45,9 @@ class Report:
     order: str = ""
     """Digest of the applied operations, in the order of their application."""
     nodes: Sequence[int] = ()
-    """IDs of the nodes in the ring."""
+    """Numbers of the nodes in the ring."""
     members: Sequence[int] = ()
-    """IDs of the nodes that run a replica."""
+    """Numbers of the nodes that run a replica."""
     view_changed_ns: int = 0
     synced_ns: int = 0
     received_bytes: int = 0
@@ -64,7 +64,9 @@ class Report:
 class Store:
     """A dictionary that `unisono.replicate` keeps identical on all nodes."""
 
-    def __init__(self) -> None:
+    def __init__(self, numbers: Mapping[int, int]) -> None:
+        """Create an empty store. `numbers` maps node IDs to the numbers that the demo displays."""
+        self._numbers = numbers
         self.entries: dict[bytes, bytes] = {}
         self.report = Report()
 
@@ -86,9 +88,9 @@ class Store:
         report = self.report
         match event:
             case unisono.Ring(members=nodes):
-                report.nodes = nodes
+                report.nodes = sorted(self._numbers[node] for node in nodes)
             case unisono.View(members=members):
-                report.members = sorted({member.node_id for member in members})
+                report.members = sorted({self._numbers[member.node_id] for member in members})
                 report.view_changed_ns = time.monotonic_ns()
             case unisono.Synced(received_bytes=received_bytes):
                 report.synced_ns = time.monotonic_ns()

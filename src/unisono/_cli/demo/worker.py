@@ -17,6 +17,8 @@ from typing import Final
 import unisono
 from unisono._cli.demo.source import Item, read_items
 from unisono._cli.demo.store import Report, Store, digest_items, encode_item
+from unisono._engine.embedded.addresses import parse_peers
+from unisono._engine.embedded.peer_table import node_id_of
 
 GROUP: Final = "unisono-demo"
 REPORT_INTERVAL_SECONDS: Final = 0.05
@@ -30,7 +32,8 @@ async def run(node_id: int, key_file: str, source: Path | None, peers: list[str]
     assert main_task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, main_task.cancel)
     items = read_items(source)[node_id - 1 :: len(peers)]
-    store, finish = Store(), asyncio.Event()
+    numbers: dict[int, int] = {node_id_of(peer): n for n, peer in enumerate(parse_peers(peers), 1)}
+    store, finish = Store(numbers), asyncio.Event()
     async with (
         unisono.embedded("demo", listen=peers[node_id - 1], peers=peers, key_file=key_file) as node,
         unisono.replicate(node, GROUP, store, watch=store.on_event) as replica,

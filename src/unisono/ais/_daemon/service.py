@@ -108,10 +108,8 @@ class AisService:
             self._log(Level.WARNING, text)
         try:
             async with await self._wait_for_ring_daemon() as node:
-                nodes = await self._calls.run(self._host.read_nodes, self._instance)
-                if len(nodes) > 1:
-                    await self._check_ring(node)
-                await self._run_replica(node, self._settings.nodes or len(nodes))
+                await self._check_ring(node)
+                await self._run_replica(node)
         finally:
             self._calls.close()
 
@@ -135,6 +133,9 @@ class AisService:
 
     async def _check_ring(self, node: unisono.Node) -> None:
         status = await node.status() if node.protocol == "stream" else None
+        nodes = await self._calls.run(self._host.read_nodes, self._instance)
+        if len(nodes) < 2:
+            return
         if not await self._calls.run(self._host.has_quorum_provider, self._instance):
             text = "The ring has no quorum provider, so two partitions could grant the same lock"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
@@ -147,7 +148,7 @@ class AisService:
                 "yes"
             )
 
-    async def _run_replica(self, node: unisono.Node, voters: int) -> None:
+    async def _run_replica(self, node: unisono.Node) -> None:
         settings, ident = self._settings, node.node_id
         self._audit = AuditLog(ident)
         read_nodes = partial(self._host.read_nodes, self._instance)
@@ -168,7 +169,7 @@ class AisService:
         try:
             self._admission.open()
             self.ready.set_result(f"node {ident} is accepting clients at {self._path}")
-            await self._state.run(sealed, settings.group, voters or None)
+            await self._state.run(sealed, settings.group, settings.nodes or None)
         finally:
             flush_task.cancel()
             self._admission.close()

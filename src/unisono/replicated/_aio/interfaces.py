@@ -6,7 +6,7 @@ and `OrderedGroup` with a group that authenticates its members.
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._protocol.storage import Contents, Transaction
@@ -26,16 +26,8 @@ class OrderedGroup(Protocol):
         """This process's identity in the group."""
         ...
 
-    async def send(self, data: bytes) -> None:
-        """Queue a message for the group."""
-        ...
-
     async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
         """Queue several messages in order."""
-        ...
-
-    async def commit(self, data: bytes) -> None:
-        """Send a message and wait until every member of a quorate view has it."""
         ...
 
     def batches(self) -> AsyncIterator[BatchEvent]:
@@ -48,10 +40,6 @@ class GroupProvider(Protocol):
 
     def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[OrderedGroup]:
         """Return a context manager that joins and leaves the group `name`."""
-        ...
-
-    async def status(self) -> dict[str, Any]:
-        """Return the daemon's status."""
         ...
 
     @property
