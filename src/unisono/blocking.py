@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from unisono._client.sync.deadline import timeout
     from unisono._client.sync.group import Group
     from unisono._client.sync.object_node import Node, connect
+    from unisono._client.sync.store import StoreAdmin
     from unisono._engine.embedded.blocking_node import embedded
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -40,6 +41,7 @@ else:
                 "UsageError",
             ),
             "unisono._client.sync.deadline": ("timeout",),
+            "unisono._client.sync.store": ("StoreAdmin",),
             "unisono._client.sync.group": ("Group",),
             "unisono._client.sync.object_node": ("Node", "connect"),
             "unisono._base.values": (
@@ -68,6 +70,7 @@ __all__ = [
     "Node",
     "Reason",
     "Ring",
+    "StoreAdmin",
     "UnisonoError",
     "UsageError",
     "View",

@@ -35,6 +35,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "keygen": Command("create a cluster key", module=".keygen"),
     "keyring": Command("show or rotate the keys of a running cluster", module=".keyring"),
     "blackbox": Command("print a daemon's blackbox dump", module=".blackbox"),
+    "store": Command("inspect, back up and repair replicated data", module=".store.command"),
     "ais": Command(
         "inspect AIS objects, their permissions and the audit log",
         module="unisono.ais._cli.command",

@@ -16,13 +16,35 @@ from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono._base.errors import Diverged, LockLost, StorageError
+    from unisono.replicated._admin.live import StoreAdmin
+    from unisono.replicated._admin.offline import (
+        StoreReport,
+        backup_store,
+        force_new_cluster,
+        inspect_store,
+        read_object,
+        restore_backup,
+    )
+    from unisono.replicated._admin.status import StoreMember, StoreStatus
     from unisono.replicated._aio.locks import Barrier, Leader, Leadership, Lock
+    from unisono.replicated._core.catalog import ObjectInfo
     from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
     from unisono.replicated._core.replicated_object import Change, Replicated, command
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
+            "unisono.replicated._admin.live": ("StoreAdmin",),
+            "unisono.replicated._admin.offline": (
+                "StoreReport",
+                "backup_store",
+                "force_new_cluster",
+                "inspect_store",
+                "read_object",
+                "restore_backup",
+            ),
+            "unisono.replicated._admin.status": ("StoreMember", "StoreStatus"),
+            "unisono.replicated._core.catalog": ("ObjectInfo",),
             "unisono.replicated._aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
             "unisono._base.errors": ("Diverged", "LockLost", "StorageError"),
             "unisono.replicated._core.collection_types": ("Counter", "Dict", "Queue", "Set"),
@@ -40,9 +62,19 @@ __all__ = [
     "Leadership",
     "Lock",
     "LockLost",
+    "ObjectInfo",
     "Queue",
     "Replicated",
     "Set",
     "StorageError",
+    "StoreAdmin",
+    "StoreMember",
+    "StoreReport",
+    "StoreStatus",
+    "backup_store",
     "command",
+    "force_new_cluster",
+    "inspect_store",
+    "read_object",
+    "restore_backup",
 ]

@@ -27,6 +27,7 @@ from unisono._client.member_options import (
 )
 
 if TYPE_CHECKING:
+    from unisono.replicated._admin.live import StoreAdmin
     from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.interfaces import OpenObject
     from unisono.replicated._aio.locks import Barrier, Leader, Lock
@@ -244,6 +245,13 @@ class Node:
         return ReplicatedContextManager(
             self, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
         )
+
+    @property
+    def store(self) -> StoreAdmin:
+        """The administration interface for this node's replicated data: members and backups."""
+        from unisono.replicated._admin.live import StoreAdmin
+
+        return StoreAdmin(self._member)
 
     async def _member(self) -> ClusterMember:
         """Return this node's member, starting it if it is not running. It may be out of sync."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from unisono._client.aio.node import Node as AsyncioNode
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono._client.sync.store import StoreAdmin
     from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.locks import Leadership
     from unisono.replicated._aio.objects import Writes
@@ -237,6 +238,17 @@ class Node(node.Node):
 
         loop, node = self._open_async_node()
         return Barrier(loop, node.barrier(name, parties))
+
+    @property
+    def store(self) -> StoreAdmin:
+        """The administration interface for this node's replicated data: members and backups.
+
+        Raises `UsageError` if the node is not open.
+        """
+        from unisono._client.sync.store import StoreAdmin
+
+        loop, node = self._open_async_node()
+        return StoreAdmin(loop, node.store)
 
     # -- the background node -----------------------------------------------------------------------
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
+from unisono._base.inline_calls import run_inline
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.interfaces import GroupProvider
-from unisono.replicated._aio.session import Session
+from unisono.replicated._aio.session import Service, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._protocol.settings import ReplicaSettings
@@ -56,21 +58,38 @@ class Member:
         sessions = {log_name(self.namespace): self.session} | self.mergeable_sessions
         return {name: each.driver for name, each in sessions.items() if not each.has_ended}
 
+    @property
+    def catalogs(self) -> list[Catalog]:
+        """The catalogs of all running logs, starting with the shared one."""
+        mergeable = self.mergeable_sessions.values()
+        return [self.catalog, *(each.catalog for each in mergeable if not each.has_ended)]
+
     async def start(self, voters: int | None) -> None:
         """Load the store and join the group, without waiting for the other members."""
         self._name = await self._node._member_name()
         size = voters or await self._node._count_nodes()
-        self.session = await self._start_session(log_name(self.namespace), size, None)
+        log = log_name(self.namespace)
+        self.session = self._create_session(log, size, None)
+        await self.session.start(self._node, log, self._create_admin_socket())
+
+    def _create_admin_socket(self) -> Service | None:
+        if self.data_dir is None or run_inline.get():  # simulations have no real sockets
+            return None
+        from unisono.replicated._admin.requests import execute_request
+        from unisono.replicated._admin.socket_server import AdminServer
+
+        return AdminServer(self.data_dir, partial(execute_request, self)).run()
 
     async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
         """Start the replica of a `writes="always"` object. The caller must close it."""
         log = log_name(self.namespace, name)
-        session = await self._start_session(log, 1, cls)
+        session = self._create_session(log, 1, cls)
+        await session.start(self._node, log)
         running = {key: each for key, each in self.mergeable_sessions.items() if not each.has_ended}
         self.mergeable_sessions = running | {log: session}
         return session
 
-    async def _start_session(
+    def _create_session(
         self, log: bytes, size: int, mergeable_class: type[Replicated] | None
     ) -> Session:
         store = None
@@ -85,9 +104,7 @@ class Member:
             is_mergeable=mergeable_class is not None,
             has_safe_delivery=self._node.protocol != "qb",
         )
-        session = Session(settings, Catalog(mergeable_class), store)
-        await session.start(self._node, log)
-        return session
+        return Session(settings, Catalog(mergeable_class), store)
 
     async def close(self) -> None:
         """Leave all groups and close the store."""

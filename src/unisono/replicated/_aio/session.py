@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from itertools import count
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.values import Gap, Ring, View
@@ -21,6 +21,8 @@ LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
 """How long open objects wait for a view before the reason is logged."""
 CLOSED: Final = "the object or its node was closed"
+
+Service: TypeAlias = AbstractAsyncContextManager[None]
 
 
 class Subscriber(Protocol):
@@ -101,11 +103,16 @@ class Session:
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
-    async def start(self, node: GroupProvider, log_name: bytes) -> None:
-        """Load the store and join the group, without waiting for the other members."""
+    async def start(
+        self, node: GroupProvider, log_name: bytes, service: Service | None = None
+    ) -> None:
+        """Load the store and join the group, without waiting for the other members.
+
+        `service` is kept open for as long as the replica runs and has its store locked.
+        """
         self._label = log_name.decode(errors="backslashreplace")
         started = asyncio.get_running_loop().create_future()
-        self._task = asyncio.create_task(self._run(node, log_name, started))
+        self._task = asyncio.create_task(self._run(node, log_name, service, started))
         forks.watch(self)
         try:
             await asyncio.wait([started, self._task], return_when=asyncio.FIRST_COMPLETED)
@@ -117,10 +124,14 @@ class Session:
             raise self._end_reason
 
     async def _run(
-        self, node: GroupProvider, log_name: bytes, started: asyncio.Future[None]
+        self,
+        node: GroupProvider,
+        log_name: bytes,
+        service: Service | None,
+        started: asyncio.Future[None],
     ) -> None:
         try:
-            async with self.driver.run(node, log_name):
+            async with self.driver.run(node, log_name), service or nullcontext():
                 started.set_result(None)
                 await self._closing.wait()
         except Exception as error:  # noqa: BLE001  # re-raised in the callers of the objects

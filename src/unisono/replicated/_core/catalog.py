@@ -59,14 +59,24 @@ _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
 
 
 class ObjectInfo(NamedTuple):
-    """A summary of a stored object."""
+    """A summary of a stored object.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> [(each.name, each.class_name) for each in await node.store.objects()]
+        [('carts', 'Dict')]
+    """
 
     name: str
+    """The name under which the object is opened."""
     class_name: str
+    """The name of its class."""
     version: int | None
+    """The version that its class declares, if any."""
     size: int
     """The approximate size of its snapshot, in bytes."""
     is_builtin: bool
+    """Whether its class is one of Unisono's, which every member executes."""
     holders: int
     """The number of processes that have it open."""
 

@@ -3,8 +3,8 @@
 Any choice is safe, because the old voters must commit it first. The policy only aims to keep `size`
 working voters: a member that lost its data or its host is replaced once a spare has caught up.
 
-A member that an operator has removed is not such a spare, because it is probably about to be switched
-off. It votes again only if the operator adds it, or configures the voters with a larger size.
+A member that an operator has removed is not such a spare, because it is probably about to be
+switched off. It votes again only if the operator adds it, or configures a larger size.
 """
 
 from collections.abc import Collection, Sequence

@@ -79,10 +79,11 @@ def _name(stored: StoredLog) -> bytes:
 
 def verify(path: Path, progress: Progress | None = None) -> list[str]:
     """Check a data directory or a backup, and return one message per log with a problem."""
-    return _list_problems(read_logs(path, progress))
+    return list_problems(read_logs(path, progress))
 
 
-def _list_problems(logs: Mapping[bytes, Contents]) -> list[str]:
+def list_problems(logs: Mapping[bytes, Contents]) -> list[str]:
+    """Describe each log that is damaged or may have been rolled back."""
     return [
         f"log {name.decode(errors='replace')!r} "
         + (f"is damaged ({contents.damage})" if contents.damage else "may have lost recent writes")
@@ -111,7 +112,7 @@ def replay(contents: Contents, machine: StateMachine, progress: Progress | None 
     return executor
 
 
-def _find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
+def find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
     """Return the number and the configuration of the last view in a log."""
     for entry in reversed([*contents.entries]):
         if not entry.client:
@@ -121,7 +122,7 @@ def _find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
 
 
 def _is_main(contents: Contents) -> bool:
-    _, configuration = _find_last_view(contents)
+    _, configuration = find_last_view(contents)
     return configuration is not None and configuration.cluster != MERGEABLE_CLUSTER
 
 
@@ -135,7 +136,7 @@ def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None
     been acknowledged. `file` is replaced if it is an earlier backup.
     """
     logs = read_logs(data_dir, progress)
-    if problems := _list_problems(logs):
+    if problems := list_problems(logs):
         raise StorageError(f"cannot back up {data_dir}: {problems[0]}; use another member")
     _write_logs(file, logs, progress)
 
@@ -157,7 +158,7 @@ def _write_logs(file: Path, logs: Mapping[bytes, Contents], progress: Progress |
     logs = {
         name: _as_new_member(logs[name], member=b"")
         for name in sorted(logs, key=lambda name: not _is_main(logs[name]))
-        if _find_last_view(logs[name])[1] is not None
+        if find_last_view(logs[name])[1] is not None
     }
     with storage_errors("write", file):
         write_backup_file(file, logs, progress or _ignore_progress)
@@ -209,7 +210,7 @@ def force_new_cluster(
     with storage_errors("force a new cluster from", data_dir), closing(ExclusiveLock(data_dir)):
         main, *others = read_directory(data_dir, progress)
         contents = main.to_contents()
-        if not salvage and (problems := _list_problems({_name(main): contents})):
+        if not salvage and (problems := list_problems({_name(main): contents})):
             raise StorageError(
                 f"{data_dir}: {problems[0]}. Use another member or a backup if you can; otherwise "
                 "salvage what is left, which may lose acknowledged writes"
@@ -218,7 +219,7 @@ def force_new_cluster(
         if not _is_main(kept):
             raise StorageError(f"{data_dir} has no usable data: use another member or a backup")
         for stored in others if salvage else ():
-            if stored.best_manifest and _list_problems({b"": stored.to_contents()}):
+            if stored.best_manifest and list_problems({b"": stored.to_contents()}):
                 _replace_log(
                     stored.files, _name(stored), _as_new_member(_salvage(stored)), progress
                 )
@@ -240,7 +241,7 @@ def _salvage(stored: StoredLog) -> Contents:
 
 def _force(contents: Contents) -> Contents:
     """Append the record that detaches a log from its cluster. It depends only on the log."""
-    number, old = _find_last_view(contents)
+    number, old = find_last_view(contents)
     assert old is not None
     configuration = replace(
         old,
@@ -262,7 +263,7 @@ def _as_new_member(contents: Contents, *, member: bytes | None = None) -> Conten
 
 
 def _describe(contents: Contents, member: bytes) -> Metadata:
-    number, configuration = _find_last_view(contents)
+    number, configuration = find_last_view(contents)
     entries = [*contents.entries]
     base = contents.snapshot.position if contents.snapshot else ORIGIN
     head = entries[-1].position if entries else base

@@ -1,0 +1,206 @@
+"""The verbs of `unisono store`."""
+
+import json
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+
+from unisono._base.errors import StorageError, UnisonoError, UsageError
+from unisono._cli.store.arguments import EXIT_UNAVAILABLE, parser
+from unisono._cli.store.terminal import confirm, progress_bar
+from unisono._cli.store.text import format_members, format_objects, format_status, format_value
+from unisono._runtime.cli_arguments import EXIT_FAILED, report_error
+from unisono._runtime.printable import printable
+from unisono.replicated._admin import offline
+from unisono.replicated._admin.json_values import to_json
+from unisono.replicated._admin.socket_client import NotRunning, send_request
+from unisono.replicated._admin.socket_protocol import (
+    ChangeVoters,
+    Flush,
+    GetStatus,
+    ListObjects,
+    Request,
+    ShowObject,
+)
+from unisono.replicated._admin.status import StoreStatus
+from unisono.replicated._core.catalog import ObjectInfo
+
+__all__ = ["parser", "run"]
+
+T = TypeVar("T")
+
+
+class _Outcome(NamedTuple):
+    json: Any
+    lines: Sequence[str]
+    exit_status: int = 0
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run a store command and return the exit status."""
+    options = parser().parse_args(arguments)
+    try:
+        outcome = _VERBS[options.verb](options)
+    except UnisonoError as error:
+        return report_error("store", printable(str(error)), as_json=options.json)
+    if options.json:
+        print(json.dumps(outcome.json, indent=2))
+    else:
+        print("\n".join(map(printable, outcome.lines)))
+    return outcome.exit_status
+
+
+def _ask(options: Namespace, path: Path, request: Request, result_type: type[T]) -> T | None:
+    """Return the running member's response, or None if the files are to be read instead."""
+    try:
+        return None if options.offline else send_request(path, request, result_type)
+    except NotRunning:
+        return None
+
+
+# -- inspection ------------------------------------------------------------------------------------
+
+
+def _get_status(options: Namespace) -> tuple[StoreStatus, bool]:
+    """Return the status, and whether it comes from a running member."""
+    if status := _ask(options, options.path, GetStatus(options.timeout), StoreStatus):
+        return status, True
+    with progress_bar("Reading") as progress:
+        return offline.read_status(options.path, progress=progress), False
+
+
+def _status(options: Namespace) -> _Outcome:
+    status, is_live = _get_status(options)
+    exit_status = EXIT_UNAVAILABLE if is_live and not status.is_available else 0
+    lines = format_status(status, is_live=is_live)
+    return _Outcome({"is_live": is_live, **asdict(status)}, lines, exit_status)
+
+
+def _members(options: Namespace) -> _Outcome:
+    status, _ = _get_status(options)
+    return _Outcome([*map(asdict, status.members)], format_members(status))
+
+
+def _objects(options: Namespace) -> _Outcome:
+    objects = _ask(options, options.path, ListObjects(options.timeout), tuple[ObjectInfo, ...])
+    if objects is None:
+        with progress_bar("Reading") as progress:
+            report = offline.inspect_store(options.path, progress=progress)
+        if report.problems:
+            raise StorageError(f"{options.path}: {report.problems[0]}")
+        objects = report.objects
+    return _Outcome([each._asdict() for each in objects], format_objects(objects))
+
+
+def _show(options: Namespace) -> _Outcome:
+    text = _ask(options, options.path, ShowObject(options.timeout, options.object), str)
+    if text is None:
+        with progress_bar("Reading") as progress:
+            text = to_json(offline.read_object(options.path, options.object, progress=progress))
+    value = json.loads(text)
+    return _Outcome(value, [] if options.json else format_value(value))
+
+
+def _verify(options: Namespace) -> _Outcome:
+    with progress_bar("Verifying") as progress:
+        report = offline.inspect_store(options.path, progress=progress)
+    summary = {
+        "is_intact": not report.problems,
+        "problems": report.problems,
+        "objects": len(report.objects),
+        "last_index": report.status.last_index,
+    }
+    if report.problems:
+        return _Outcome(
+            summary, [f"{options.path}: {each}" for each in report.problems], EXIT_FAILED
+        )
+    details = f"objects: {len(report.objects)}, last index: {report.status.last_index}"
+    return _Outcome(summary, [f"{options.path} is intact ({details})"])
+
+
+# -- backups and recovery --------------------------------------------------------------------------
+
+
+def _backup(options: Namespace) -> _Outcome:
+    is_live = bool(_ask(options, options.data_dir, Flush(options.timeout), bool))
+    with progress_bar("Backing up") as progress:
+        offline.backup_store(options.data_dir, options.file, progress=progress)
+    size = options.file.stat().st_size
+    lines = [f"Wrote {options.file} ({size:,} bytes)."]
+    if not is_live:
+        lines.append("It was made offline, so it lacks any writes that this member has missed.")
+    return _Outcome({"file": str(options.file), "bytes": size, "is_live": is_live}, lines)
+
+
+def _restore(options: Namespace) -> _Outcome:
+    with progress_bar("Reading") as progress:
+        status = offline.read_status(options.file, progress=progress)
+    confirm(
+        f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
+        "lost. All members of the old cluster must have been stopped.",
+        is_confirmed=options.yes,
+    )
+    with progress_bar("Restoring") as progress:
+        offline.restore_backup(options.file, options.data_dir, progress=progress)
+    return _describe_new_cluster(options.data_dir, status)
+
+
+def _force_new_cluster(options: Namespace) -> _Outcome:
+    data_dir = options.data_dir
+    if _ask(options, data_dir, GetStatus(options.timeout), StoreStatus):
+        raise UsageError(f"the member in {data_dir} is running: stop all members first")
+    with progress_bar("Reading") as progress:
+        status = offline.read_status(data_dir, progress=progress)
+    salvage = ", and so is everything after the first damaged entry" if options.salvage else ""
+    confirm(
+        f"This starts a new cluster from {data_dir}, whose log ends at {_position(status)}. Any "
+        f"writes that only other members have are lost{salvage}. Those members must have been "
+        "stopped, and must not start again with their old data.",
+        is_confirmed=options.yes,
+    )
+    with progress_bar("Rewriting") as progress:
+        offline.force_new_cluster(data_dir, salvage=options.salvage, progress=progress)
+    return _describe_new_cluster(data_dir, status)
+
+
+def _position(status: StoreStatus) -> str:
+    return f"index {status.last_index} (view {status.view})"
+
+
+def _describe_new_cluster(data_dir: Path, source: StoreStatus) -> _Outcome:
+    lines = [
+        f"{data_dir} is the origin of a new cluster.",
+        "Start its member, and all other members with empty data directories.",
+    ]
+    return _Outcome({"data_dir": str(data_dir), "predecessor": source.cluster}, lines)
+
+
+# -- changing the voters ---------------------------------------------------------------------------
+
+
+def _change_voters(options: Namespace, add: tuple[str, ...], remove: tuple[str, ...]) -> _Outcome:
+    request = ChangeVoters(options.timeout, add, remove)
+    status = _ask(options, options.data_dir, request, StoreStatus)
+    if status is None:
+        raise UsageError(
+            f"no member is running in {options.data_dir}: only a running majority can change the "
+            "voters"
+        )
+    return _Outcome([*map(asdict, status.members)], format_members(status))
+
+
+_VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
+    "status": _status,
+    "members": _members,
+    "objects": _objects,
+    "show": _show,
+    "verify": _verify,
+    "backup": _backup,
+    "restore": _restore,
+    "add-member": lambda options: _change_voters(options, (options.name,), ()),
+    "remove-member": lambda options: _change_voters(options, (), (options.name,)),
+    "replace-member": lambda options: _change_voters(options, (options.new,), (options.old,)),
+    "force-new-cluster": _force_new_cluster,
+}

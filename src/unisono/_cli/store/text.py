@@ -1,0 +1,57 @@
+"""The text output of `unisono store`."""
+
+import json
+from collections.abc import Iterable, Sequence
+
+from unisono.replicated._admin.status import StoreStatus
+from unisono.replicated._core.catalog import ObjectInfo
+
+
+def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
+    """Return the lines that describe a cluster and its members."""
+    condition = "blocked" if is_live else "offline"
+    rows = [
+        ("cluster", status.cluster or "not created yet"),
+        ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
+        ("view", status.view),
+        ("commit index", status.commit_index),
+        ("last index", status.last_index),
+        ("voters", f"{len(status.voters)} (intended: {status.size})"),
+    ]
+    if status.removed:
+        rows.append(("removed", ", ".join(status.removed)))
+    return [*_format_table(rows), "", *format_members(status)]
+
+
+def format_members(status: StoreStatus) -> list[str]:
+    """Return a table of the members."""
+    rows = [
+        (each.name, each.role, each.state, each.id, "this member" * (each.id == status.member))
+        for each in status.members
+    ]
+    return _format_table([("NAME", "ROLE", "STATE", "ID", ""), *rows])
+
+
+def format_objects(objects: Iterable[ObjectInfo]) -> list[str]:
+    """Return a table of the objects."""
+    rows = [
+        (
+            each.name,
+            each.class_name,
+            "-" if each.version is None else each.version,
+            f"{each.size:,}",
+        )
+        for each in objects
+    ]
+    return _format_table([("NAME", "CLASS", "VERSION", "BYTES"), *rows])
+
+
+def format_value(value: object) -> list[str]:
+    """Return the contents of an object as indented JSON that keeps non-ASCII text readable."""
+    return json.dumps(value, indent=2, ensure_ascii=False).split("\n")
+
+
+def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:
+    cells = [[*map(str, row)] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]

@@ -1,0 +1,204 @@
+"""`StoreAdmin`, the administration interface of a running member."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
+
+from unisono.replicated._admin.status import StoreMember, StoreStatus, describe_cluster
+from unisono.replicated._admin.voters import change_voters
+from unisono.replicated._admin.waiting import catch_up, settle, time_limit
+from unisono.replicated._protocol.configuration import Reconfiguration
+
+if TYPE_CHECKING:
+    from unisono.replicated._aio.driver import ReplicaDriver
+    from unisono.replicated._core.catalog import Catalog, ObjectInfo
+
+TIMEOUT_SECONDS: Final = 30.0
+
+
+class Member(Protocol):
+    """The part of `unisono.replicated._aio.member.Member` that administration needs."""
+
+    data_dir: Path | None
+
+    @property
+    def driver(self) -> ReplicaDriver:
+        """The driver of the shared log."""
+        ...
+
+    @property
+    def drivers(self) -> dict[bytes, ReplicaDriver]:
+        """The drivers of all running logs, by log name."""
+        ...
+
+    @property
+    def catalogs(self) -> list[Catalog]:
+        """The catalogs of all running logs."""
+        ...
+
+
+class StoreAdmin:
+    """Inspects and backs up a node's replicated data, and changes which members vote on it.
+
+    Get it from `Node.store`. Any call makes the node a member, if it is not one yet, and raises
+    `UsageError` if the node is not open. This class is not thread-safe.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> await carts.set("42", ["apple"])
+        >>> await node.store.backup("shop.backup")
+        >>> replicated.read_object("shop.backup", "carts")
+        {'42': ['apple']}
+    """
+
+    def __init__(self, get_member: Callable[[], Awaitable[Member]]) -> None:
+        self._get_member = get_member
+
+    async def status(self) -> StoreStatus:
+        """Return the state of the cluster as this member sees it, even without a majority.
+
+        If a view change is in progress, this waits up to two seconds for its outcome.
+        """
+        driver = (await self._get_member()).driver
+        await settle(driver)
+        return describe_cluster(driver)
+
+    async def members(self) -> tuple[StoreMember, ...]:
+        """Return the voters, followed by the other running members, even without a majority."""
+        return (await self.status()).members
+
+    async def add_member(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Make a running member a voter, as soon as it has caught up. This is idempotent.
+
+        If the call is cancelled or times out, the change may still take effect.
+
+        Args:
+            name: The member's name, as in `StoreMember.name`.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The status after the change was committed.
+
+        Raises:
+            ClusterTimeout: If there is no majority, or the member does not catch up in time.
+            UsageError: If no such member is running, or it lacks a data directory although the
+                cluster is durable.
+        """
+        driver = (await self._get_member()).driver
+        return await change_voters(driver, Reconfiguration(add=(name,)), timeout)
+
+    async def remove_member(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Take away a member's vote, so that it can be switched off. This is idempotent.
+
+        The cluster continues with one voter fewer. The member can still read and write while it
+        runs, but becomes a voter again only through `add_member` or `replace_member`, or if all
+        voters are configured with a larger size. If it is a spare, it is no longer promoted.
+
+        If the call is cancelled or times out, the change may still take effect.
+
+        Args:
+            name: The member's name, as in `StoreMember.name`. It may be absent, or be this member.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The status after the change was committed.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long.
+            UsageError: If there is no such member, or too few of the remaining voters are present.
+        """
+        driver = (await self._get_member()).driver
+        return await change_voters(driver, Reconfiguration(remove=(name,)), timeout)
+
+    async def replace_member(
+        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Atomically remove one voter and add another. This is idempotent.
+
+        The call also succeeds if `new` has already replaced `old` automatically. If it is cancelled
+        or times out, the change may still take effect.
+
+        Args:
+            old: The name of the voter to remove, which may be absent.
+            new: The name of the running member that takes its place.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The status after the change was committed.
+
+        Raises:
+            ClusterTimeout: If there is no majority, or `new` does not catch up in time.
+            UsageError: For the same reasons as `add_member` and `remove_member`, or if both members
+                are voters.
+        """
+        driver = (await self._get_member()).driver
+        return await change_voters(driver, Reconfiguration(add=(new,), remove=(old,)), timeout)
+
+    async def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
+        """Return a summary of each object in the cluster, sorted by name.
+
+        Objects with `writes="always"` are included only while they are open on this node.
+
+        Args:
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long.
+        """
+        catalogs = await read_catalogs(await self._get_member(), timeout)
+        objects = [each for catalog in catalogs for each in catalog.describe()]
+        return tuple(sorted(objects, key=lambda each: each.name))
+
+    async def backup(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        stale: bool = False,
+        timeout: float | None = TIMEOUT_SECONDS,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> None:
+        """Write all objects and the lock table to a file, while the cluster goes on serving.
+
+        The backup includes every write that was committed before the call. It can be restored into
+        a data directory even if the cluster is in memory. If the call is cancelled, `path` is
+        either unchanged or a complete backup.
+
+        Args:
+            path: The backup file. It appears only when it is complete, and replaces an earlier
+                backup.
+            stale: Whether to save what this member has, without waiting for a majority. The backup
+                may then lack committed writes.
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely. It
+                does not limit the time for writing the file.
+            progress: Called on the event loop with the work done and the total, which is 0 while
+                it is unknown. The count starts again for each phase of the work.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long.
+            StorageError: If this member's data is damaged, or `path` cannot be written or is an
+                existing file that is not a backup.
+        """
+        from unisono.replicated._admin import backup  # lazy: avoids loading SQLite
+
+        member = await self._get_member()
+        if not stale:
+            async with time_limit(member.driver, timeout, "start a backup"):
+                await backup.flush(member.drivers.values())
+        if member.data_dir is not None and backup.has_real_files():
+            await backup.back_up_files(member.data_dir, Path(path), progress)
+        else:
+            await backup.back_up_memory(member.drivers, Path(path), progress)
+
+
+async def read_catalogs(member: Member, timeout: float | None) -> list[Catalog]:
+    """Return a member's catalogs, once the shared one has every write committed before the call."""
+    async with time_limit(member.driver, timeout, "read the objects"):
+        await catch_up(member.driver)
+    return member.catalogs

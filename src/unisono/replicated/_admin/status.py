@@ -1,0 +1,145 @@
+"""A member's view of its cluster, in a form for operators."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+if TYPE_CHECKING:
+    from unisono.replicated._aio.driver import ReplicaDriver
+    from unisono.replicated._protocol.configuration import Configuration
+    from unisono.replicated._protocol.replica import ReplicaCore
+
+Role: TypeAlias = Literal["voter", "spare", "removed"]
+Presence: TypeAlias = Literal["present", "lagging", "absent", "unknown"]
+
+
+@dataclass(frozen=True, slots=True)
+class StoreMember:
+    """A member of the cluster that holds the replicated objects and locks.
+
+    Example:
+        >>> [(each.name, each.role, each.state) for each in await node.store.members()]
+        [('node1', 'voter', 'present')]
+    """
+
+    id: str
+    """The member's random ID, in hexadecimal. A member that may have lost data takes a new one."""
+    name: str
+    """The name by which operators refer to the member: its address, or `node` and its node ID."""
+    role: Role
+    """Only a "voter" counts towards a majority. A "spare" also holds the data, and replaces an
+    absent voter automatically. A "removed" member is a spare that is never promoted that way."""
+    state: Presence
+    """Whether the member is "present", "lagging" (running, but unresponsive or still catching up)
+    or "absent". The state is "unknown" if the status was read from files."""
+    is_durable: bool
+    """Whether the member has a data directory."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreStatus:
+    """The state of the cluster, as one member sees it.
+
+    Example:
+        >>> status = await node.store.status()
+        >>> status.is_available, status.voters
+        (True, ('node1',))
+    """
+
+    cluster: str
+    """The cluster's random ID, in hexadecimal. It is empty until the cluster has been created."""
+    member: str
+    """The ID of the member that this status comes from."""
+    view: int
+    """The number of the last view that the member took part in."""
+    commit_index: int
+    """The highest log index that the member knows to be committed."""
+    last_index: int
+    """The index of the member's last log entry. Of two members, the one with the higher `view` has
+    the more recent data; if the views are equal, this index decides."""
+    size: int
+    """The intended number of voters. Spares are promoted until this many voters are present."""
+    is_available: bool
+    """Whether the member is in sync with a majority. If not, the other fields may be stale."""
+    reason: str
+    """Why the member cannot commit writes, or an empty string if it can."""
+    members: tuple[StoreMember, ...]
+    """The voters, followed by the other members that are running."""
+    removed: tuple[str, ...]
+    """The names that an operator has removed, which are not promoted automatically."""
+
+    @property
+    def voters(self) -> tuple[str, ...]:
+        """The names of the voters."""
+        return tuple(each.name for each in self.members if each.role == "voter")
+
+
+def describe_cluster(driver: ReplicaDriver) -> StoreStatus:
+    """Return the status of a running replica, without waiting for anything."""
+    core = driver.core
+    state = core.state
+    configuration = state.executor.configuration
+    return StoreStatus(
+        cluster=configuration.cluster.hex() if configuration else "",
+        member=state.member.hex(),
+        view=state.normal_view,
+        commit_index=state.commit,
+        last_index=state.log.head.index,
+        size=configuration.size if configuration and configuration.cluster else core.settings.size,
+        is_available=driver.is_synced,
+        reason=explain_unavailability(driver),
+        members=_list_members(core, configuration),
+        removed=configuration.removed if configuration else (),
+    )
+
+
+def explain_unavailability(driver: ReplicaDriver) -> str:
+    """Return why a replica cannot commit operations, or an empty string if it can."""
+    core = driver.core
+    if driver.is_synced:
+        return ""
+    if driver.stopped.is_set():
+        return "this member has stopped"
+    if driver.storage_error is not None:
+        return str(driver.storage_error)
+    if core.is_suspended:
+        return "this member is waiting for its disk"
+    if core.blocked is not None:
+        return core.blocked.reason
+    if core.state.is_damaged:
+        return "this member's data is damaged, and it is waiting for a snapshot from a peer"
+    if not core.peers:
+        return "this member has not joined the others yet"
+    return "a view change is in progress, or this member is still catching up"
+
+
+def _list_members(
+    core: ReplicaCore, configuration: Configuration | None
+) -> tuple[StoreMember, ...]:
+    running = {each.member: (each.name, each.is_durable) for each in core.peers.values()}
+    running[core.state.member] = core.settings.name, core.settings.is_durable
+    present = _find_present(core)
+    voters = {} if configuration is None else dict(configuration.voters)
+    removed = () if configuration is None else configuration.removed
+    is_durable = configuration is not None and configuration.is_durable
+
+    def describe(member: bytes) -> StoreMember:
+        name, has_store = running.get(member) or (voters[member], is_durable)
+        role: Role = "voter" if member in voters else "removed" if name in removed else "spare"
+        state: Presence = (
+            "present" if member in present else "lagging" if member in running else "absent"
+        )
+        return StoreMember(member.hex(), name, role, state, has_store)
+
+    members = map(describe, voters.keys() | running.keys())
+    return tuple(sorted(members, key=lambda each: (each.role != "voter", each.name, each.id)))
+
+
+def _find_present(core: ReplicaCore) -> set[bytes]:
+    """Return the IDs of the members that take part in the view, or are ready to."""
+    if core.view is not None:
+        return {each.member for each in core.view.record.participants}
+    ready = {each.member for each in core.peers.values() if not each.is_damaged}
+    # Unless the whole cluster is blocked, it is this member that the others may be doing without.
+    return ready if core.blocked is not None else ready - {core.state.member}
