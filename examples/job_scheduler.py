@@ -5,7 +5,8 @@
     python examples/job_scheduler.py --listen 127.0.0.1:7003 --every 10 ./backup.sh
 
 Every ten seconds, one of the schedulers runs the command. If its host fails before the job is
-recorded as complete, another scheduler runs the job again (at-least-once execution).
+recorded as complete, another scheduler runs the job again (at-least-once execution). A
+scheduler that is partitioned kills its job before another one can start it.
 """
 
 import argparse
@@ -17,6 +18,7 @@ import unisono
 from unisono.replicated import Dict, LockLost
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
+KILL_SECONDS = 1
 
 
 async def run(command: list[str]) -> int:
@@ -38,7 +40,7 @@ async def schedule(node: unisono.Node, command: list[str], period: float) -> Non
     while True:
         interval = int(time.time() / period)
         try:
-            async with node.lock(job):
+            async with node.lock(job, grace=KILL_SECONDS):
                 if (await done.latest()).get(job, 0) < interval:
                     status = await run(command)
                     await done.set(job, interval)

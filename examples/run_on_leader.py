@@ -19,6 +19,7 @@ from unisono.replicated import LockLost
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 GRACE_PERIOD_SECONDS = 5
+KILL_SECONDS = 1
 
 
 async def run(command: list[str], token: int) -> int:
@@ -44,7 +45,8 @@ async def main(arguments: argparse.Namespace) -> int:
         while True:
             print("waiting", flush=True)
             try:
-                async with node.lock("leader") as lock:
+                # The next leader starts only after this one has had time to stop its program.
+                async with node.lock("leader", grace=GRACE_PERIOD_SECONDS + KILL_SECONDS) as lock:
                     print(f"leading, token {lock.token}", flush=True)
                     return await run(arguments.command, lock.token)
             except LockLost as error:  # another host takes over

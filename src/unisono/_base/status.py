@@ -209,6 +209,8 @@ class Status(TypedDict, total=False):
     members: list[int]
     nodes: list[int]
     """IDs of the configured nodes."""
+    failure_detection_ms: int
+    """The token timeout plus the consensus timeout, after which a silent node is removed."""
     sync: SyncStatus
     all_unisono: bool
     quorate: bool

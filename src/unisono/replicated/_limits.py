@@ -33,3 +33,5 @@ CHANGES_UNREAD_MAX: Final = 100_000
 """Maximum number of unread changes per `changes()` iterator before it fails."""
 SESSIONS_MAX: Final = 1_024
 """Number of clients whose last request is remembered. The longest absent is discarded."""
+LOCK_REQUESTS_MAX: Final = 50_000
+"""Maximum number of locks that one member holds or awaits. Further requests are rejected."""

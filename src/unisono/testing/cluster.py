@@ -24,6 +24,7 @@ from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.services import ServiceManager
 from unisono._linux.entropy import source as entropy
+from unisono._linux.lease_host import ProcessIdentity, lease_host
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._linux.wall_clock import clock as wall_clock
 from unisono.ais._client.aio.backend import opener as ais_opener
@@ -36,6 +37,7 @@ from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
+from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
 
@@ -146,6 +148,7 @@ class Cluster:
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
         """The offset of each node's wall clock from virtual time, in nanoseconds."""
+        self._boots = dict.fromkeys(node_ids, 0)
         self._ais: AisDaemons | None = None
         if ais:
             from unisono.testing.ais_daemons import AisDaemons, describe
@@ -270,6 +273,7 @@ class Cluster:
             UsageError: If there is no such node.
         """
         self.crash(node)
+        self._boots[NodeId(node)] += 1
         if self._ais is not None:
             self._ais.kill(node)
         for process in list(self._processes.values()):
@@ -555,10 +559,17 @@ class Cluster:
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
         context.run(wall_clock.set, wall_time)
+        context.run(lease_host.set, self._create_host(process))
         context.run(run_inline.set, True)
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)
         return context
+
+    def _create_host(self, process: ProcessState | None) -> SimulatedHost:
+        if process is None:
+            return SimulatedHost(lambda: self.now, ProcessIdentity("", 0, 0), {}, 0)
+        identity = ProcessIdentity(f"{process.node}/{self._boots[process.node]}", process.pid, 0)
+        return SimulatedHost(lambda: self.now, identity, self._processes, process.node)
 
     def _create_direction(self) -> Direction:
         return Direction(self._world.scheduler.at, self._draw_arrival_ns)

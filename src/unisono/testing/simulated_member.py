@@ -12,13 +12,10 @@ from unisono._engine.embedded.running_member import MemberSpec
 from unisono.testing.process import ProcessState
 
 POLL_INTERVAL_SECONDS: Final = 0.001
-HANG_SECONDS_MAX: Final = 10.0
 
 
 class SimulatedMember:
     """A `RunningMember` that is backed by a simulated node."""
-
-    hang_seconds_max = HANG_SECONDS_MAX  # Virtual time does not advance while a program computes.
 
     def __init__(self, process: ProcessState) -> None:
         self._process = process

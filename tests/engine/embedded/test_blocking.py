@@ -173,7 +173,7 @@ def test_breaking_out_of_leader_loop_leaves_the_election(node: blocking.Node) ->
 
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
     with cluster(tmp_path, 2) as (one, two):
-        lock = one.lock("report", nodes=1)
+        lock = one.lock("report", lease=1)
         lock.__enter__()
         lock.check()
         two.close()

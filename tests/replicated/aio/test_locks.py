@@ -3,78 +3,297 @@
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from itertools import permutations
+from pathlib import Path
+from random import Random
+from typing import Any
 
 import pytest
 
 import unisono
 from tests.engine.embedded.cluster import unique_addresses
-from tests.replicated.aio.workload import set_transitional_delivery
-from unisono._base.values import BatchEvent
-from unisono._client.aio.group import Group
-from unisono.replicated import Dict, Leadership, Lock, LockLost
-from unisono.replicated._aio.locks import open_coordinator
+from tests.replicated.aio.lease_model import Exclusion, SkewedHost
+from unisono._base.config.settings import RingSettings
+from unisono._base.ids import SECOND
+from unisono._linux.lease_host import lease_host
+from unisono.replicated import Leadership, Lock, LockLost
 from unisono.replicated._core import coordination
 from unisono.testing import Cluster, Process
 
-
-async def join_lock_table(instance: Process) -> None:
-    """Keep a replica of the lock table open by holding a private lock."""
-    async with unisono.connect(instance, reconnect=True) as node:
-        async with node.lock(f"own {instance}"):
-            await asyncio.sleep(1_000)
+FOREVER = 10_000
 
 
-async def hold_forever(lock: Lock, events: list[str]) -> None:
-    async with lock:
-        events.append("held")
-        await asyncio.sleep(1_000)
+def connect(cluster: Cluster, instance: Process, directory: Path | None = None) -> unisono.Node:
+    data_dir = directory and directory / str(instance.node)
+    return unisono.connect(instance, reconnect=True, voters=len(cluster.nodes), data_dir=data_dir)
 
 
-async def lose_report(node: unisono.Node, events: list[str]) -> None:
-    """Hold the "report" lock until this process is partitioned."""
-    with pytest.raises(LockLost, match="partitioned"):
-        await hold_forever(node.lock("report"), events)
-    events.append("lost")
+@asynccontextmanager
+async def members(cluster: Cluster) -> AsyncGenerator[list[unisono.Node], None]:
+    """Open a member on each node, and wait until they have formed a cluster."""
+    async with AsyncExitStack() as stack:
+        nodes = [
+            await stack.enter_async_context(connect(cluster, cluster.process(each)))
+            for each in cluster.nodes
+        ]
+        await asyncio.gather(*(node.barrier("start", len(nodes)).wait() for node in nodes))
+        yield nodes
 
 
-def test_client_timeout_is_not_reported_as_ttl_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster(1)
+async def spawn_member(
+    cluster: Cluster, number: int, directory: Path | None = None
+) -> tuple[Process, unisono.Node]:
+    """Open a member in a process that the test can kill."""
+    opened: asyncio.Future[unisono.Node] = asyncio.get_running_loop().create_future()
 
-    async def stalled(*_: object) -> None:
-        raise unisono.ClusterTimeout("sending is stalled")
+    async def serve(instance: Process) -> None:
+        async with connect(cluster, instance, directory) as node:
+            opened.set_result(node)
+            await asyncio.sleep(FOREVER)
 
-    async def main() -> None:
-        async with cluster.connect(1) as node:
-            lock = node.lock("report")
-            assert await lock.acquire()
-            monkeypatch.setattr(coordination.Coordination, "until", stalled)
-            assert await lock.lost() == "sending is stalled"
+    return cluster.spawn(number, serve), await opened
 
-    cluster.run(main())
+
+async def acquired(lock: Lock) -> Lock:
+    assert await lock.acquire()
+    return lock
+
+
+async def wait_for(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.1)
+
+
+async def work(lock: Lock, exclusion: Exclusion, seconds: float, clean_up_seconds: float) -> str:
+    """Use a resource under the lock. Return the error message if the lock is lost."""
+    try:
+        async with lock:
+            await exclusion.hold(lock.token, seconds, clean_up_seconds)
+    except LockLost as error:
+        return str(error)
+    return ""
+
+
+# -- mutual exclusion ------------------------------------------------------------------------------
 
 
 def test_lock_is_exclusive_and_tokens_increase() -> None:
-    cluster = Cluster(3)
-    inside: list[int] = []
-    tokens: list[int] = []
-
-    async def work(instance: Process) -> None:
-        async with unisono.connect(instance) as node:
-            for _ in range(2):
-                async with node.lock("report") as lock:
-                    inside.append(instance.node)
-                    assert len(inside) == 1
-                    tokens.append(lock.token)
-                    await asyncio.sleep(0.01)
-                    inside.remove(instance.node)
+    cluster, exclusion = Cluster(3), Exclusion()
 
     async def main() -> None:
-        for program in [cluster.spawn(node, work) for node in cluster.nodes for _ in range(2)]:
-            await program.wait()
+        async with members(cluster) as nodes:
+            await asyncio.gather(
+                *(work(node.lock("job"), exclusion, 0.01, 0) for node in nodes * 4)
+            )
 
     cluster.run(main(), hours=0.05)
-    assert len(tokens) == 12
-    assert tokens == sorted({*tokens})
+    assert (len(exclusion.tokens), exclusion.violations) == (12, [])
+
+
+def check_fault(holder: int, inject: Callable[[Cluster], object], **options: Any) -> str:
+    """Inject a fault while every member wants the lock. Return the holder's error, if any."""
+    cluster, exclusion = Cluster(options.pop("size", 3), **options), Exclusion()
+
+    async def main() -> str:
+        async with members(cluster) as nodes:
+            tasks = []
+            for node in (nodes[holder - 1], *nodes[: holder - 1], *nodes[holder:]):
+                lock = node.lock("job", grace=5)
+                tasks.append(asyncio.create_task(work(lock, exclusion, FOREVER, 4.9)))
+                await asyncio.sleep(0.6)
+            inject(cluster)
+            await asyncio.sleep(60)
+            reason = tasks[0].result() if tasks[0].done() else ""
+            assert len(exclusion.tokens) == (2 if reason else 1)
+            for task in reversed(tasks):
+                task.cancel()
+            await asyncio.wait(tasks)
+            return reason
+
+    reason = cluster.run(main(), hours=0.1)
+    assert not exclusion.violations
+    return reason
+
+
+def test_partitioned_holder_gets_its_grace_before_the_next_grant() -> None:
+    assert "partitioned" in check_fault(1, lambda cluster: cluster.partition([1], [2, 3]))
+
+
+def test_holder_gets_its_grace_after_losing_its_daemon() -> None:
+    assert "lease expired" in check_fault(1, lambda cluster: cluster.crash(1))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("holder", [1, 2, 3])
+def test_failed_link_never_gives_two_holders(holder: int) -> None:
+    for source, target in permutations((1, 2, 3), 2):
+        check_fault(holder, lambda each, a=source, b=target: each.cut(a, b))  # type: ignore[misc]
+        if source < target:
+            check_fault(
+                holder,
+                lambda each, a=source, b=target: (each.cut(a, b), each.cut(b, a)),  # type: ignore[misc]
+            )
+
+
+def test_healthy_holder_keeps_lock_when_another_member_fails() -> None:
+    assert not check_fault(1, lambda cluster: cluster.pause(3))
+
+
+@pytest.mark.long
+def test_default_lease_follows_the_ring_timeouts() -> None:
+    slow = replace(RingSettings(), token_timeout_ns=12 * SECOND, consensus_ns=15 * SECOND)
+    assert not check_fault(1, lambda cluster: cluster.pause(3), settings=slow)
+
+
+@pytest.mark.long
+def test_healthy_holder_survives_a_second_failure_while_the_ring_forms() -> None:
+    def pause_two(cluster: Cluster) -> None:
+        cluster.pause(4)
+        asyncio.get_running_loop().call_later(5, cluster.pause, 5)
+
+    assert not check_fault(1, pause_two, size=5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_holders_never_overlap_under_random_faults(seed: int, tmp_path: Path) -> None:
+    cluster, exclusion, random = Cluster(3, seed=seed), Exclusion(), Random(seed)
+    directory = tmp_path if seed % 2 else None
+
+    async def contend(instance: Process) -> None:
+        host = SkewedHost(random.choice((1.0, 1.1)))
+        lease_host.set(host)
+        async with connect(cluster, instance, directory) as node:
+            while True:
+                lock = node.lock("job", lease=random.choice((4, None)), grace=3)
+                await work(lock, exclusion, random.choice((0.5, 30)), 2.9 / host.rate)
+
+    async def main() -> None:
+        for node in cluster.nodes:
+            cluster.spawn(node, contend)
+        await wait_for(lambda: exclusion.tokens)
+        for _ in range(10):
+            one, other, third = random.sample(cluster.nodes, 3)
+            fault = random.choice(("partition", "cut", "crash", "power"))
+            if fault == "partition":
+                cluster.partition([one], [other, third])
+            elif fault == "cut":
+                cluster.cut(one, other)
+            else:
+                (cluster.crash if fault == "crash" else cluster.power_off)(one)
+            await asyncio.sleep(random.uniform(5, 35))
+            cluster.heal()
+            cluster.start(one)
+            if fault == "power":
+                await asyncio.sleep(1)
+                cluster.spawn(one, contend)
+            await asyncio.sleep(random.uniform(0, 10))
+        grants = len(exclusion.tokens)
+        await wait_for(lambda: len(exclusion.tokens) > grants)
+
+    cluster.run(main(), hours=0.3)
+    assert not exclusion.violations
+
+
+# -- fail-over -------------------------------------------------------------------------------------
+
+
+def test_lock_of_exited_process_passes_on_promptly() -> None:
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        (process, one), (_, two), _ = [await spawn_member(cluster, n) for n in cluster.nodes]
+        await one.lock("job").acquire()
+        waiting = asyncio.create_task(two.lock("job").acquire())
+        process.kill()
+        await asyncio.sleep(5)
+        assert not waiting.done(), "no member can tell whether the holder is still running"
+        await spawn_member(cluster, 1)
+        await asyncio.wait_for(waiting, 1)
+
+    cluster.run(main(), hours=0.05)
+
+
+def test_closing_a_node_releases_its_locks_after_their_blocks_have_stopped() -> None:
+    cluster, exclusion = Cluster(3), Exclusion()
+
+    async def main() -> None:
+        async with members(cluster) as (one, _, _):
+            async with connect(cluster, cluster.process(2)) as closing:
+                await closing.lock("plain").acquire()
+                holder = asyncio.create_task(work(closing.lock("job"), exclusion, FOREVER, 1))
+                await wait_for(lambda: exclusion.tokens)
+                waiter = asyncio.create_task(work(one.lock("job"), exclusion, 0, 0))
+                began = cluster.now
+            assert await one.lock("plain").acquire(wait=False)
+            assert "closed" in await holder
+            await waiter
+            assert 1 <= cluster.now - began < 1.5
+
+    cluster.run(main(), hours=0.05)
+    assert not exclusion.violations
+
+
+def test_majority_locks_and_elects_after_a_power_cut(tmp_path: Path) -> None:
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        nodes = [(await spawn_member(cluster, n, tmp_path))[1] for n in cluster.nodes]
+        stale_token = (await acquired(nodes[2].lock("stale"))).token
+        for number in cluster.nodes:
+            cluster.power_off(number)
+            cluster.set_clock(number, -3_600)
+        await asyncio.sleep(1)
+        cluster.start(1)
+        cluster.start(2)
+        await asyncio.sleep(10)
+        (_, one), (_, two) = [await spawn_member(cluster, n, tmp_path) for n in (1, 2)]
+        began = cluster.now
+        assert (await acquired(one.lock("job"))).token > stale_token
+        assert (await anext(aiter(two.leader("boss")))).is_me
+        assert cluster.now - began < 1
+        assert (await acquired(one.lock("stale"))).token > stale_token
+        assert 15 < cluster.now - began < 25
+
+    cluster.run(main(), hours=0.05)
+
+
+@pytest.mark.parametrize("first_returns", [True, False])
+def test_tokens_increase_after_amnesia(first_returns: bool) -> None:
+    """Member 3 misses several grants, and is then left with members that have lost their state."""
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        (first, one), (second, _), (_, three) = [
+            await spawn_member(cluster, n) for n in cluster.nodes
+        ]
+        lock = await acquired(one.lock("job"))
+        waiting = asyncio.create_task(acquired(three.lock("job")))
+        await asyncio.sleep(1)
+        cluster.partition([1, 2], [3])
+        for _ in range(30):
+            lock.release()
+            await lock.acquire()
+        token = lock.token
+        cluster.heal()
+        cluster.partition([1], [2, 3])
+        second.kill()
+        for number in cluster.nodes:
+            cluster.set_clock(number, -3_600)
+        await spawn_member(cluster, 2)
+        await asyncio.sleep(30)
+        assert not waiting.done()
+        if first_returns:
+            lock.release()
+        else:
+            first.kill()
+            await spawn_member(cluster, 1)
+        cluster.heal()
+        assert (await waiting).token > token
+
+    cluster.run(main(), hours=0.1)
 
 
 def test_tokens_increase_after_all_clients_restart() -> None:
@@ -88,197 +307,116 @@ def test_tokens_increase_after_all_clients_restart() -> None:
 
     cluster.run(main(), hours=0.05)
     assert tokens[0] < tokens[1]
+    assert cluster.now < 15, "a new cluster grants locks immediately"
 
 
-def test_waiter_gets_lock_when_holder_dies() -> None:
+# -- acquiring and releasing -----------------------------------------------------------------------
+
+
+def test_lock_is_free_everywhere_once_its_block_has_ended() -> None:
     cluster = Cluster(3)
 
     async def main() -> None:
-        holder = cluster.spawn(1, join_lock_table)
-        cluster.spawn(2, join_lock_table)
-        async with cluster.connect(3) as node:
-            async with node.lock("own"):
-                pass
-            lock = node.lock(f"own {holder}")
-            assert not await lock.acquire(wait=False)
-            waiting = asyncio.create_task(lock.acquire())
-            await asyncio.sleep(1)
-            assert not waiting.done()
-            holder.kill()
-            assert await waiting
-            lock.release()
+        async with members(cluster) as nodes:
+            for holder, other in permutations(nodes, 2):
+                async with holder.lock("job"):
+                    pass
+                assert (await (await holder._lock_client()).open()).table.find_holder(
+                    "lock/job"
+                ) is None
+                async with AsyncExitStack() as stack:
+                    lock = other.lock("job")
+                    assert await lock.acquire(wait=False)
+                    stack.callback(lock.release)
 
     cluster.run(main(), hours=0.05)
 
 
-def test_partition_cancels_the_holders_block() -> None:
+def test_calls_are_bounded_without_a_majority() -> None:
     cluster = Cluster(3)
-    events: list[str] = []
-
-    async def hold(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            await lose_report(node, events)
-            async with node.lock("report"):
-                events.append("held again")
 
     async def main() -> None:
-        program = cluster.spawn(1, hold)
-        cluster.spawn(2, join_lock_table)
-        async with cluster.connect(3) as node:
-            async with node.lock("own"):
+        async with members(cluster) as (one, two, _):
+            checked = await acquired(one.lock("checked"))
+            await checked.check()
+            async with one.lock("job"):
                 cluster.partition([1], [2, 3])
-            async with node.lock("report"):
-                await asyncio.sleep(5)
-                assert events == ["held", "lost"]
-                cluster.heal()
-                await asyncio.sleep(5)
-                assert events == ["held", "lost"]
-            await program.wait()
-
-    cluster.run(main(), hours=0.05)
-    assert events == ["held", "lost", "held again"]
-
-
-def test_daemon_crash_cancels_block_before_next_grant() -> None:
-    cluster = Cluster(3)
-    events: list[str] = []
-
-    async def hold(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            await lose_report(node, events)
-
-    async def main() -> None:
-        cluster.spawn(1, hold)
-        cluster.spawn(2, join_lock_table)
-        async with cluster.connect(3) as node:
-            async with node.lock("own"):
-                await asyncio.sleep(1)
-            cluster.crash(1)
-            async with node.lock("report"):
-                assert events == ["held", "lost"]
+                began = cluster.now
+            assert cluster.now - began < 10
+            began = cluster.now
+            assert not await one.lock("free").acquire(wait=False)
+            assert cluster.now == began
+            with pytest.raises(LockLost, match=r"'checked': .* partitioned"):
+                await checked.check()
+            cluster.heal()
+            await one.barrier("healed", 1).wait()
+            assert await two.lock("free").acquire(wait=False)
 
     cluster.run(main(), hours=0.05)
 
 
-def test_partition_is_detected_without_quorum_information(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Corosync's views carry no quorum flag, so the replicas count nodes themselves."""
-    set_transitional_delivery(monkeypatch, has_worth=False)
-    batches = Group.batches
-
-    async def without_quorum(group: Group) -> AsyncGenerator[BatchEvent, None]:
-        async for event in batches(group):
-            match event:
-                case unisono.View(members, joined, left):
-                    yield unisono.View(members, joined, left, None)
-                case _:
-                    yield event
-
-    monkeypatch.setattr(Group, "batches", without_quorum)
-    cluster = Cluster(3)
-
-    async def main() -> None:
-        async with (
-            cluster.connect(1) as one,
-            cluster.connect(2) as two,
-            cluster.connect(3) as three,
-        ):
-            nodes = one, two, three
-            carts = await asyncio.gather(*(each.replicated("carts", Dict) for each in nodes))
-            lock = one.lock("report")
-            assert await lock.acquire()
-            cluster.partition([1], [2, 3])
-            assert "partitioned" in await lock.lost()
-            alone = asyncio.ensure_future(carts[0].set("a", 1))
-            await carts[1].set("a", 2)
-            async with two.lock("report"):
-                assert not alone.done()
-                cluster.heal()
-                await alone
-            assert [(await each.latest())["a"] for each in carts] == [1, 1, 1]
-
-    cluster.run(main(), hours=0.05)
-
-
-def test_expired_ttl_passes_lock_to_waiter() -> None:
+def test_block_is_not_cancelled_after_an_early_release() -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        async with cluster.connect(1) as node:
-            begin, events = cluster.now, list[str]()
-            holder = asyncio.create_task(hold_forever(node.lock("report", ttl=5), events))
-            while not events:
-                await asyncio.sleep(0.01)
-            waiting = asyncio.create_task(node.lock("report").acquire())
-            with pytest.raises(LockLost, match="ttl of 5 seconds"):
-                await holder
-            assert cluster.now - begin < 5.1
-            assert await waiting
+        async with cluster.connect(1) as node, node.lock("job", ttl=1) as lock:
+            lock.release()
+            assert await node.lock("job").acquire(wait=False)
+            await asyncio.sleep(5)
 
     cluster.run(main(), hours=0.05)
 
 
-def test_try_lock_revokes_hung_holder_after_ttl() -> None:
-    cluster = Cluster(2)
-
-    async def hang(instance: Process) -> None:
-        async with unisono.connect(instance) as node:
-            await node.lock("report", ttl=5).acquire()
-            await asyncio.sleep(1_000)
+@pytest.mark.parametrize(("clean_up_seconds", "granted_after"), [(1, 6), (60, 8)])
+def test_ttl_passes_lock_on_after_clean_up_or_grace(
+    clean_up_seconds: float, granted_after: float
+) -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        cluster.spawn(1, hang)
-        async with cluster.connect(2) as node:
-            async with node.lock("own"):
-                await asyncio.sleep(1)
-            begin = cluster.now
-            while not await node.lock("report").acquire(wait=False):
-                await asyncio.sleep(1)
-            assert 5 < cluster.now - begin < 8
+        async with members(cluster) as (node,):
+            lock, began = node.lock("job", ttl=5, grace=3), cluster.now
+            holder = asyncio.create_task(work(lock, Exclusion(), FOREVER, clean_up_seconds))
+            await asyncio.sleep(1)
+            await node.lock("job").acquire()
+            assert cluster.now - began == pytest.approx(granted_after, abs=0.1)
+            assert "ttl of 5 seconds" in await holder
 
-    cluster.run(main(), hours=0.01)
+    cluster.run(main(), hours=0.05)
 
 
-def test_check_raises_once_lock_is_lost() -> None:
-    cluster = Cluster(3)
+def test_ttl_starts_at_grant_not_at_request() -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        cluster.spawn(1, join_lock_table)
-        cluster.spawn(2, join_lock_table)
-        async with cluster.connect(3) as node:
-            lock = node.lock("report")
-            with pytest.raises(unisono.UsageError, match="not held"):
-                await lock.check()
-            assert await lock.acquire()
-            await lock.check()
-            cluster.partition([1, 2], [3])
-            with pytest.raises(LockLost, match="'report': this process is partitioned"):
-                await lock.check()
+        async with members(cluster) as (node,):
+            await node.lock("job", ttl=10).acquire()
+            lock = await acquired(node.lock("job", ttl=5))
+            began = cluster.now
+            assert "ttl of 5" in await lock.lost()
+            assert cluster.now - began == pytest.approx(5, abs=0.01)
 
     cluster.run(main(), hours=0.05)
 
 
 @pytest.mark.parametrize(
-    ("ttl", "hang_seconds_max", "reason"),
-    [(0.02, None, "longer than its ttl"), (None, 0.02, "stalled for long enough")],
+    ("options", "reason"), [({"ttl": 0.02}, "longer than its ttl"), ({"lease": 0.2}, "stalled")]
 )
 def test_stalled_holder_is_cancelled_before_next_step(
-    ttl: float | None, hang_seconds_max: float | None, reason: str
+    options: dict[str, float], reason: str
 ) -> None:
     steps: list[str] = []
 
-    async def work(lock: Lock) -> None:
+    async def stall(lock: Lock) -> None:
         async with lock:
-            asyncio.get_running_loop().call_soon(time.sleep, 0.03)  # stall the loop
+            asyncio.get_running_loop().call_soon(time.sleep, max(options.values()) + 0.01)
             await asyncio.sleep(0.01)
-            steps.append("one that another holder may take, too")
+            steps.append("a step that the next holder may also take")
 
     async def main() -> None:
         async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
-            node._hang_seconds_max = hang_seconds_max
             with pytest.raises(LockLost, match=reason):
-                await work(node.lock("report", ttl=ttl))
+                await stall(node.lock("report", **options))
 
     asyncio.run(main())
     assert not steps
@@ -291,11 +429,13 @@ def test_acquire_timeout_withdraws_the_request() -> None:
         async with cluster.connect(1) as node:
             waiter = node.lock("report")
             async with node.lock("report") as holder:
-                with pytest.raises(TimeoutError):
+                with pytest.raises(unisono.ClusterTimeout):
                     await waiter.acquire(timeout=1)
                 assert (holder.is_held, waiter.is_held) == (True, False)
             assert not holder.is_held
-            assert await node.lock("report").acquire(wait=False)
+            with pytest.raises(unisono.UsageError, match="not held"):
+                await waiter.check()
+            assert await waiter.acquire(wait=False)
 
     cluster.run(main(), hours=0.05)
 
@@ -308,51 +448,67 @@ def test_exception_in_block_propagates_and_releases() -> None:
             with pytest.raises(KeyError):
                 async with node.lock("report"):
                     raise KeyError
-            async with node.lock("report"):
-                pass
-            with pytest.raises(unisono.UsageError):
-                node.lock("report", ttl=0)
+            assert await node.lock("report").acquire(wait=False)
 
     cluster.run(main(), hours=0.05)
 
 
-def test_partitioned_leader_steps_down_and_is_replaced() -> None:
+@pytest.mark.parametrize(
+    "options", [{"ttl": 0}, {"lease": float("nan")}, {"grace": -1}, {"grace": None}]
+)
+def test_invalid_timing_is_rejected(options: dict[str, Any]) -> None:
+    with pytest.raises(unisono.UsageError, match="number of seconds"):
+        unisono.connect().lock("report", **options)
+
+
+# -- leader election -------------------------------------------------------------------------------
+
+
+def test_partitioned_leader_steps_down_a_grace_period_before_it_is_replaced() -> None:
     cluster = Cluster(3)
-    seen: dict[int, list[Leadership]] = {node: [] for node in cluster.nodes}
+    seen: dict[int, list[tuple[float, Leadership]]] = {node: [] for node in cluster.nodes}
 
-    async def campaign(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            async for leader in node.leader("scheduler"):
-                seen[instance.node].append(leader)
-
-    async def wait_for(condition: Callable[[], bool]) -> None:
-        while not condition():
-            await asyncio.sleep(0.1)
+    async def campaign(node: unisono.Node) -> None:
+        with suppress(unisono.UsageError):  # the node is closed
+            async for leadership in node.leader("scheduler", grace=5):
+                seen[node.node_id].append((cluster.now, leadership))
 
     async def main() -> None:
-        for node in cluster.nodes:
-            cluster.spawn(node, campaign)
-        await wait_for(lambda: all(seen.values()))
-        first = seen[1][-1].member
-        assert first is not None
-        assert [seen[node][-1].is_me for node in cluster.nodes].count(True) == 1
-        others = [node for node in cluster.nodes if node != first.node_id]
-        cluster.partition([first.node_id], others)
-        await wait_for(lambda: seen[first.node_id][-1].member is None)
-        await wait_for(lambda: seen[others[0]][-1].member not in (None, first))
-        second = seen[others[0]][-1]
-        assert second.token > seen[first.node_id][0].token
-        cluster.heal()
-        await wait_for(lambda: seen[first.node_id][-1].member == second.member)
+        async with asyncio.TaskGroup() as tasks, members(cluster) as nodes:
+            for node in nodes:
+                tasks.create_task(campaign(node))
+                await wait_for(seen[node.node_id].__len__)
+            cluster.partition([1], [2, 3])
+            await wait_for(lambda: seen[2][-1][1].is_me)
+            cluster.heal()
+            await wait_for(lambda: seen[1][-1][1].member == seen[2][-1][1].member)
 
     cluster.run(main(), hours=0.05)
+    (_, first), (stepped_down_at, nobody), (_, follower) = seen[1][:3]
+    _, (elected_at, second) = seen[2][:2]
+    assert (first.is_me, nobody, follower.is_me) == (True, (None, 0, False), False)
+    assert second.token > first.token
+    assert elected_at - stepped_down_at > 5
+
+
+def test_lock_and_election_names_do_not_collide() -> None:
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        async with cluster.connect(1) as node, node.lock("leader/jobs"), node.lock("jobs"):
+            assert (await anext(aiter(node.leader("jobs")))).is_me
+
+    cluster.run(main(), hours=0.05)
+
+
+# -- barriers --------------------------------------------------------------------------------------
 
 
 def test_barrier_releases_all_parties_together() -> None:
     cluster = Cluster(3)
     passed: list[int] = []
 
-    async def work(instance: Process) -> None:
+    async def take_part(instance: Process) -> None:
         async with unisono.connect(instance) as node:
             for turn in range(3):
                 await asyncio.sleep(instance.node)
@@ -362,7 +518,7 @@ def test_barrier_releases_all_parties_together() -> None:
                 await node.barrier("passed", 3).wait()
 
     async def main() -> None:
-        for program in [cluster.spawn(node, work) for node in cluster.nodes]:
+        for program in [cluster.spawn(node, take_part) for node in cluster.nodes]:
             await program.wait()
 
     cluster.run(main(), hours=0.05)
@@ -375,20 +531,15 @@ def test_cancelled_waiter_does_not_count_at_barrier() -> None:
     async def main() -> None:
         async with cluster.connect(1) as node:
             barrier = node.barrier("loaded", 2)
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(1):
-                    await barrier.wait()
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(1):
-                    await barrier.wait()
+            for _ in range(2):
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(barrier.wait(), 1)
             await asyncio.gather(barrier.wait(), barrier.wait())
 
     cluster.run(main(), hours=0.05)
 
 
-def test_idle_barriers_are_discarded_beyond_the_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_idle_barriers_are_discarded_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordination, "BARRIERS_REMEMBERED_MAX", 3)
     cluster = Cluster(1)
 
@@ -397,7 +548,7 @@ def test_idle_barriers_are_discarded_beyond_the_limit(
             waiting = asyncio.ensure_future(node.barrier("awaited", 2).wait())
             for number in range(10):
                 await node.barrier(f"job {number}", 1).wait()
-            table = (await open_coordinator(node, None)).table
+            table = (await (await node._lock_client()).open()).table
             assert [*table._barriers] == ["awaited", "job 8", "job 9"]
             await asyncio.gather(waiting, node.barrier("awaited", 2).wait())
 
@@ -407,43 +558,16 @@ def test_idle_barriers_are_discarded_beyond_the_limit(
 def test_barrier_waiter_rejoins_after_partition() -> None:
     cluster = Cluster(3)
 
-    async def arrive(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            await node.barrier("loaded", 3).wait()
-
     async def main() -> None:
-        programs = [cluster.spawn(1, arrive), cluster.spawn(2, arrive)]
-        async with cluster.connect(3) as node:
-            async with node.lock("own"):
-                await asyncio.sleep(1)
+        async with members(cluster) as (one, two, three):
+            waiting = [asyncio.create_task(node.barrier("loaded", 3).wait()) for node in (one, two)]
+            await asyncio.sleep(1)
             cluster.partition([1], [2, 3])
             await asyncio.sleep(10)
+            waiting.append(asyncio.create_task(three.barrier("loaded", 3).wait()))
+            await asyncio.sleep(1)
+            assert not any(task.done() for task in waiting)
             cluster.heal()
-            await node.barrier("loaded", 3).wait()
-            for program in programs:
-                await program.wait()
-
-    cluster.run(main(), hours=0.05)
-
-
-def test_ttl_starts_at_grant_not_at_request() -> None:
-    cluster = Cluster(3)
-
-    async def main() -> None:
-        cluster.spawn(1, join_lock_table)
-        cluster.spawn(2, join_lock_table)
-        async with cluster.connect(3) as node:
-            async with node.lock("own"):
-                cluster.partition([1, 2], [3])
-                await asyncio.sleep(3)
-            lock = node.lock("report", ttl=5)
-            getting = asyncio.ensure_future(lock.acquire())
-            await asyncio.sleep(10)
-            assert not getting.done()
-            cluster.heal()
-            assert await getting
-            begin = cluster.now
-            assert "ttl of 5" in await lock.lost()
-            assert cluster.now - begin > 4
+            await asyncio.gather(*waiting)
 
     cluster.run(main(), hours=0.05)

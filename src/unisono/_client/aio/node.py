@@ -21,6 +21,7 @@ from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
 from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
+    GRACE_SECONDS,
     MemberOptions,
     parse_member_options,
     reject_file_argument,
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from unisono.replicated._admin.live import StoreAdmin
     from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.interfaces import OpenObject
+    from unisono.replicated._aio.lock_client import LockClient
     from unisono.replicated._aio.locks import Barrier, Leader, Lock
     from unisono.replicated._aio.member import Member as ClusterMember
     from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
@@ -110,7 +112,6 @@ class Node:
         "_protocol",
         "_reconnect_lock",
         "_groups",
-        "_hang_seconds_max",  # only with an event loop
         "_member_lock",  # only with an event loop
         "_member_options",  # only with an event loop
         "_objects",  # only with an event loop
@@ -138,7 +139,6 @@ class Node:
         self._member_lock = Mutex()  # only with an event loop
         self._cluster_member: ClusterMember | None = None  # only with an event loop
         self._objects: set[OpenObject] = set()  # only with an event loop
-        self._hang_seconds_max: float | None = None  # only with an event loop
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -267,6 +267,9 @@ class Node:
                 self._cluster_member = member
             return member
 
+    async def _lock_client(self) -> LockClient:
+        return (await self._member()).locks
+
     async def _join_if_configured(self) -> None:
         if self._member_options.joins_on_open:
             try:
@@ -283,13 +286,23 @@ class Node:
         """Return the number of configured nodes."""
         if self.protocol != "qb":
             return len((await self.status())["nodes"])
-        from unisono._client.node_count import count_configured_nodes
+        from unisono._client.cmap_settings import count_configured_nodes
 
         return await asyncio.to_thread(count_configured_nodes, self._directory)
 
+    async def _failure_detection_seconds(self) -> float:
+        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
+        if self.protocol != "qb":
+            return int((await self.status()).get("failure_detection_ms", 0)) / 1_000
+        from unisono._client.cmap_settings import read_failure_detection_ms
+
+        return await asyncio.to_thread(read_failure_detection_ms, self._directory) / 1_000
+
     async def _close_objects(self) -> None:
-        """Close all replicated objects, and then the member."""
+        """Release all locks, close all replicated objects, and then close the member."""
         try:
+            if self._cluster_member is not None:  # holders may need objects while they clean up
+                await self._cluster_member.locks.close()
             if objects := sorted(self._objects, key=lambda each: each.name):
                 await asyncio.gather(*(each.close() for each in objects))
         finally:
@@ -297,34 +310,55 @@ class Node:
             if member is not None:
                 await member.close()
 
-    def lock(self, name: str, *, ttl: float | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: float | None = None,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
+    ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `async with`.
 
-        The lock is held until the block ends or the process exits.
+        The lock is a lease, which the node renews until the block ends or the node is closed.
 
         Args:
             name: The name of the lock.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            lease: How long the holder continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a holder has to stop after it has lost the lock, in seconds.
 
         Returns:
             The lock, not yet acquired.
+
+        Raises:
+            UsageError: If a duration is out of range.
         """
         from unisono.replicated._aio.locks import Lock
 
-        return Lock(self, name, ttl=ttl)
+        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace)
 
-    def leader(self, name: str) -> Leader:
+    def leader(
+        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
+    ) -> Leader:
         """Create a leader election, to be entered with `async for`.
 
         Args:
             name: The name of the election.
+            lease: How long the leader continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a leader has to stop after it has lost the lease, in seconds.
 
         Returns:
             An asynchronous iterable that yields the current leader and then each change.
+
+        Raises:
+            UsageError: If a duration is out of range.
         """
         from unisono.replicated._aio.locks import Leader
 
-        return Leader(self, name)
+        return Leader(self._lock_client, name, lease=lease, grace=grace)
 
     def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.
@@ -338,7 +372,7 @@ class Node:
         """
         from unisono.replicated._aio.locks import Barrier
 
-        return Barrier(self, name, parties)
+        return Barrier(self._lock_client, name, parties)
 
     # -- queries -----------------------------------------------------------------------------------
 

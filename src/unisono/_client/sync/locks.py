@@ -1,16 +1,16 @@
 """Blocking wrappers around the locks and barriers of `unisono.replicated._aio.locks`.
 
-A thread cannot be cancelled, so the holder of a lock learns that it was lost only by calling
-`check` or at the end of the `with` block.
+A thread cannot be cancelled, so the holder of a lock learns that it was lost only from `is_held`,
+`check`, `lost` or at the end of the `with` block.
 """
 
 from __future__ import annotations
 
-import asyncio
+from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from unisono._base.errors import LockLost
+from unisono._base.errors import ClusterTimeout, ConnectionLost, LockLost
 from unisono.replicated._aio import locks
 
 if TYPE_CHECKING:
@@ -20,13 +20,17 @@ if TYPE_CHECKING:
 class Lock:
     """A cluster-wide mutual exclusion lock, created by `Node.lock`.
 
-    Acquire the lock with `with` or `acquire`. It passes to the next waiter if the holder's process
-    exits, leaves the cluster or is partitioned from the majority. The holder's thread cannot be
-    interrupted when that happens, so call `check` before each critical step. A `with` block that
-    has lost its lock raises `LockLost` when it ends.
+    Acquire the lock with `with` or `acquire`. It is a lease that a background thread renews. If
+    renewals fail for a whole lease, for example during a partition, the lock is lost, and the next
+    holder starts no earlier than the lock's grace period after that. This assumes that no member's
+    clock runs more than 10% faster than another's.
 
-    A process can also be suspended just after `check`. To be safe against that, pass `token` to the
-    protected resource, and have it reject any token lower than the highest it has seen.
+    The holder's thread cannot be interrupted, so test `is_held` or call `check` before each step,
+    and keep steps shorter than the grace period. A `with` block that has lost its lock raises
+    `LockLost` when it ends.
+
+    A process can also be suspended just after such a test. To be safe against that, pass `token` to
+    the protected resource, and have it reject any token lower than the highest it has seen.
 
     Each thread should create its own `Lock` object.
 
@@ -40,18 +44,22 @@ class Lock:
     def __init__(self, loop: LoopThread, lock: locks.Lock) -> None:
         self._loop = loop
         self._lock = lock
-        self._loss_watcher: asyncio.Future[str] | None = None
 
     @property
     def token(self) -> int:
-        """The fencing token, which is greater than that of any earlier holder. 0 if not held."""
+        """The fencing token, which increases with each grant, or 0 if the lock is not acquired."""
         return self._lock.token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock has been acquired and its lease is still running. This never blocks."""
+        return self._lock.is_held
 
     def acquire(self, *, wait: bool = True) -> bool:
         """Acquire the lock.
 
         Args:
-            wait: Whether to wait if another holder has the lock.
+            wait: If False, give up instead of waiting for another holder or for a majority.
 
         Returns:
             True if the lock was acquired. The caller must then call `release`.
@@ -61,22 +69,41 @@ class Lock:
             ConnectionLost: If the node is closed.
             UsageError: If this object is already holding or waiting for the lock.
         """
-        return self._loop.run(self._acquire, wait)
+        return self._loop.run(lambda: self._lock.acquire(wait=wait))
 
     def release(self) -> None:
-        """Release the lock without waiting for the cluster. This is harmless if it was lost."""
-        self._loop.run(self._release)
+        """Release the lock. This is harmless if it was lost or the node is closed.
+
+        The call waits until the release is committed, but for at most a lease or until an enclosing
+        `timeout` block expires, and not at all without a majority.
+        """
+        self._release()
+
+    def lost(self) -> str:
+        """Block until the lock is lost or released. Any thread may call this.
+
+        Returns:
+            A description of the cause.
+
+        Raises:
+            ClusterTimeout: If an enclosing `timeout` block expires.
+            ConnectionLost: If the node is closed.
+            UsageError: If the lock has not been acquired.
+        """
+        return self._loop.run(self._lock.lost)
 
     def check(self) -> None:
         """Confirm with the cluster that the lock is still held.
 
         Raises:
+            ClusterTimeout: If an enclosing `timeout` block expires.
             LockLost: If the lock has been lost.
+            UsageError: If the lock has not been acquired.
         """
         self._loop.run(self._lock.check)
 
     def __enter__(self) -> Self:
-        self.acquire()
+        self._loop.run(self._lock._enter_block)
         return self
 
     def __exit__(
@@ -85,26 +112,23 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        reason = self._loop.run(self._release)
+        reason = self._release()
         if reason and error is None:
-            raise LockLost(reason)
+            raise LockLost(f"lost lock {self._lock._name!r}: {reason}")
 
-    async def _acquire(self, wait: bool) -> bool:
-        is_held = await self._lock.acquire(wait=wait)
-        if is_held:
-            self._loss_watcher = asyncio.ensure_future(self._lock.lost())
-        return is_held
-
-    async def _release(self) -> str:
+    def _release(self) -> str:
         """Release the lock. Return the reason if it had already been lost, or "" otherwise."""
-        watcher, self._loss_watcher = self._loss_watcher, None
-        self._lock.release()
-        if watcher is None:
-            return ""
-        if watcher.done():
-            return watcher.result()
-        watcher.cancel()
-        return ""
+        reason = "its node was closed" if self.token else ""
+
+        async def release() -> None:
+            nonlocal reason
+            reason = self._lock._find_loss()
+            self._lock.release()
+            await self._lock._wait_for_release()
+
+        with suppress(ClusterTimeout, ConnectionLost):
+            self._loop.run(release)
+        return reason
 
 
 class Barrier:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from unisono._base.errors import ConnectionLost
 from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
+    GRACE_SECONDS,
     MemberOptions,
     parse_member_options,
     reject_file_argument,
@@ -188,38 +189,53 @@ class Node(node.Node):
             )
         )
 
-    def lock(self, name: str, *, ttl: float | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: float | None = None,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
+    ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `with`.
 
         Args:
             name: The name of the lock.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            lease: How long the holder continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a holder has to stop after it has lost the lock, in seconds.
 
         Returns:
             The lock, not yet acquired.
 
         Raises:
-            UsageError: If the node is not open.
+            UsageError: If a duration is out of range, or the node is not open.
         """
         from unisono._client.sync.locks import Lock
 
         loop, node = self._open_async_node()
-        return Lock(loop, node.lock(name, ttl=ttl))
+        return Lock(loop, node.lock(name, ttl=ttl, lease=lease, grace=grace))
 
-    def leader(self, name: str) -> Iterator[Leadership]:
+    def leader(
+        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
+    ) -> Iterator[Leadership]:
         """Create a leader election, to be entered with a `for` loop.
 
         Args:
             name: The name of the election.
+            lease: How long the leader continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a leader has to stop after it has lost the lease, in seconds.
 
         Returns:
             An iterator that yields the current leader and then blocks until each change.
 
         Raises:
-            UsageError: If the node is not open.
+            UsageError: If a duration is out of range, or the node is not open.
         """
         loop, node = self._open_async_node()
-        return loop.iterate(aiter(node.leader(name)))
+        return loop.iterate(aiter(node.leader(name, lease=lease, grace=grace)))
 
     def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.

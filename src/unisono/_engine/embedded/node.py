@@ -150,8 +150,6 @@ class EmbeddedNode(Node):
         start = starter.get() or start_member
         self._ring_member = await start(self._spec, now() + self._timeout)
         self._owner_pid = os.getpid()
-        if self._spec.members.count > 1:
-            self._hang_seconds_max = self._ring_member.hang_seconds_max
         try:
             await super().open()
         except BaseException:

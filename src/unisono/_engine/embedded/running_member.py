@@ -43,11 +43,6 @@ class MemberSpec:
 class RunningMember(Protocol):
     """The interface that an embedded node requires of its member."""
 
-    @property
-    def hang_seconds_max(self) -> float:
-        """The time after which the other members remove this one if it is unresponsive."""
-        ...
-
     def connect(self) -> Socket:
         """Open a connection to the member. Raises ConnectionLost if it has stopped."""
         ...
@@ -97,11 +92,6 @@ class _MemberHandle:
         self._tracker = PeerTracker(member, self._spec.members, self._resolver, settings)
         await self._await_ring(member)
         return self
-
-    @property
-    def hang_seconds_max(self) -> float:
-        assert self._member is not None
-        return self._member.hang_seconds_max
 
     def connect(self) -> Socket:
         assert self._member is not None

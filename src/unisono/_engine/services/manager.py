@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import AccessSettings, Settings
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import ClientId, Nanos
+from unisono._base.ids import MS, ClientId, Nanos
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
@@ -261,11 +261,13 @@ class ServiceManager:
     def status(self) -> "Status":
         """Return the services' part of `unisono status`, as JSON-compatible values."""
         context = self._context
+        ring = context.settings.ring
         status: Status = {
             "node_id": context.node_id,
             "ring": {"rep": context.ring.rep, "seq": context.ring.seq},
             "members": list(context.members),
             "nodes": [node.node_id for node in context.settings.nodes],
+            "failure_detection_ms": (ring.token_timeout_ns + ring.consensus_ns) // MS,
             "sync": self._sync.status(),
             "all_unisono": context.all_unisono,
             "quorate": context.is_quorate,

@@ -76,8 +76,10 @@ class ObjectHost(GroupProvider, Protocol):
 
     _objects: set[OpenObject]
     """The objects that are open on this node."""
-    _hang_seconds_max: float | None
-    """How long the event loop of an embedded node may stall before its locks count as lost."""
+
+    async def _failure_detection_seconds(self) -> float:
+        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
+        ...
 
     async def _member(self) -> "ClusterMember":
         """Return the node's member, which is running but not necessarily in sync."""

@@ -9,7 +9,8 @@ from typing import Final
 
 from unisono._base.inline_calls import run_inline
 from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.interfaces import GroupProvider
+from unisono.replicated._aio.interfaces import ObjectHost
+from unisono.replicated._aio.lock_client import LockClient
 from unisono.replicated._aio.session import Service, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
@@ -33,10 +34,11 @@ def log_name(namespace: str, mergeable_object: bytes | None = None) -> bytes:
 class Member:
     """The replica of the log that holds a namespace's objects and lock table."""
 
-    def __init__(self, node: GroupProvider, data_dir: Path | None, namespace: str) -> None:
+    def __init__(self, node: ObjectHost, data_dir: Path | None, namespace: str) -> None:
         self.data_dir = data_dir
         self.namespace = namespace
         self.session: Session
+        self.locks: LockClient
         self.mergeable_sessions: dict[bytes, Session] = {}
         """The replicas of the open `writes="always"` objects, by log name."""
         self._node = node
@@ -79,6 +81,7 @@ class Member:
         from unisono.replicated._admin.socket_server import AdminServer
 
         return AdminServer(self.data_dir, partial(execute_request, self)).run()
+        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
 
     async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
         """Start the replica of a `writes="always"` object. The caller must close it."""

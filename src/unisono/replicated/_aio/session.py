@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from itertools import count
 from typing import Final, Protocol, TypeAlias
@@ -46,6 +47,8 @@ class Session:
         """The ID under which this process appears in the log."""
         self.is_mergeable = settings.is_mergeable
         self.submit = self.driver.submit
+        self.on_synced: Callable[[], object] = lambda: None
+        """Called whenever the replica has joined a view, even if there are no subscribers."""
         self.batch_numbers = count(1)
         self._closed = UsageError(CLOSED)
         self._end_reason: Exception | None = None
@@ -178,6 +181,8 @@ class Session:
             self._view, self._progress = event if isinstance(event, View) else None, None
         for subscriber in [*self._subscribers]:
             subscriber.on_event(event)
+        if isinstance(event, Synced):
+            self.on_synced()
         self._schedule_warning()
 
     def _on_status(self) -> None:

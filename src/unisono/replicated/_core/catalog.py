@@ -16,7 +16,7 @@ from unisono.replicated._core.command_machine import (
     decode_runs,
     read_attributes,
 )
-from unisono.replicated._core.coordination import Coordination
+from unisono.replicated._core.coordination import Coordination, may_have_lost_entries
 from unisono.replicated._core.history import Calls, History, decode_step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
@@ -86,6 +86,7 @@ class _Header(Struct, frozen=True, array_like=True):
     token_base: int
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
+    lossy_view: tuple[int, ViewRecord] | None = None
 
 
 class Catalog:
@@ -100,6 +101,8 @@ class Catalog:
         self._clients: dict[bytes, ProcessId] = {}
         """The participants, and the former ones whose processes are still in the group."""
         self._token_base = 0
+        self._lossy_view: tuple[int, ViewRecord] | None = None
+        """The index and record of the last view that may have lost entries."""
         self._mergeable_class = mergeable_class
 
     # -- execution ---------------------------------------------------------------------------------
@@ -132,6 +135,8 @@ class Catalog:
             machine = _create_builtin(state)
             history = None if machine else History.from_records(0, operation.image)
             target = self.objects[operation.name] = CatalogObject(state, machine, history)
+            if machine and machine.cls is Coordination and self._lossy_view:
+                machine.start_view(*self._lossy_view)  # an earlier lock table may have been lost
         if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
             target.state.add_holder(client, operation.program)
             target.execute(target.state.update_enabled())
@@ -155,6 +160,8 @@ class Catalog:
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Execute a view record."""
         self._token_base = view.configuration.token_base
+        if may_have_lost_entries(index, view):
+            self._lossy_view = index, view
         self.participants = tuple(each.client for each in view.participants)
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
@@ -174,7 +181,9 @@ class Catalog:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call. The records are encoded as they are consumed."""
-        header = _Header(FORMAT, self._token_base, self._clients, self.participants)
+        header = _Header(
+            FORMAT, self._token_base, self._clients, self.participants, self._lossy_view
+        )
         parts = [_snapshot_object(target) for target in self.objects.values()]
         return chain([_HEADER + msgpack.encode(header)], *parts)
 
@@ -184,7 +193,7 @@ class Catalog:
 
     def _restore(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
         self._token_base, self._clients = header.token_base, header.clients
-        self.participants = header.participants
+        self.participants, self._lossy_view = header.participants, header.lossy_view
         previous, self.objects = self.objects, objects
         for name, target in previous.items():
             if name in objects and _class_of(objects[name]) == _class_of(target):

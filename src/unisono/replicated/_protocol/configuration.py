@@ -1,9 +1,12 @@
 """The set of voters, and the one definition of a majority."""
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
+
+TOKEN_GAP: Final = 2**32
+"""How far fencing tokens jump to pass any that lost entries may have granted."""
 
 ProcessId: TypeAlias = tuple[int, int]
 """A node ID and a process ID, as reported by the process group."""

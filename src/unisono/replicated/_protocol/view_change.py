@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from unisono.replicated._protocol.configuration import (
+    TOKEN_GAP,
     Configuration,
     ProcessId,
     Reconfiguration,
@@ -187,7 +188,9 @@ def _plan_cluster(
         return _Plan(donor, participants, planned, is_forced=False)
     refilled = [_refill(each, members.values(), counted) for each in best.configurations]
     if is_complete and all(refilled):
-        token_base = max(current.token_base, proposal.wall_time_us)
+        token_base = proposal.wall_time_us
+        if token_base <= current.token_base + best.head.index:  # the wall clock is behind
+            token_base = current.token_base + TOKEN_GAP
         planned = replace(current, voters=refilled[-1], token_base=token_base)
         is_lossless = 2 * sum(each.id in counted for each in current.voters) >= len(current.voters)
         warning = "" if is_lossless else MAJORITY_LOST.format(best.name)

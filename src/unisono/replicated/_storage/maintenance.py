@@ -8,14 +8,14 @@ call. The total is 0 while it is unknown.
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._linux.entropy import random_bytes
-from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._protocol.configuration import TOKEN_GAP, Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
 from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
@@ -43,9 +43,6 @@ from unisono.replicated._storage.object_files import refuse_object_file
 from unisono.replicated._storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._storage.records import Progress, cut_into_batches, storage_errors
 from unisono.replicated._storage.verification import StoredLog
-
-TOKEN_GAP: Final = 2**32
-"""How far fencing tokens jump in a new cluster, to pass any that the lost entries granted."""
 
 Snapshot: TypeAlias = tuple[SnapshotHeader, Iterable[bytes]]
 """A header and the state machine's records, as `Executor.snapshot` returns them."""

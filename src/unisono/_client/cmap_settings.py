@@ -1,4 +1,4 @@
-"""The number of configured nodes, as a daemon that speaks only libqb reports it."""
+"""The cluster's settings, as a daemon that speaks only libqb reports them."""
 
 import re
 from pathlib import Path
@@ -21,3 +21,11 @@ def count_configured_nodes(instance: Path | None) -> int:
     if not count:
         raise UsageError("the daemon has no node list: pass `voters` to connect()")
     return count
+
+
+def read_failure_detection_ms(instance: Path | None) -> int:
+    """Return the token timeout plus the consensus timeout, or 0 if unknown. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        return sum(
+            cmap.number(f"runtime.config.totem.{key}") or 0 for key in ("token", "consensus")
+        )

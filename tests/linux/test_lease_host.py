@@ -1,0 +1,32 @@
+"""Tests of the proof that a process has exited."""
+
+import errno
+import os
+import subprocess
+
+import pytest
+
+from unisono._linux import syscalls
+from unisono._linux.lease_host import LeaseHost, ProcessIdentity
+from unisono._linux.process_identity import start_ticks
+
+
+def test_process_has_exited_as_a_zombie_and_once_reaped() -> None:
+    host = LeaseHost()
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        process = ProcessIdentity(host.identify().scope, child.pid, start_ticks(child.pid))
+        assert (host.is_running(process), host.has_exited(process)) == (True, False)
+        assert not host.is_running(process._replace(start_ticks=process.start_ticks + 1))
+        child.kill()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert (host.is_running(process), host.has_exited(process)) == (False, True)
+    assert host.has_exited(process)
+
+
+def test_failed_check_is_not_proof_of_exit(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(_pid: int) -> int:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(syscalls, "pidfd_open", fail)
+    host = LeaseHost()
+    assert not host.has_exited(host.identify())
