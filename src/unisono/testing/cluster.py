@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context, copy_context
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -28,6 +29,7 @@ from unisono._linux.lease_host import ProcessIdentity, lease_host
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._linux.wall_clock import clock as wall_clock
 from unisono.ais._client.aio.backend import opener as ais_opener
+from unisono.replicated._aio.store import store_factory
 from unisono.testing._simulator import cluster as simulated
 from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing._simulator.clients import engine_settings
@@ -37,6 +39,7 @@ from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
+from unisono.testing.simulated_disk import SimulatedDisk
 from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
@@ -88,6 +91,9 @@ class Cluster:
     Create a cluster, then pass `run` a coroutine that starts processes and injects faults. A
     cluster can be run only once. It is not thread-safe: while it runs, use it only from that
     coroutine and the tasks it starts.
+
+    A spawned program may use `data_dir`. Give each node its own temporary directory: the files are
+    real, but writes take virtual time, so the run stays deterministic.
 
     Args:
         nodes: The number of nodes. Their IDs are 1 to `nodes`.
@@ -144,6 +150,7 @@ class Cluster:
             for node, host in self._world.nodes.items()
         }
         self._pids = {node: count(FIRST_PID) for node in node_ids}
+        self._disks = {node: SimulatedDisk(Random(f"{seed}/disk/{node}")) for node in node_ids}
         self._processes: dict[str, ProcessState] = {}
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
@@ -266,6 +273,8 @@ class Cluster:
     def power_off(self, node: int) -> None:
         """Power off a node, killing its daemons and all of its processes.
 
+        Writes to a `data_dir` that have not reached the disk yet are lost.
+
         Args:
             node: The ID of the node.
 
@@ -295,6 +304,44 @@ class Cluster:
         self._world.start(self._validate_node(node), keep_store=keep_store)
         if self._ais is not None:
             self._ais.start(node)
+
+    def wipe_disk(self, node: int) -> None:
+        """Power off a node and delete the stores in the data directories of its spawned programs.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        self.power_off(node)
+        self._disks[self._validate_node(node)].wipe()
+
+    def damage_disk(self, node: int) -> None:
+        """Power off a node and overwrite a random page in each store of its spawned programs.
+
+        As on a real disk, the page may happen to be unused.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        self.power_off(node)
+        self._disks[self._validate_node(node)].damage()
+
+    def fill_disk(self, node: int, *, full: bool = True) -> None:
+        """Make all writes to the data directories of a node's spawned programs fail.
+
+        Args:
+            node: The ID of the node.
+            full: Pass False to make room again.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
+        self._disks[self._validate_node(node)].is_full = full
 
     def crash_ais(self, node: int) -> None:
         """Kill a node's AIS daemon, as with SIGKILL.
@@ -332,7 +379,7 @@ class Cluster:
     def set_clock(self, node: int, seconds: float) -> None:
         """Step a node's wall clock forward or backward.
 
-        This affects the timestamps that the AIS services use. It does not affect `time.time()` or
+        This affects the timestamps of replicated commands and the AIS services. It does not affect `time.time()` or
         the event loop's clock.
 
         Args:
@@ -561,6 +608,8 @@ class Cluster:
         context.run(wall_clock.set, wall_time)
         context.run(lease_host.set, self._create_host(process))
         context.run(run_inline.set, True)
+        if process is not None:
+            context.run(store_factory.set, partial(self._disks[process.node].open_store, process))
         context.run(entropy.set, Random(f"{self.seed}/{process}").randbytes)
         context.run(task_owner.set, None if process is None else process.tasks)
         return context

@@ -148,6 +148,8 @@ class ProcessState:
         self.is_alive = True
         self.was_awaited = False
         self.has_embedded_member = False
+        self.on_kill: list[Callable[[], None]] = []
+        """Functions that release what the kernel would, such as file locks."""
         self._create_context = create_context
         self._streams: list[SimulatedSocket | LocalSocket] = []
 
@@ -180,6 +182,8 @@ class ProcessState:
         if self.has_embedded_member:
             self.has_embedded_member = False
             self.server.node.crash()
+        while self.on_kill:
+            self.on_kill.pop()()
         streams, self._streams = self._streams, []
         for stream in streams:
             stream.kill()

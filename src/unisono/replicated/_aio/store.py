@@ -22,10 +22,10 @@ from unisono.replicated._storage.log_store import LogStore
 _T = TypeVar("_T")
 _Call: TypeAlias = tuple[Callable[[], Any], asyncio.Future[Any]]
 
-store_factory: Final[ContextVar[Callable[[Path, bytes], Store] | None]] = ContextVar(
+store_factory: Final[ContextVar[Callable[[LogFiles, bytes], Store] | None]] = ContextVar(
     "unisono_store_factory", default=None
 )
-"""A substitute for the SQLite store, called with the data directory and the log name."""
+"""A substitute for the SQLite store, called with the files and the name of the log."""
 
 
 def open_store(data_dir: Path, log_name: bytes, *, is_main: bool = True) -> Store:
@@ -37,11 +37,9 @@ def open_store(data_dir: Path, log_name: bytes, *, is_main: bool = True) -> Stor
         is_main: Whether this is the member's main log, which locks the directory and ties it to
             `log_name`. Pass False for the log of a mergeable object, once the main log is open.
     """
-    if (factory := store_factory.get()) is not None:
-        return factory(data_dir, log_name)
     data_dir = data_dir.absolute()
     files = LogFiles(data_dir) if is_main else LogFiles.of_object(data_dir, log_name)
-    return ThreadedStore(files, log_name)
+    return (store_factory.get() or ThreadedStore)(files, log_name)
 
 
 class ThreadedStore:

@@ -20,6 +20,7 @@ from unisono.testing._simulator.fault_profiles import PROFILE_NODES_MAX, load_fa
 from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.plan import STACKS, draw_plan
 from unisono.testing._simulator.plan_text import write_scenario
+from unisono.testing._simulator.replication import command as replication
 from unisono.testing._simulator.report import Tally, counters, describe, explain
 from unisono.testing._simulator.run import Outcome, Request, run_plan, run_seed
 from unisono.testing._simulator.shrink import DEFAULT_SECONDS, shrink
@@ -34,6 +35,7 @@ EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "invalid
 def build_parser() -> argparse.ArgumentParser:
     """Return the argument parser."""
     profile_lines = "\n".join(f"  {kind.name:<16}{kind.summary}" for kind in load_fault_profiles())
+    profile_lines += f"\n  {replication.PROFILE:<16}{replication.SUMMARY}"
     parser = argparse.ArgumentParser(
         prog="unisono-sim",
         description="Run the cluster protocol on simulated nodes, with virtual time and injected\n"
@@ -65,7 +67,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--profile",
-        choices=[kind.name for kind in load_fault_profiles()],
+        choices=[*(kind.name for kind in load_fault_profiles()), replication.PROFILE],
         default="",
         metavar="NAME",
         help="fault profile, listed below (default: derived from the seed)",
@@ -79,6 +81,9 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--verbose", action="store_true", help="print event counters for each seed")
     parser.add_argument("--trace", action="store_true", help="print every trace event")
+    parser.add_argument(
+        "--json", action="store_true", help="print a summary as JSON (--profile replication only)"
+    )
     parser.add_argument(
         "--html",
         type=Path,
@@ -108,10 +113,23 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status."""
-    return run_command("unisono-sim", lambda: _run(build_parser().parse_args(arguments)))
+    return run_command("unisono-sim", lambda: _run(_parse(arguments)))
+
+
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = build_parser()
+    options = parser.parse_args(arguments)
+    if options.profile == replication.PROFILE:
+        if problem := replication.check_options(options):
+            parser.error(problem)
+    elif options.json:
+        parser.error(f"--json requires --profile {replication.PROFILE}")
+    return options
 
 
 def _run(options: argparse.Namespace) -> int:
+    if options.profile == replication.PROFILE:
+        return replication.run(options, _ignore_sigint)
     if options.html is not None or options.shrink is not None:
         return _inspect_seed(options)
     requests = [

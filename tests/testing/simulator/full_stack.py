@@ -1,0 +1,306 @@
+"""Runs replication plans through the public API, the real ring and real SQLite files."""
+
+import asyncio
+import shutil
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import unisono
+from unisono._base.config.settings import RingSettings
+from unisono._base.ids import MS, SECOND, NodeId
+from unisono.replicated import Queue, Set
+from unisono.replicated._aio import member as member_module
+from unisono.replicated._aio.member import log_name
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._protocol.configuration import Reconfiguration
+from unisono.replicated._protocol.local_state import LocalState
+from unisono.replicated._protocol.log import Position, ViewRecord
+from unisono.replicated._protocol.replica import ReplicaCore
+from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._storage import maintenance
+from unisono.replicated._storage.layout import LogFiles
+from unisono.replicated._storage.log_store import LogStore
+from unisono.testing import Cluster, Process
+from unisono.testing._simulator.replication.director import Director
+from unisono.testing._simulator.replication.disk import make_foreign_log
+from unisono.testing._simulator.replication.history import Request
+from unisono.testing._simulator.replication.plan import HOSTS, Action, Plan
+
+FAST_RING = RingSettings(
+    token_timeout_ns=500 * MS, token_retransmit_ns=120 * MS, hold_ns=90 * MS, consensus_ns=600 * MS
+)
+
+
+def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None) -> Counter[str]:
+    """Run a plan and return its event counts. Raises Violation or PropertyBroken if it fails."""
+    cluster = Cluster(len(HOSTS), seed=plan.seed, settings=FAST_RING, daemons=False)
+    director = Director(
+        plan, lambda: int(cluster.now * SECOND), lambda text: log(f"{cluster.now:9.4f} {text}")
+    )
+    system = FullStack(plan, cluster, director, directory)
+
+    def make_settings(name: str, size: int, **options: Any) -> ReplicaSettings:
+        options["has_safe_delivery"] = int(name.removeprefix("node")) in plan.safe_hosts
+        return ReplicaSettings(name, size, **options, tuning=plan.tuning)
+
+    async def main() -> None:
+        for seconds in director.run(system):
+            await asyncio.sleep(seconds)
+            system.raise_failures()
+
+    with patch.object(member_module, "ReplicaSettings", make_settings):
+        cluster.run(main())
+    return director.counters + Counter(responses=director.history.acknowledged)
+
+
+class Application:
+    """The program on one host."""
+
+    def __init__(self, plan: Plan, director: Director, host: int) -> None:
+        self.requests: asyncio.Queue[Request] = asyncio.Queue()
+        self._ledger: Any
+        self._catalog: Catalog
+        self.core: ReplicaCore | None = None
+        self.is_wanted = True
+        self._plan, self._director, self._host = plan, director, host
+
+    async def run(self, process: Process, data_dir: Path | None, size: int) -> None:
+        try:
+            async with unisono.connect(
+                process, reconnect=True, data_dir=data_dir, voters=size
+            ) as node:
+                await self._serve(node)
+        except* unisono.StorageError as errors:
+            if self.is_wanted:
+                self._director.on_refused(self._host, str(errors.exceptions[0]))
+
+    def read(self) -> list[int]:
+        return [*(self._ledger if self._plan.is_mergeable else self._catalog.export("ledger"))]
+
+    async def _serve(self, node: unisono.Node) -> None:
+        member = await node._member()
+        self.core, self._catalog = member.driver.core, member.catalog
+        if not self._plan.is_mergeable:
+            state = self.core.state
+            state.start_view = partial(self._start_view, state)  # type: ignore[method-assign]
+        async with asyncio.TaskGroup() as tasks:
+            worker = tasks.create_task(self._work(node, tasks))
+            await member.driver.stopped.wait()
+            worker.cancel()
+            await member.session.commit(b"")  # raises the reason
+
+    def _start_view(self, state: LocalState, position: Position, record: ViewRecord) -> None:
+        LocalState.start_view(state, position, record)
+        voters = [int(voter.name.removeprefix("node")) for voter in record.configuration.voters]
+        self._director.on_view(record.number, voters)
+
+    async def _work(self, node: unisono.Node, tasks: asyncio.TaskGroup) -> None:
+        if self._plan.is_mergeable:
+            open_ledger: Any = partial(node.replicated, "ledger", Set, writes="always")
+        else:
+            open_ledger = partial(node.replicated, "ledger", Queue)
+        self._ledger = await self._retry(open_ledger)
+        while request := await self.requests.get():
+            tasks.create_task(self._respond(node, request))
+
+    async def _retry(self, call: Any) -> Any:
+        """Repeat a call that a full disk refuses."""
+        while True:
+            try:
+                return await call()
+            except unisono.StorageError as error:
+                if "No space" not in str(error):
+                    raise
+                await asyncio.sleep(1)
+
+    async def _respond(self, node: unisono.Node, request: Request) -> None:
+        try:
+            token = await self._retry(partial(self._perform, node, request))
+        except (unisono.CommitUnknown, unisono.LockLost):
+            if self.is_wanted:
+                self._director.on_unknown(request)
+            return
+        assert self.core is not None
+        if self.is_wanted:
+            view = self.core.state.executor.view
+            self._director.on_response(request, self.read(), token, view)
+
+    async def _perform(self, node: unisono.Node, request: Request) -> int:
+        if request.action is Action.WRITE:
+            await (self._ledger.add if self._plan.is_mergeable else self._ledger.put)(
+                request.number
+            )
+        elif request.action is Action.LOCK and not self._plan.is_mergeable:
+            async with node.lock("job") as lock:
+                return lock.token
+        else:
+            await self._ledger.latest()
+        return 0
+
+
+class FullStack:
+    """A `System` on `unisono.testing.Cluster`. A process hangs by pausing its daemon."""
+
+    def __init__(self, plan: Plan, cluster: Cluster, director: Director, directory: Path) -> None:
+        self._plan, self._cluster, self._director = plan, cluster, director
+        self._directory = directory
+        self._random = Random(plan.seed)
+        self._applications: dict[int, Application] = {}
+        self._processes: dict[int, Process] = {}
+        self._clocks = dict.fromkeys(HOSTS, 0.0)
+        self._backup = directory / "backup"
+
+    def raise_failures(self) -> None:
+        for process in self._processes.values():
+            if error := process._state.failure:
+                raise error
+
+    def _path(self, host: int) -> Path:
+        return self._directory / str(host)
+
+    def _release(self, host: int) -> None:
+        """Kill a program that is still shutting down."""
+        if host in self._processes:
+            self._processes[host].kill()
+
+    def start(self, host: int, size: int) -> None:
+        self._release(host)
+        self._cluster.start(host)
+        application = self._applications[host] = Application(self._plan, self._director, host)
+        data_dir = self._path(host) if self._plan.is_durable else None
+        self._processes[host] = self._cluster.spawn(host, application.run, data_dir, size)
+
+    def shut_down(self, host: int, action: Action) -> None:
+        self._applications[host].is_wanted = False
+        process = self._processes[host]
+        if action is Action.STOP and process.task:
+            process.task.cancel()
+        elif action is Action.KILL:
+            process.kill()
+        else:
+            self._cluster.power_off(host)
+
+    def submit(self, request: Request) -> None:
+        self._applications[request.host].requests.put_nowait(request)
+
+    def read(self, host: int) -> Sequence[int]:
+        return self._applications[host].read()
+
+    def partition(self, sides: Mapping[int, int]) -> None:
+        self._cluster.heal()
+        numbers = sorted({*sides.values()})
+        self._cluster.partition(*([host for host in sides if sides[host] == n] for n in numbers))
+
+    def disturb(self, host: int, action: Action, value: float) -> None:
+        cluster = self._cluster
+        disk = cluster._disks[NodeId(host)]
+        application = self._applications.get(host)
+        match action:
+            case Action.RESTART_DAEMON if (
+                application and application.core and application.is_wanted
+            ):
+                cluster.crash(host)
+                self._director.on_disconnected(host)
+                asyncio.get_running_loop().call_later(value, cluster.start, host)
+            case Action.DELAY_PROCESS if application and application.core:
+                cluster.pause(host)
+            case Action.DELAY_DISK:
+                disk.delay_seconds = value
+            case Action.FILL_DISK:
+                cluster.fill_disk(host)
+            case Action.SET_CLOCK:
+                cluster.set_clock(host, value - self._clocks[host])
+                self._clocks[host] = value
+            case Action.REPAIR:
+                cluster.resume(host)
+                cluster.fill_disk(host, full=False)
+                disk.delay_seconds = 0
+            case _:
+                pass
+
+    def alter_disk(self, host: int, action: Action) -> None:
+        path, copy = self._path(host), self._directory / f"copy-{host}"
+        if action is Action.COPY_DISK:
+            _replace_directory(copy, path)
+            return
+        self._release(host)
+        databases = sorted(path.glob("*.db"))
+        match action:
+            case Action.WIPE:
+                shutil.rmtree(path, ignore_errors=True)
+            case Action.FLIP_BIT if databases:
+                self._flip_bits(self._random.choice(databases))
+            case Action.TEAR if databases:
+                file = self._random.choice(databases)
+                file.write_bytes(
+                    file.read_bytes()[: self._random.randrange(file.stat().st_size + 1)]
+                )
+            case Action.USE_STALE_COPY:
+                _replace_directory(path, copy)
+            case Action.REVERT_DISK if (
+                copy.exists()
+            ):  # in place, so that the files keep their inodes
+                for file in path.glob("*.db-*"):
+                    file.unlink()
+                shutil.copytree(copy, path, dirs_exist_ok=True)
+            case Action.USE_FOREIGN_DISK:
+                shutil.rmtree(path, ignore_errors=True)
+                store = LogStore(LogFiles(path), log_name("default"))
+                store.open()
+                store.write(make_foreign_log(self._random))
+                store.close()
+            case _:
+                pass
+
+    def _flip_bits(self, file: Path) -> None:
+        data = bytearray(file.read_bytes())
+        used = [index for index, byte in enumerate(data) if byte]
+        for index in self._random.sample(used, min(len(used), 2)):
+            data[index] ^= 1 << self._random.randrange(8)
+        file.write_bytes(data)
+
+    def reconfigure(self, host: int, add: Collection[int], remove: Collection[int]) -> None:
+        application, loop = self._applications[host], asyncio.get_running_loop()
+
+        def ask(request: Reconfiguration | None) -> None:
+            if core := application.core:
+                core.reconfiguration = request
+                core.propose_view()
+
+        names = (tuple(f"node{each}" for each in sorted(hosts)) for hosts in (add, remove))
+        request = Reconfiguration(*names)
+        for delay, each in ((0, request), (0.3, request), (1.5, request), (2, None)):
+            loop.call_later(delay, ask, each)
+
+    def back_up(self, host: int) -> bool:
+        try:
+            maintenance.backup(self._path(host), self._backup)
+        except unisono.StorageError:
+            return False
+        return True
+
+    def seed_cluster(self, host: int, action: Action) -> Sequence[int] | None:
+        self._release(host)
+        path = self._path(host)
+        if action is Action.RESTORE:
+            shutil.rmtree(path, ignore_errors=True)
+            maintenance.restore(self._backup, path)
+        else:
+            try:
+                maintenance.force_new_cluster(path)
+            except unisono.StorageError:
+                return None
+        catalog = Catalog()
+        maintenance.replay(maintenance.read_logs(path)[log_name("default")], catalog)
+        return catalog.export("ledger") if b"ledger" in catalog.objects else []
+
+
+def _replace_directory(target: Path, source: Path) -> None:
+    shutil.rmtree(target, ignore_errors=True)
+    if source.exists():
+        shutil.copytree(source, target)
