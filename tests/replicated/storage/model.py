@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from unisono.replicated._protocol.configuration import Configuration, Voter
 from unisono.replicated._protocol.log import ORIGIN, Entry, Position, ViewRecord, make_entry
@@ -22,6 +23,13 @@ from unisono.replicated._storage.log_store import LogStore
 NAME = b"log"
 MEMBER = b"m" * 16
 CONFIGURATION = Configuration(b"c" * 16, (Voter(MEMBER, "one"),), 1, 1, True, 1_000)
+
+
+@contextmanager
+def directory_in_memory() -> Iterator[Path]:
+    """Yield a temporary directory in which thousands of fsyncs take no time."""
+    with TemporaryDirectory(dir="/dev/shm") as name:
+        yield Path(name)
 
 
 class Model:

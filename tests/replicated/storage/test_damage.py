@@ -15,6 +15,7 @@ from tests.replicated.storage.model import (
     Model,
     create,
     create_crashed,
+    directory_in_memory,
     fill,
     flip,
     load,
@@ -56,29 +57,36 @@ def list_variants(data: bytes, stride: int) -> Iterator[bytes]:
         is_dense = offset < 120 or offset % PAGE_BYTES < 12
         if offset % stride == 0 or (is_dense and stride < PAGE_BYTES):
             yield flip(data, offset, offset % 8)
+    yield data[:32]
     for offset in range(0, len(data), 8 * stride):
         yield data[:offset]
         yield data[:offset] + bytes(PAGE_BYTES) + data[offset + PAGE_BYTES :]
 
 
+@pytest.fixture
+def directory() -> Iterator[Path]:
+    with directory_in_memory() as path:
+        yield path
+
+
 @pytest.mark.parametrize("stride", [9_001, pytest.param(211, marks=pytest.mark.long)])
 @pytest.mark.parametrize("prepare", [create, create_crashed])
-def test_damage_is_never_silent(tmp_path: Path, prepare: Create, stride: int) -> None:
-    model, files = prepare(tmp_path), read_files(tmp_path)
+def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -> None:
+    model, files = prepare(directory), read_files(directory)
     reports = 0
     for name, original in files.items():
         for data in list_variants(original, stride):
-            overwrite_files(tmp_path, files | {name: data})
-            (inspected,) = read_logs(tmp_path).values()
+            overwrite_files(directory, files | {name: data})
+            (inspected,) = read_logs(directory).values()
             assert is_reported(inspected) or with_lists(inspected) == model.contents
-            contents = load(tmp_path)
+            contents = load(directory)
             if is_reported(contents):
                 assert name in {"main.db", "main.db-wal"}, "false alarm"
                 assert contents.is_rolled_back or contents.metadata == model.metadata
                 reports += 1
             else:
                 assert contents == model.contents
-            repair(tmp_path)
+            repair(directory)
     assert reports
 
 
@@ -100,8 +108,7 @@ def test_metadata_survives_damaged_entry(tmp_path: Path) -> None:
     "statement",
     [
         "UPDATE chunks SET data = (SELECT data FROM chunks WHERE key = 1) WHERE key = 2",
-        "WITH old AS MATERIALIZED (SELECT * FROM chunks) "
-        "UPDATE chunks SET data = old.data FROM old WHERE old.key = 3 - chunks.key",
+        "REPLACE INTO chunks SELECT 3 - key, data FROM chunks WHERE key < 3",
         "DELETE FROM chunks WHERE key = 3",
         "DELETE FROM chunks WHERE key = 4",
         "UPDATE chunks SET data = NULL WHERE key = 1",

@@ -9,7 +9,6 @@ import sqlite3
 import threading
 from contextlib import closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -20,6 +19,7 @@ from tests.replicated.storage.model import (
     NAME,
     Model,
     create,
+    directory_in_memory,
     fill,
     load,
     opened,
@@ -67,10 +67,10 @@ def fail_to_commit(store: LogStore, transaction: Transaction) -> None:
 @given(st.lists(TRANSACTIONS, min_size=3, max_size=12))
 def test_store_matches_model(steps: list[Any]) -> None:
     model = Model()
-    with TemporaryDirectory() as name, pytest.MonkeyPatch.context() as patch:
+    with directory_in_memory() as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "BATCH_BYTES", 600)
         patch.setattr(writer, "GARBAGE_STEP_BYTES", 1)
-        with closing(LogStore(LogFiles(Path(name)), NAME)) as store:
+        with closing(LogStore(LogFiles(directory), NAME)) as store:
             store.open()
             for changes, event in steps:
                 for each in changes:
@@ -79,7 +79,7 @@ def test_store_matches_model(steps: list[Any]) -> None:
                 if event == "fail":
                     fail_to_commit(store, transaction)
                 store.write(transaction)
-                assert read_logs(Path(name)) == {NAME: model.contents}
+                assert read_logs(directory) == {NAME: model.contents}
                 if event == "reopen":
                     store.close()
                     model.staged = []

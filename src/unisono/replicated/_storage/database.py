@@ -2,6 +2,7 @@
 
 import shutil
 import sqlite3
+import struct
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -16,6 +17,8 @@ from unisono.replicated._storage.records import FORMAT_VERSION, Manifest, seal
 APPLICATION_ID: Final = int.from_bytes(b"UNSN")
 WAL_FORMAT: Final = slice(18, 20)
 """The bytes of SQLite's header that are 2 in a database with a write-ahead log."""
+_WAL_HEADER_BYTES: Final = 32
+_WAL_BYTE_ORDERS: Final = {b"\x37\x7f\x06\x82": "<", b"\x37\x7f\x06\x83": ">"}
 TABLES: Final = ("manifest_a", "manifest_b", "entries", "chunks")
 SCHEMA: Final = [f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, data BLOB)" for name in TABLES]
 COMMIT: Final = "INSERT INTO transactions VALUES (?, ?, ?)"
@@ -71,7 +74,7 @@ def prepare_for_writing(database: sqlite3.Connection) -> None:
 def connect_read_only(files: LogFiles) -> Iterator[sqlite3.Connection]:
     """Connect without creating or changing any file, which `mode=ro` alone does not guarantee."""
     with ExitStack() as stack:
-        if not files.wal.exists():
+        if not _has_frames(files.wal):
             database = connect(files.database, "immutable=1")
         elif files.wal_index.exists():
             database = connect(files.database, "mode=ro&readonly_shm=1")
@@ -81,3 +84,22 @@ def connect_read_only(files: LogFiles) -> Iterator[sqlite3.Connection]:
             shutil.copyfile(files.wal, copy.wal)
             database = connect(copy.database, "mode=ro")
         yield stack.enter_context(closing(database))
+
+
+def _has_frames(wal: Path) -> bool:
+    """Return True if a WAL has a valid header and more (sqlite.org/fileformat2.html#walformat).
+
+    SQLite normally ignores any other WAL, but with `readonly_shm` it fails after ten seconds.
+    """
+    try:
+        with wal.open("rb") as file:
+            header, rest = file.read(_WAL_HEADER_BYTES), file.read(1)
+    except FileNotFoundError:
+        return False
+    if not rest or (order := _WAL_BYTE_ORDERS.get(header[:4])) is None:
+        return False
+    first = second = 0
+    for even, odd in struct.iter_unpack(f"{order}II", header[:-8]):
+        first = (first + even + second) % 2**32
+        second = (second + odd + first) % 2**32
+    return header[-8:] == struct.pack(">II", first, second)
