@@ -51,6 +51,7 @@ class LogStore:
 
     def open(self) -> Contents:
         """Lock and verify the log, creating it if necessary. Raises StorageError."""
+        forks.watch(self)
         with storage_errors("open", self._files.database), ExitStack() as resources:
             if self._locks_directory:
                 self._lock_directory(resources)
@@ -60,7 +61,6 @@ class LogStore:
                 self._writer = self._recover(stored, connection, resources)
                 resources.push(connection.pop_all())
             self._resources = resources.pop_all()
-        forks.watch(self)
         return contents
 
     def _lock_directory(self, resources: ExitStack) -> None:
@@ -138,9 +138,8 @@ class LogStore:
 
     def disown(self) -> None:
         """Abandon the connection after a fork, since closing it could delete the parent's WAL."""
-        if self._writer is not None:
-            leak_reference(self._database)
-            self._writer, self._resources = None, ExitStack()
+        leak_reference(self._database)
+        self._writer, self._resources = None, ExitStack()
 
 
 def _describe_damage(manifest: Manifest, stored: StoredLog, set_aside: int) -> Manifest:
