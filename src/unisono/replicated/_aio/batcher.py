@@ -23,7 +23,6 @@ from unisono.replicated._core.operations import Batch, encode_operation
 from unisono.replicated._core.plain_values import ATOMS, copy_plain, encode
 from unisono.replicated._core.results import Failure
 from unisono.replicated._limits import (
-    BATCH_BYTES,
     BATCHES_UNCERTAIN_MAX,
     COMMANDS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
@@ -52,7 +51,9 @@ class Batcher:
         self._batches: deque[CommandBatch] = deque()
         """Batches that have not been sent yet."""
         self._count = 0
-        """The number of commands in those batches."""
+        """The number of commands in those batches, except for the open one."""
+        self._open: CommandBatch | None = None
+        """The last of those batches, if it accepts more commands."""
         self._barriers: Futures = []
         """Read barriers, which complete when the next batch commits."""
         self._in_flight: dict[int, tuple[Futures, Futures]] = {}
@@ -72,6 +73,15 @@ class Batcher:
             ClusterError: With code QUEUE_FULL, if too many commands are queued.
             UsageError: If an argument cannot be serialised.
         """
+        batch = self._open
+        if batch is None or self.error is not None or get_ident() != self._thread:
+            return self._start_batch(name, arguments)
+        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+        if batch.add(name, arguments, future):
+            self._close_batch()
+        return future
+
+    def _start_batch(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if get_ident() != self._thread:  # cheaper than get_running_loop()
@@ -82,22 +92,24 @@ class Batcher:
                 "before sending more"
             )
             raise ClusterError(CsError.QUEUE_FULL, message)
-        batches = self._batches
-        batch = batches[-1] if batches else CommandBatch()
-        if batch.size > BATCH_BYTES or len(batch.waiting) >= COMMANDS_PER_BATCH_MAX:
-            batch = CommandBatch()
-        batch.add(name, arguments)
+        batch = CommandBatch(min(COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX - self._count))
         future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
-        batch.waiting.append(future)
-        if len(batch.waiting) == 1:
-            batches.append(batch)
-        self._count += 1
+        is_full = batch.add(name, arguments, future)
+        self._batches.append(batch)
+        self._open = batch
+        if is_full:
+            self._close_batch()
         if not self._is_flush_scheduled:
-            if self._count == 1 and not self._in_flight:
+            if len(self._batches) == 1 and not self._in_flight:
                 self._flush()  # send now; later commands in this iteration are batched
             else:
                 self._schedule_flush()
         return future
+
+    def _close_batch(self) -> None:
+        if self._open is not None:
+            self._count += len(self._open.waiting)
+            self._open = None
 
     async def barrier(self) -> None:
         """Wait until the replica has executed everything that was committed before this call."""
@@ -128,7 +140,7 @@ class Batcher:
             fail_all(futures, error)
         self._in_flight.clear()
         self._batches.clear()
-        self._barriers, self._count = [], 0
+        self._barriers, self._count, self._open = [], 0, None
 
     def _schedule_flush(self) -> None:
         if not self._is_flush_scheduled:
@@ -143,6 +155,8 @@ class Batcher:
                 return
             barriers, self._barriers = self._barriers, []
             batch = self._batches.popleft() if self._batches else CommandBatch()
+            if batch is self._open:
+                self._close_batch()
             self._count -= len(batch.waiting)
             try:
                 self._send(batch.runs, batch.waiting, barriers)

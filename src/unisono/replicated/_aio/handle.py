@@ -100,7 +100,9 @@ class Handle(Generic[S]):
     def _encode_open(self) -> bytes:
         image: tuple[bytes, ...] = ()
         if not is_builtin(self._cls) and self._name not in self.session.catalog.objects:
-            image = tuple(CommandMachine(self._cls, is_verified=False).snapshot())
+            is_mergeable = self.session.is_mergeable
+            machine = CommandMachine(self._cls, is_verified=False, is_mergeable=is_mergeable)
+            image = tuple(machine.snapshot())
         return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
 
     async def _attach(self, *, verify_replay: bool) -> bool:

@@ -323,7 +323,9 @@ def is_builtin(cls: type[Replicated]) -> bool:
 
 def _create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
     cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
-    return None if cls is None else CommandMachine(cls, is_verified=False)
+    if cls is None:
+        return None
+    return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
 
 
 def _class_of(target: CatalogObject) -> tuple[str, bool]:

@@ -1,28 +1,31 @@
 """The built-in replicated types: `Dict`, `Set`, `Queue` and `Counter`.
 
 They are built from commands, just like user-defined types. Their class names, versions and command
-names form the fingerprint stored in object files, and their attribute names appear in snapshots;
-changing any of these breaks compatibility.
+signatures are stored with each object, and their attribute names appear in snapshots; changing any
+of these breaks compatibility.
 """
 
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono.replicated._core.observed_remove import ObservedRemoveMap
 from unisono.replicated._core.replicated_object import Replicated, command, together
+from unisono.replicated._core.tracked_values import TrackedDict
 
 
-class Dict(Replicated, version=1):
+class Dict(ObservedRemoveMap, version=1):
     """A replicated dictionary.
 
     Keys may be None, bool, int, float, str, bytes or tuples of these. Values may also be lists and
     dicts. Reads use the usual mapping syntax and are served by the local replica. Methods that
     modify the dictionary are commands: await them, and see `Replicated` for their exceptions.
 
-    When partitions merge (`writes="always"`), the keys of both are kept. If both have a key, all
-    replicas keep the same one of the two values.
+    When partitions merge (`writes="always"`), the writes and deletions of both sides are kept. If
+    both wrote the same key, the later write wins, according to the writers' clocks. If one wrote a
+    key and the other deleted it, the write wins.
 
     Example:
         >>> stock = await node.replicated("stock", replicated.Dict)
@@ -33,26 +36,31 @@ class Dict(Replicated, version=1):
         2
     """
 
-    def __init__(self) -> None:
-        self._items: dict[Any, Any] = {}
-
     def _set_all(self, keys: list[Any], values: list[Any]) -> None:
-        self._items.update(zip(keys, values, strict=True))
+        cast("TrackedDict", self._items).set_many(keys, values)
+        if self._is_mergeable:
+            self._record_writes(keys)
 
     @together(_set_all)
     @command
     def set(self, key: Any, value: Any) -> None:
         """Set `key` to `value`."""
         self._items[key] = value
+        if self._is_mergeable:
+            self._record_writes([key])
 
     @command
     def update(self, items: Mapping[Any, Any]) -> None:
         """Atomically set all the keys and values in `items`."""
         self._items.update(items)
+        if self._is_mergeable:
+            self._record_writes(dict(items))
 
     @command
     def setdefault(self, key: Any, value: Any) -> Any:
         """Set `key` to `value` if it is missing, and return its current value."""
+        if self._is_mergeable and key not in self._items:
+            self._record_writes([key])
         return self._items.setdefault(key, value)
 
     @command
@@ -67,15 +75,14 @@ class Dict(Replicated, version=1):
         if self._items.get(key) != old:
             return False
         self._items[key] = new
+        if self._is_mergeable:
+            self._record_writes([key])
         return True
 
     @command
     def delete(self, key: Any) -> bool:
         """Remove `key`, and return True if it was present."""
-        if key not in self._items:
-            return False
-        del self._items[key]
-        return True
+        return self._remove(key)
 
     @command
     def pop(self, key: Any, default: Any = None) -> Any:
@@ -83,12 +90,14 @@ class Dict(Replicated, version=1):
 
         If several clients pop the same key concurrently, only one gets the value.
         """
-        return self._items.pop(key, default)
+        value = self._items.get(key, default)
+        self._remove(key)
+        return value
 
     @command
     def clear(self) -> None:
         """Remove all keys."""
-        self._items = {}
+        self._remove_all()
 
     def get(self, key: Any, default: Any = None) -> Any:
         """Return the local replica's value for `key`, or `default` if it is missing."""
@@ -126,17 +135,15 @@ class Dict(Replicated, version=1):
     def __len__(self) -> int:
         return len(self._items)
 
-    def merge(self, other: Self) -> None:
-        """Add the keys that only `other` has. Called automatically when partitions merge."""
-        for key, value in other._items.items():
-            self._items.setdefault(key, value)
 
-
-class Set(Replicated, version=1):
+class Set(ObservedRemoveMap, version=1):
     """A replicated set that preserves insertion order.
 
     Elements may be of any type that is valid as a `Dict` key. `in`, `len` and iteration read the
     local replica. The modifying methods are commands and must be awaited.
+
+    When partitions merge (`writes="always"`), the additions and removals of both sides are kept. If
+    one side added an element and the other removed it, the addition wins.
 
     Example:
         >>> seen = await node.replicated("seen", replicated.Set)
@@ -146,46 +153,37 @@ class Set(Replicated, version=1):
         ['job-1']
     """
 
-    def __init__(self) -> None:
-        self._members: dict[Any, None] = {}
-
     @command
     def add(self, member: Any) -> bool:
         """Add `member`, and return True if it was absent.
 
         If several clients add the same element concurrently, only one gets True.
         """
-        if member in self._members:
+        if self._is_mergeable:
+            self._record_writes([member])
+        if member in self._items:
             return False
-        self._members[member] = None
+        self._items[member] = None
         return True
 
     @command
     def discard(self, member: Any) -> bool:
         """Remove `member`, and return True if it was present."""
-        if member not in self._members:
-            return False
-        del self._members[member]
-        return True
+        return self._remove(member)
 
     @command
     def clear(self) -> None:
         """Remove all elements."""
-        self._members = {}
+        self._remove_all()
 
     def __contains__(self, member: object) -> bool:
-        return member in self._members
+        return member in self._items
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._members)
+        return iter(self._items)
 
     def __len__(self) -> int:
-        return len(self._members)
-
-    def merge(self, other: Self) -> None:
-        """Add the elements that only `other` has. Called automatically when partitions merge."""
-        for member in other._members:
-            self._members[member] = None
+        return len(self._items)
 
 
 _tickets: Final = count(1)
@@ -197,6 +195,9 @@ class Queue(Replicated, version=2):
     Use `get` if an item may be lost when its consumer crashes. For at-least-once processing,
     `reserve` an item and `finish` it afterwards: an unfinished item is requeued if its consumer
     exits or is partitioned. `len` and iteration read the local replica.
+
+    A queue cannot be opened with `writes="always"`, because both sides of a partition would hand
+    out the same items.
 
     Example:
         >>> jobs = await node.replicated("jobs", replicated.Queue)
@@ -290,9 +291,9 @@ class Queue(Replicated, version=2):
     @command
     def release(self, ticket: int) -> None:
         """Return the item that was reserved with `ticket` to the front of the queue."""
-        self._return((self._context.writer_name, ticket))
+        self._requeue((self._context.writer_name, ticket))
 
-    def _return(self, key: tuple[str, int]) -> None:
+    def _requeue(self, key: tuple[str, int]) -> None:
         if key in self._taken:
             self._first -= 1
             self._items[self._first] = self._taken.pop(key)
@@ -300,7 +301,7 @@ class Queue(Replicated, version=2):
     def _on_members(self, names: frozenset[str]) -> None:
         for key in reversed([*self._taken]):
             if key[0] not in names:
-                self._return(key)
+                self._requeue(key)
 
     def __len__(self) -> int:
         return self._next - self._first
@@ -323,9 +324,16 @@ class Counter(Replicated, version=1):
     """
 
     def __init__(self) -> None:
-        self._by_node: dict[int, list[int]] = {}
-        """The number and sum of each node's additions. A node is in only one partition at a time.
+        self._value = 0
+        self._by_writer: dict[str, tuple[int, int]] | None = None
+        """The last request number and the sum of each writer's additions, if partitions merge.
+
+        Every replica has executed a prefix of each writer's requests, so the higher number includes
+        the lower. That is not true of a node, whose processes can restart without their state.
         """
+
+    def _enable_merging(self) -> None:
+        self._by_writer = {}
 
     @command
     def add(self, amount: int = 1) -> int:
@@ -336,18 +344,27 @@ class Counter(Replicated, version=1):
         """
         if type(amount) is not int:
             raise UsageError(f"amount must be an int, got {amount!r}")
-        node, _ = self.writer
-        times, total = self._by_node.get(node, (0, 0))
-        self._by_node[node] = [times + 1, total + amount]
-        return self.value
+        if self._by_writer is not None:
+            context = self._context
+            _, total = self._by_writer.get(context.writer_name, (0, 0))
+            self._by_writer[context.writer_name] = context.number, total + amount
+        self._value += amount
+        return self._value
 
     @property
     def value(self) -> int:
         """The counter's value in the local replica."""
-        return sum(total for _, total in self._by_node.values())
+        return self._value
 
     def merge(self, other: Self) -> None:
-        """Adopt the newer totals from `other`. Called automatically when partitions merge."""
-        for node, added in other._by_node.items():
-            if added > self._by_node.get(node, [0, 0]):
-                self._by_node[node] = added
+        """Absorb another partition's additions. Called automatically when partitions merge.
+
+        Args:
+            other: The other partition's replica.
+        """
+        ours, theirs = self._by_writer, other._by_writer
+        assert ours is not None
+        assert theirs is not None
+        for writer, added in theirs.items():
+            ours[writer] = max(added, ours.get(writer, added))
+        self._value = sum(total for _, total in ours.values())

@@ -12,6 +12,7 @@ from msgspec import Raw
 
 from unisono._base.errors import WireError
 from unisono.replicated._core.plain_values import ATOMS, encode, pack
+from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX
 
 Run: TypeAlias = list[Any]
 """`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
@@ -24,21 +25,23 @@ COMMAND_BYTES: Final = 40
 class CommandBatch:
     """A sequence of calls that are sent as one operation."""
 
-    __slots__ = ("_arguments", "_name", "_width", "runs", "size", "waiting")
+    __slots__ = ("_arguments", "_bytes_left", "_calls_left", "_name", "_width", "runs", "waiting")
 
-    def __init__(self) -> None:
+    def __init__(self, calls_max: int = COMMANDS_PER_BATCH_MAX) -> None:
         self.runs: list[Run] = []
         """The calls, ready for `encode`."""
-        self.size = 0
-        """The approximate encoded size, in bytes."""
         self.waiting: list[Any] = []
-        """One waiter per call, appended by the batch's owner."""
+        """One waiter per call."""
+        self._calls_left = calls_max
+        self._bytes_left = BATCH_BYTES
         self._name = ""
         self._width = 0
         self._arguments: list[Any] = []
 
-    def add(self, name: str, arguments: tuple[Any, ...]) -> None:
-        """Append a call. Mutable arguments are captured as they are now.
+    def add(self, name: str, arguments: tuple[Any, ...], waiter: Any) -> bool:
+        """Append a call, and return True if the batch is now full.
+
+        Mutable arguments are captured as they are now.
 
         Raises:
             UsageError: If an argument is not a plain value. The batch is then unchanged.
@@ -57,7 +60,10 @@ class CommandBatch:
             self._name, self._width, self._arguments = name, width, []
             self.runs.append([name, width, self._arguments])
         self._arguments += arguments or (None,)
-        self.size += size
+        self.waiting.append(waiter)
+        self._calls_left -= 1
+        self._bytes_left -= size
+        return self._calls_left <= 0 or self._bytes_left <= 0
 
     def divide(self) -> Iterator[tuple[list[Run], Any]]:
         """Yield each call as the runs of a batch of its own, together with its waiter."""

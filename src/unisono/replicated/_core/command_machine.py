@@ -39,10 +39,12 @@ DESCRIPTION_CHARS_MAX: Final = 200
 class CommandMachine(Generic[S]):
     """One replica of an object."""
 
-    def __init__(self, cls: type[S], *, is_verified: bool) -> None:
+    def __init__(self, cls: type[S], *, is_verified: bool, is_mergeable: bool = False) -> None:
         """Create the object. If `is_verified`, its effects are compared with each `Verdict`."""
         self.cls = cls
         self.object = cls()
+        if is_mergeable:
+            self.object._enable_merging()
         self.position = 0
         self.results = Results()
         self.on_changes: Callable[[list[Change]], object] | None = None
@@ -122,7 +124,13 @@ class CommandMachine(Generic[S]):
         batch = step.batch
         runs = decode_runs(batch.runs)
         context = CommandContext(
-            step.writer, step.client.hex(), batch.time_ns, batch.seed, step.index, step.token_base
+            step.writer,
+            step.client.hex(),
+            batch.time_ns,
+            batch.seed,
+            step.index,
+            step.token_base,
+            batch.number,
         )
         results: list[Any] = []
         self._begin(context, trace)

@@ -34,7 +34,7 @@ class Parameter(Struct, frozen=True, array_like=True):
 
     def __str__(self) -> str:
         if self.default:
-            return f"{self.name}={decode(self.default)!r}"
+            return f"{self.name}={decode(self.default)!a}"
         return f"{self.name}=<{self.opaque_default}>" if self.opaque_default else self.name
 
 

@@ -74,6 +74,8 @@ class CommandContext:
     """The log index of the entry that is being executed."""
     token_base: int
     """The offset from log indexes to fencing tokens."""
+    number: int = 0
+    """The number of the batch, which increases with each one that the writer sends."""
 
 
 class Driver(Protocol):
@@ -131,7 +133,8 @@ def command(
         UsageError: If `function` is a coroutine function or has keyword-only parameters.
     """
     name = function.__name__
-    parameters = inspect.signature(function).parameters.values()
+    signature = inspect.signature(function)
+    parameters = signature.parameters.values()
     if inspect.iscoroutinefunction(function):
         raise UsageError(
             f"command {name} cannot be a coroutine function: use `def`, not `async def`"
@@ -148,13 +151,21 @@ def command(
         if link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
         if kwargs:
-            bound = inspect.signature(function).bind(self, *arguments, **kwargs)
-            bound.apply_defaults()
-            return link.driver.submit(name, bound.args[1:])
+            bound = signature.bind(self, *arguments, **kwargs)
+            return link.driver.submit(name, _to_positional(bound)[1:])
         return link.driver.submit(name, arguments)
 
     setattr(submit, COMMAND_ATTRIBUTE, function)
     return cast("Callable[Concatenate[S, P], Awaitable[R]]", submit)
+
+
+def _to_positional(bound: inspect.BoundArguments) -> tuple[Any, ...]:
+    """Return a call's arguments. Trailing defaults are omitted, since they need not be plain."""
+    if not bound.kwargs:
+        return bound.args
+    last = next(reversed(bound.kwargs))
+    bound.apply_defaults()
+    return bound.args[: [*bound.signature.parameters].index(last) + 1]
 
 
 def together(function: Callable[..., None]) -> Callable[[C], C]:
@@ -278,6 +289,9 @@ class Replicated:
         if self._link.context is None:
             raise UsageError("`now`, `random` and `writer` are available only inside a command")
         return self._link.context
+
+    def _enable_merging(self) -> None:
+        """Add the attributes that `merge` needs. Called after `__init__` if `writes="always"`."""
 
     def _on_members(self, names: frozenset[str]) -> None:
         """Handle a membership change, like a command. `names` holds the remaining writers."""

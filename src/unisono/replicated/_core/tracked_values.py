@@ -8,7 +8,7 @@ they may not contain lists or dicts.
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
-from operator import length_hint
+from types import NoneType
 from typing import Any, Final, NoReturn, Self, SupportsIndex, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
@@ -28,6 +28,7 @@ from unisono.replicated._limits import IMAGE_RECORD_BYTES, PLAIN_DEPTH_MAX
 ABSENT: Final = object()
 """Stands for the value of a missing key."""
 _MANY: Final = object()
+_SCALARS: Final = frozenset({NoneType, bool, int, float})
 _VALUE_BYTES: Final = 32
 """Added to the length of each value, so that a record's size also bounds the time it takes."""
 _set_item: Final = dict.__setitem__
@@ -388,7 +389,10 @@ def _estimate_size(values: list[Any]) -> int:
     size = 0
     for level, kinds in walk_levels(values):
         size += _VALUE_BYTES * len(level)
-        size += sum(map(len if kinds <= {str, bytes} else length_hint, level))
+        if kinds.isdisjoint(_SCALARS):
+            size += sum(map(len, level))
+        elif not kinds <= _SCALARS:
+            size += sum([len(each) for each in level if type(each) not in _SCALARS])
         if size > IMAGE_RECORD_BYTES:
             break
     return size

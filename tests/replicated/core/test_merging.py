@@ -1,0 +1,201 @@
+"""How the built-in types merge under `writes="always"`."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import unisono
+from unisono._base.errors import UsageError
+from unisono.replicated import Counter, Dict, Queue, Set
+from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
+from unisono.replicated._core.program import find_commands
+from unisono.testing import Cluster
+
+KEYS = ["a", (1, b"b")]
+SITES = st.integers(0, 2)
+STEPS = st.lists(
+    st.tuples(
+        SITES,
+        st.sampled_from(["write", "write", "delete", "clear", "merge", "merge", "restart"]),
+        st.sampled_from(KEYS),
+        SITES,
+    ),
+    min_size=8,
+    max_size=25,
+)
+
+
+def create(kind: Any) -> Any:
+    replica = kind()
+    replica._enable_merging()
+    return replica
+
+
+def run(replica: Any, writer: str, number: int, name: str, *arguments: Any, time: int = 0) -> Any:
+    """Execute a command as request `number` of `writer`."""
+    replica._link.context = SimpleNamespace(writer_name=writer, number=number, time_ns=time)
+    return find_commands(type(replica))[name](replica, *arguments)
+
+
+def merged(first: Any, *others: Any) -> Any:
+    """Merge replicas into a copy of the first, made as a snapshot would make it."""
+    result = type(first)()
+    for name, value in vars(first).items():
+        setattr(result, name, decode(encode(pack(value))))
+    for other in others:
+        result.merge(other)
+    return result
+
+
+def state(replica: Any) -> Any:
+    return copy_plain(vars(replica))
+
+
+class Site:
+    """A replica with one writer, beside a model that keeps every write and every tombstone."""
+
+    def __init__(self, kind: Any, writer: str) -> None:
+        self.replica, self.writer, self.number = create(kind), writer, 0
+        self.writes: set[tuple[Any, int]] = set()
+        self.tombstones: set[tuple[Any, int]] = set()
+
+    def call(self, name: str, *arguments: Any, time: int = 0) -> None:
+        self.number += 1
+        run(self.replica, self.writer, self.number, name, *arguments, time=time)
+
+    def change(self, action: str, key: Any, value: int) -> None:
+        self.tombstones |= {each for each in self.writes if action == "clear" or each[0] == key}
+        is_dict = isinstance(self.replica, Dict)
+        if action == "write":
+            self.writes.add((key, value))
+        if isinstance(self.replica, Counter):
+            if action == "write":
+                self.call("add", value - 50)
+        elif action == "write":
+            self.call(*(("set", key, value) if is_dict else ("add", key)), time=value)
+        elif action == "delete":
+            self.call("delete" if is_dict else "discard", key)
+        else:
+            self.call("clear")
+
+    def merge(self, other: "Site") -> None:
+        self.replica.merge(merged(other.replica))
+        self.writes |= other.writes
+        self.tombstones |= other.tombstones
+
+    def check(self) -> None:
+        live = dict(sorted(self.writes - self.tombstones, key=lambda write: write[1]))
+        if isinstance(self.replica, Counter):
+            assert self.replica.value == sum(value - 50 for _, value in self.writes)
+        elif isinstance(self.replica, Dict):
+            assert dict(self.replica.items()) == live
+        else:
+            assert set(self.replica) == set(live)
+
+
+@given(st.sampled_from([Dict, Set, Counter]), STEPS)
+def test_merge_matches_the_model_and_is_a_semilattice_join(kind: Any, steps: list[Any]) -> None:
+    sites = [Site(kind, f"site {index}") for index in range(3)]
+    for step, (index, action, key, other) in enumerate(steps):
+        if action == "merge":
+            sites[index].merge(sites[other])
+        elif action == "restart":
+            sites[index] = Site(kind, f"restart {step}")
+        else:
+            sites[index].change(action, key, step * 37 % 101)  # unique, and not monotonic
+        sites[index].check()
+    a, b, c = (site.replica for site in sites)
+    assert state(merged(a, a)) == state(a)
+    assert state(merged(a, b)) == state(merged(b, a)) == state(merged(a, b, a, b))
+    assert state(merged(a, b, c)) == state(merged(a, merged(b, c))) == state(merged(c, a, b))
+    sites[0].merge(sites[1])
+    sites[0].merge(sites[2])
+    sites[0].check()
+
+
+def test_only_effective_changes_override_the_other_side() -> None:
+    left = create(Dict)
+    run(left, "a", 1, "update", dict.fromkeys(["kept", "failed", "replaced", "popped"], 0))
+    right = merged(left)
+    run(left, "a", 2, "delete", "kept")
+    run(left, "a", 3, "delete", "failed")
+    for name, *arguments in [
+        ("setdefault", "kept", 1),
+        ("setdefault", "new", 1),
+        ("replace", "failed", 5, 1),
+        ("replace", "replaced", 0, 1),
+        ("pop", "popped"),
+    ]:
+        run(right, "b", 1, name, *arguments)
+    right._set_all(["bulk"], [1])
+    assert dict(merged(left, right).items()) == {"replaced": 1, "new": 1, "bulk": 1}
+
+
+def test_request_executed_on_both_sides_counts_once() -> None:
+    left, right = create(Counter), create(Counter)
+    for side in (left, right):
+        run(side, "a", 1, "add", 5)
+    assert merged(left, right).value == 5
+
+    left, right = create(Dict), create(Dict)
+    run(left, "a", 1, "update", {"deleted": 0, "conditional": 1})
+    run(right, "a", 1, "update", {"deleted": 0, "conditional": 2})
+    run(right, "a", 2, "delete", "deleted")
+    assert [*merged(left, right).items()] == [*merged(right, left).items()] == [("conditional", 2)]
+
+
+def test_deleted_keys_take_no_space() -> None:
+    replica = create(Dict)
+    for key in range(50):
+        run(replica, "a", key + 1, "set", key, 0)
+        run(replica, "a", key + 1, "delete", key)
+    assert sum(len(each) for each in vars(replica).values() if isinstance(each, dict)) == 1
+
+
+def test_majority_objects_store_no_versions() -> None:
+    items, counter = Dict(), Counter()
+    run(items, "a", 1, "set", 1, 2)
+    run(counter, "a", 1, "add", 2)
+    assert state(items) == {"_items": {1: 2}}
+    assert state(counter) == {"_value": 2, "_by_writer": None}
+
+
+def test_nan_keys_are_rejected() -> None:
+    """After a snapshot, such a key could not be matched with its version."""
+    for key in (float("nan"), (1, float("nan"))):
+        with pytest.raises(UsageError, match="NaN"):
+            run(create(Set), "a", 1, "add", key)
+
+
+def test_changes_to_different_keys_survive_a_partition() -> None:
+    peers = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]
+    cluster = Cluster(3, daemons=False)
+    replicas: dict[int, Dict] = {}
+
+    async def member(_: object, number: int) -> None:
+        listen = peers[number - 1]
+        async with unisono.embedded("shop", listen=listen, peers=peers, key_file="unused") as node:
+            with pytest.raises(UsageError, match="Queue"):
+                await node.replicated("jobs", Queue, writes="always")
+            replicas[number] = await node.replicated("items", Dict, writes="always")
+            await asyncio.sleep(3600)
+
+    async def main() -> list[dict[str, str]]:
+        for number in cluster.nodes:
+            cluster.spawn(number, member, number)
+        await asyncio.sleep(10)
+        await replicas[1].update({"a": "old", "b": "old", "session": "valid"})
+        cluster.partition([1, 2], [3])
+        await asyncio.sleep(20)
+        await replicas[1].set("a", "new")
+        await replicas[1].delete("session")
+        await replicas[3].set("b", "new")
+        cluster.heal()
+        await asyncio.sleep(20)
+        return [dict((await each.latest()).items()) for each in replicas.values()]
+
+    assert cluster.run(main()) == [{"a": "new", "b": "new"}] * 3
