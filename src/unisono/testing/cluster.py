@@ -379,8 +379,8 @@ class Cluster:
     def set_clock(self, node: int, seconds: float) -> None:
         """Step a node's wall clock forward or backward.
 
-        This affects the timestamps of replicated commands and the AIS services. It does not affect `time.time()` or
-        the event loop's clock.
+        This affects the timestamps of replicated commands and the AIS services. It does not affect
+        `time.time()` or the event loop's clock.
 
         Args:
             node: The ID of the node.

@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -13,11 +13,10 @@ from unittest.mock import patch
 import unisono
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replicated import Queue, Set
+from unisono.replicated import LockLost, Queue, Set, StorageError
 from unisono.replicated._aio import member as member_module
 from unisono.replicated._aio.member import log_name
 from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._protocol.configuration import Reconfiguration
 from unisono.replicated._protocol.local_state import LocalState
 from unisono.replicated._protocol.log import Position, ViewRecord
 from unisono.replicated._protocol.replica import ReplicaCore
@@ -62,7 +61,8 @@ class Application:
     """The program on one host."""
 
     def __init__(self, plan: Plan, director: Director, host: int) -> None:
-        self.requests: asyncio.Queue[Request] = asyncio.Queue()
+        self.jobs: asyncio.Queue[Callable[[unisono.Node], Coroutine[Any, Any, None]]]
+        self.jobs = asyncio.Queue()
         self._ledger: Any
         self._catalog: Catalog
         self.core: ReplicaCore | None = None
@@ -75,7 +75,7 @@ class Application:
                 process, reconnect=True, data_dir=data_dir, voters=size
             ) as node:
                 await self._serve(node)
-        except* unisono.StorageError as errors:
+        except* StorageError as errors:
             if self.is_wanted:
                 self._director.on_refused(self._host, str(errors.exceptions[0]))
 
@@ -105,23 +105,23 @@ class Application:
         else:
             open_ledger = partial(node.replicated, "ledger", Queue)
         self._ledger = await self._retry(open_ledger)
-        while request := await self.requests.get():
-            tasks.create_task(self._respond(node, request))
+        while True:
+            tasks.create_task((await self.jobs.get())(node))
 
     async def _retry(self, call: Any) -> Any:
         """Repeat a call that a full disk refuses."""
         while True:
             try:
                 return await call()
-            except unisono.StorageError as error:
+            except StorageError as error:
                 if "No space" not in str(error):
                     raise
                 await asyncio.sleep(1)
 
-    async def _respond(self, node: unisono.Node, request: Request) -> None:
+    async def respond(self, request: Request, node: unisono.Node) -> None:
         try:
             token = await self._retry(partial(self._perform, node, request))
-        except (unisono.CommitUnknown, unisono.LockLost):
+        except (unisono.CommitUnknown, LockLost):
             if self.is_wanted:
                 self._director.on_unknown(request)
             return
@@ -186,7 +186,8 @@ class FullStack:
             self._cluster.power_off(host)
 
     def submit(self, request: Request) -> None:
-        self._applications[request.host].requests.put_nowait(request)
+        application = self._applications[request.host]
+        application.jobs.put_nowait(partial(application.respond, request))
 
     def read(self, host: int) -> Sequence[int]:
         return self._applications[host].read()
@@ -265,22 +266,13 @@ class FullStack:
         file.write_bytes(data)
 
     def reconfigure(self, host: int, add: Collection[int], remove: Collection[int]) -> None:
-        application, loop = self._applications[host], asyncio.get_running_loop()
-
-        def ask(request: Reconfiguration | None) -> None:
-            if core := application.core:
-                core.reconfiguration = request
-                core.propose_view()
-
-        names = (tuple(f"node{each}" for each in sorted(hosts)) for hosts in (add, remove))
-        request = Reconfiguration(*names)
-        for delay, each in ((0, request), (0.3, request), (1.5, request), (2, None)):
-            loop.call_later(delay, ask, each)
+        names = [[f"node{each}" for each in sorted(hosts)] for hosts in (add, remove)]
+        self._applications[host].jobs.put_nowait(partial(_reconfigure, *names))
 
     def back_up(self, host: int) -> bool:
         try:
             maintenance.backup(self._path(host), self._backup)
-        except unisono.StorageError:
+        except StorageError:
             return False
         return True
 
@@ -293,7 +285,7 @@ class FullStack:
         else:
             try:
                 maintenance.force_new_cluster(path)
-            except unisono.StorageError:
+            except StorageError:
                 return None
         catalog = Catalog()
         maintenance.replay(maintenance.read_logs(path)[log_name("default")], catalog)
@@ -304,3 +296,15 @@ def _replace_directory(target: Path, source: Path) -> None:
     shutil.rmtree(target, ignore_errors=True)
     if source.exists():
         shutil.copytree(source, target)
+
+
+async def _reconfigure(add: list[str], remove: list[str], node: unisono.Node) -> None:
+    await asyncio.sleep(0.5)  # let the new members start
+    with suppress(unisono.UsageError, unisono.ClusterError, StorageError, TimeoutError):
+        async with asyncio.timeout(1.5):
+            while add and remove:
+                await node.store.replace_member(remove.pop(), add.pop())
+            for name in add:
+                await node.store.add_member(name)
+            for name in remove:
+                await node.store.remove_member(name)

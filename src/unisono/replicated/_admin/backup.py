@@ -11,18 +11,12 @@ from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB
 from unisono.replicated._admin.waiting import catch_up, wait_until
 from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.store import store_factory
 from unisono.replicated._storage import maintenance
 from unisono.replicated._storage.records import Progress
 
 BATCH_BYTES: Final = 256 * KIB
 """The size of the records that are encoded before the event loop gets control again."""
 CHECK_INTERVAL_SECONDS: Final = 1.0
-
-
-def has_real_files() -> bool:
-    """Return False in a simulation that keeps its data directories in memory."""
-    return store_factory.get() is None
 
 
 async def flush(drivers: Collection[ReplicaDriver]) -> None:

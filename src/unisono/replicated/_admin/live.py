@@ -191,7 +191,7 @@ class StoreAdmin:
         if not stale:
             async with time_limit(member.driver, timeout, "start a backup"):
                 await backup.flush(member.drivers.values())
-        if member.data_dir is not None and backup.has_real_files():
+        if member.data_dir is not None:
             await backup.back_up_files(member.data_dir, Path(path), progress)
         else:
             await backup.back_up_memory(member.drivers, Path(path), progress)
