@@ -39,8 +39,6 @@ class LockClient:
         self._coordinator: Coordinator | None = None
         self._is_closed = False
         session.on_synced = self._on_synced
-        if session.is_synced:
-            self._on_synced()
 
     async def open(self) -> Coordinator:
         """Return the coordinator, waiting for a majority if the table is not open yet."""

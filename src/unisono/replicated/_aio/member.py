@@ -72,6 +72,7 @@ class Member:
         size = voters or await self._node._count_nodes()
         log = log_name(self.namespace)
         self.session = self._create_session(log, size, None)
+        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
         await self.session.start(self._node, log, self._create_admin_socket())
 
     def _create_admin_socket(self) -> Service | None:
@@ -81,7 +82,6 @@ class Member:
         from unisono.replicated._admin.socket_server import AdminServer
 
         return AdminServer(self.data_dir, partial(execute_request, self)).run()
-        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
 
     async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
         """Start the replica of a `writes="always"` object. The caller must close it."""
