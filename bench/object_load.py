@@ -35,9 +35,11 @@ async def measure_objects(
 
     peers = [f"127.0.0.1:{PORT + index}" for index in range(3)]
     key = f"{directory}/key"
-    async with unisono.embedded("bench", listen=peers[number], peers=peers, key_file=key) as node:
-        file = f"{directory}/{number}.db" if has_file else None
-        items = await node.replicated("items", Dict, file=file)
+    data_dir = f"{directory}/{number}" if has_file else None
+    async with unisono.embedded(
+        "bench", listen=peers[number], peers=peers, key_file=key, data_dir=data_dir
+    ) as node:
+        items = await node.replicated("items", Dict)
         times = []
         if number == 0:
             end = time.perf_counter() + seconds

@@ -12,13 +12,13 @@ from unisono.replicated import Counter
 
 async def main(members: int, additions: int) -> None:
     async with unisono.connect(reconnect=True) as node:
-        counter = await node.replicated("counter", Counter, nodes=members)
+        counter = await node.replicated("counter", Counter)
         await asyncio.gather(*(counter.add(1) for _ in range(additions)))
-        async with node.lock("one at a time", nodes=members) as lock:
+        async with node.lock("one at a time") as lock:
             await counter.add(lock.token * 0)
         await counter.until(lambda: counter.value == members * additions)
         print(node.protocol, (await counter.latest()).value, flush=True)
-        await node.barrier("done", members, nodes=members).wait()
+        await node.barrier("done", members).wait()
 
 
 asyncio.run(main(int(sys.argv[1]), int(sys.argv[2])))

@@ -172,7 +172,7 @@ async def test_metrics_describe_the_embedded_member() -> None:
 async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
     async with unisono.embedded("test", listen=unique_addresses(1)[0], reconnect=True) as node:
         carts = await node.replicated("carts", Dict)
-        member = cast(EmbeddedNode, node)._member
+        member = cast(EmbeddedNode, node)._ring_member
         assert member is not None
         await member.stop()
         with pytest.raises((unisono.ConnectionLost, unisono.CommitUnknown)):

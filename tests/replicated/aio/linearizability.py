@@ -33,6 +33,8 @@ class History:
         self.calls: list[Call] = []
         self.stopped = False
         """Whether clients should stop making calls."""
+        self.finished = 0
+        """The number of processes whose clients have stopped."""
         self._clock = count(1)
 
     def begin(self, key: Hashable, name: str, *arguments: Any) -> Call:

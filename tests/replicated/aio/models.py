@@ -27,18 +27,3 @@ def step_counter(value: int, call: Call) -> tuple[int, int]:
         case "add", (amount,):
             return value + amount, value + amount
     raise AssertionError(call)
-
-
-def step_lock(state: tuple[int, int], call: Call) -> tuple[tuple[int, int], Any]:
-    """Model a try-lock. The state is the holder's token (0 if free) and the last token issued."""
-    holder, last = state
-    match call.name, call.arguments:
-        case "enter", ():
-            if holder or call.result <= last:
-                return state, 0
-            return (call.result, call.result), call.result
-        case "has", (token,):
-            return state, holder == token
-        case (("leave" | "expel"), (token,)):
-            return (0, last) if holder == token else state, None
-    raise AssertionError(call)

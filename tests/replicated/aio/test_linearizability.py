@@ -7,16 +7,15 @@ import pytest
 
 import unisono
 from tests.replicated.aio.linearizability import Call, History, is_linearizable
-from tests.replicated.aio.models import step_counter, step_lock, step_register
+from tests.replicated.aio.models import step_counter, step_register
 from tests.replicated.aio.workload import (
+    Sum,
     call_counter,
-    call_lock,
     call_register,
+    disable_safe_delivery,
     run,
-    set_transitional_delivery,
 )
 from unisono.replicated import Counter, Dict
-from unisono.replicated._core.coordination import Coordination
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -39,10 +38,10 @@ def check_counter(seed: int, directory: Path | None = None, *, pause_seconds: fl
     return len(history.calls)
 
 
-def check_lock(seed: int, *, pause_seconds: float = 1.0) -> int:
-    history, replicas = run(seed, Coordination, call_lock, pause_seconds=pause_seconds)
-    assert is_linearizable(history.calls, step_lock, (0, 0)), (seed, history.calls)
-    assert len({str(copy._locks) for copy in replicas}) == 1
+def check_user_class(seed: int, *, pause_seconds: float = 1.0) -> int:
+    history, replicas = run(seed, Sum, call_counter, pause_seconds=pause_seconds)
+    assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
+    assert len({copy.value for copy in replicas}) == 1
     return len(history.calls)
 
 
@@ -61,7 +60,7 @@ def test_counter_is_linearizable_under_faults(seed: int, pause_seconds: float) -
 def test_dict_is_linearizable_without_transitional_delivery(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    set_transitional_delivery(monkeypatch, has_worth=False)
+    disable_safe_delivery(monkeypatch)
     assert check_dict(seed) > 50
 
 
@@ -71,8 +70,8 @@ def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
-def test_lock_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
-    assert check_lock(seed, pause_seconds=pause_seconds) > 50
+def test_user_class_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
+    assert check_user_class(seed, pause_seconds=pause_seconds) > 50
 
 
 def test_checker_detects_local_read_in_partition() -> None:

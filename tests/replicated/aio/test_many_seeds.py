@@ -5,13 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.replicated.aio.test_linearizability import check_counter, check_dict, check_lock
+from tests.replicated.aio.test_linearizability import check_counter, check_dict, check_user_class
 from tests.replicated.aio.test_survival import kill_all, kill_minorities
 from tests.support.seeds import five_thousand_seeds
-from unisono.replicated._aio import object_file
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-CHECKS = (check_dict, check_counter, check_lock)
+CHECKS = (check_dict, check_counter, check_user_class)
 
 
 @five_thousand_seeds
@@ -37,10 +36,8 @@ def test_committed_writes_survive_200_minority_crashes(
 @pytest.mark.timeout(3_600)
 def test_committed_writes_survive_50_power_failures(
     tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
     record_property: Callable[[str, object], None],
 ) -> None:
-    monkeypatch.setattr(object_file, "LOG_BYTES_MIN", 10_000)
     writes = 0
     for seed in range(100, 110):
         directory = tmp_path / str(seed)

@@ -243,38 +243,6 @@ def test_invalid_class_definitions_are_rejected() -> None:
         Stock().add("apple")
 
 
-def test_replica_with_different_code_is_rejected() -> None:
-    class OtherShop(Shop):
-        @command
-        def add(self, name: str, number: int = 1) -> int:
-            self.items[name] = self.items.get(name, 0) - number
-            return self.items[name]
-
-    OtherShop.__name__ = "Shop"
-
-    cluster = Cluster(3)
-    results: list[Any] = []
-
-    async def serve(instance: Process) -> None:
-        async with unisono.connect(instance, reconnect=True) as node:
-            shop = await node.replicated("shop", Shop)
-            await shop.add("apple")
-            await asyncio.sleep(5)
-            results.append(await shop.add("pear"))
-
-    async def main() -> None:
-        programs = [cluster.spawn(node, serve) for node in cluster.nodes]
-        await asyncio.sleep(2)
-        async with cluster.connect(1) as node:
-            with pytest.raises(unisono.UsageError, match="different base classes"):
-                await node.replicated("shop", OtherShop)
-        for program in programs:
-            await program.wait()
-
-    cluster.run(main(), hours=0.1)
-    assert sorted(results) == [1, 2, 3]
-
-
 DEVIATION: ContextVar[int] = ContextVar("deviation", default=0)
 
 
@@ -413,18 +381,6 @@ def test_writes_always_requires_merge_method() -> None:
     run_everywhere(work, nodes=1)
 
 
-def test_replica_with_different_writes_mode_is_rejected() -> None:
-    async def work(node: unisono.Node, number: int) -> None:
-        opening = node.replicated("visits", Counter, writes="always")
-        await (await opening).add()
-        if number == 2:
-            await opening.close()
-            with pytest.raises(unisono.UsageError, match="the object with writes='always'"):
-                await node.replicated("visits", Counter)
-
-    run_everywhere(work, nodes=2)
-
-
 def test_api_misuse_raises_helpful_errors() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         opening = node.replicated("carts", Dict)
@@ -435,8 +391,12 @@ def test_api_misuse_raises_helpful_errors() -> None:
             await node.replicated("carts", Dict)
         with pytest.raises(unisono.UsageError, match="expected a subclass"):
             node.replicated("tags", "Set")  # type: ignore[arg-type]  # deliberate misuse
-        with pytest.raises(unisono.UsageError, match="nodes must be between 1"):
-            node.replicated("tags", Set, nodes=0)
+        with pytest.raises(unisono.UsageError, match="pass `data_dir` to connect"):
+            node.replicated("tags", Set, file="tags.db")  # type: ignore[arg-type]  # removed
+        with pytest.raises(unisono.UsageError, match="voters must be between 1"):
+            unisono.connect(voters=0)
+        with pytest.raises(unisono.UsageError, match="without a slash"):
+            unisono.connect(namespace="a/b")
         with pytest.raises(unisono.UsageError, match="tuple cannot contain a list"):
             await carts.set("a", ("tea", ["cake"]))
         with pytest.raises(unisono.UsageError, match=r"use `set\(key, value\)`"):
@@ -510,7 +470,7 @@ def test_queue_delivers_each_item_once() -> None:
 
 
 def test_interrupted_get_requeues_its_item() -> None:
-    cluster = Cluster(2)
+    cluster = Cluster(3)
 
     async def take_stalled(instance: Process) -> None:
         """Reserve an item and never finish it."""
@@ -522,7 +482,8 @@ def test_interrupted_get_requeues_its_item() -> None:
 
     async def main() -> None:
         program = cluster.spawn(2, take_stalled)
-        async with cluster.connect(1) as node:
+        third = unisono.connect(cluster.process(3), voters=3)
+        async with cluster.connect(1) as node, third:
             queue = await node.replicated("queue", Queue)
             await asyncio.gather(*map(queue.put, "abc"))
             await queue.until(lambda: len(queue) < 3)
@@ -579,10 +540,8 @@ def test_cancelled_get_stays_cancelled_when_object_closes() -> None:
 
 
 @pytest.mark.long
-def test_writes_continue_during_large_state_transfer(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(snapshot, "SNAPSHOT_PIECE_BYTES", 20_000)
+@pytest.mark.usefixtures("small_chunks")
+def test_writes_continue_during_large_state_transfer() -> None:
     cluster = Cluster(3)
     copies: dict[str, Dict] = {}
     events_seen: list[Any] = []
@@ -650,58 +609,29 @@ def test_waiting_for_missing_nodes_is_logged(
 
     cluster.run(main(), hours=0.1)
     texts = {record.getMessage() for record in caplog.records}
-    assert (
-        "Waiting for carts: a new object must be opened on 1 more nodes before it starts" in texts
-    )
+    reason = "a new cluster needs all 3 members; 2 are present"
+    assert texts == {f"Waiting for the replicas of unisono/default: {reason}"}
 
 
 async def open_dict(node: unisono.Node) -> Dict:
     return await node.replicated("carts", Dict)
 
 
-@pytest.mark.parametrize("has_worth", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_hung_replica_is_evicted_and_rejoins(
-    monkeypatch: pytest.MonkeyPatch, has_worth: bool
-) -> None:
-    set_transitional_delivery(monkeypatch, has_worth=has_worth)
-    cluster = Cluster(3)
-    hangs: set[int] = set()
-    take, take_operations = ReplicaCore.take, ReplicaCore.take_operations
-
-    def take_stalled(core: ReplicaCore, *, gives: bool = True) -> bytes | None:
-        return None if core._me[0] in hangs else take(core, gives=gives)
-
-    def take_operations_stalled(core: ReplicaCore) -> tuple[list[bytes], int]:
-        return ([], 0) if core._me[0] in hangs else take_operations(core)
-
-    monkeypatch.setattr(ReplicaCore, "take", take_stalled)
-    monkeypatch.setattr(ReplicaCore, "take_operations", take_operations_stalled)
+def test_hung_holder_delays_linearizable_reads_only_briefly() -> None:
+    cluster = Cluster(2)
 
     async def main() -> None:
-        async with (
-            cluster.connect(1) as one,
-            cluster.connect(2) as two,
-            cluster.connect(3) as three,
-        ):
-            carts = await asyncio.gather(*map(open_dict, (one, two, three)))
-            hangs.add(3)
-            begin = cluster.now
-            await carts[0].set("a", 1)
-            assert (cluster.now - begin < 1) if has_worth else (5 < cluster.now - begin < 30)
-            await asyncio.gather(*(carts[1].set(number, 1) for number in range(100)))
-            assert cluster.now - begin < 31
-            async with cluster.connect(1) as four:
-                assert len(await open_dict(four)) == 101
-                assert cluster.now - begin < 60
-            await carts[1].set("d", 1)
-            hangs.add(2)  # no majority remains
-            waiting = asyncio.ensure_future(carts[0].set("b", 1))
-            await asyncio.sleep(30)
-            assert waiting.done() == has_worth
-            hangs.clear()
-            await waiting
-            await asyncio.gather(*(each.set("c", 1) for each in carts))
-            assert [len(await each.latest()) for each in carts] == [104] * 3
+        async with cluster.connect(1) as one, cluster.connect(2) as two:
+            shop, hung = await asyncio.gather(
+                *(each.replicated("shop", Shop) for each in (one, two))
+            )
+            auditor = cast(Handle[Shop], hung._link.driver)._auditor
+            assert auditor is not None
+            auditor.stop()
+            await shop.add("apple")
+            start = cluster.now
+            assert (await shop.latest()).items == {"apple": 1}
+            assert 0.5 < cluster.now - start < 3
 
     cluster.run(main(), hours=0.1)
 

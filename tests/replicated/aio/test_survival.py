@@ -8,7 +8,6 @@ import pytest
 
 import unisono
 from unisono.replicated import Dict
-from unisono.replicated._aio import object_file
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
@@ -27,9 +26,9 @@ class Writers:
         self.replicas: dict[int, Dict] = {}
 
     async def run(self, instance: Process) -> None:
-        file = None if self.directory is None else self.directory / f"{instance.node}.db"
-        async with unisono.connect(instance, reconnect=True) as node:
-            copy = await node.replicated("carts", Dict, file=file)
+        data_dir = None if self.directory is None else self.directory / str(instance.node)
+        async with unisono.connect(instance, reconnect=True, data_dir=data_dir) as node:
+            copy = await node.replicated("carts", Dict)
             self.replicas[instance.node] = copy
             number = 0
             while True:
@@ -108,8 +107,6 @@ def test_committed_writes_survive_minority_crashes(seed: int, rounds: int) -> No
 
 @pytest.mark.parametrize(("seed", "rounds"), [(0, SHORT), LONG])
 def test_committed_writes_survive_total_power_failure(
-    seed: int, rounds: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    seed: int, rounds: int, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(object_file, "LOG_BYTES_MIN", 10_000)
-    monkeypatch.setattr(object_file, "RECORDS_PER_STEP", 1)
     assert kill_all(seed, rounds, tmp_path) > 10 * rounds

@@ -5,18 +5,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 from random import Random
-from typing import Any, cast
+from typing import Any
 
 import pytest
-from unisono.replicated._core.replica import ReplicaCore
 
 import unisono
 from tests.replicated.aio.linearizability import History
 from unisono._base.ids import SECOND, NodeId
-from unisono.replicated import Counter, Dict, Replicated
-from unisono.replicated._aio import objects
-from unisono.replicated._aio.objects import ObjectDriver, ReplicatedContextManager
-from unisono.replicated._core.coordination import Coordination
+from unisono.replicated import Counter, Dict, Replicated, command
+from unisono.replicated._aio import member
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.fault import Fault, FaultWindow
 from unisono.testing._simulator.fault_profiles import FaultProfile, load_fault_profiles
@@ -42,13 +39,14 @@ FATAL_FAULTS = {"kill", "kill_within", "kill_in_send", "kill_in_state", "leave"}
 """Faults that terminate a daemon and lose its undelivered messages."""
 
 
-def set_transitional_delivery(monkeypatch: pytest.MonkeyPatch, *, has_worth: bool) -> None:
-    """Select whether the daemon reports safe delivery (unisonod) or replicas must (Corosync)."""
+def disable_safe_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the replicas acknowledge each entry, as they do on Corosync."""
+    create = member.ReplicaSettings
 
-    def make_core(*arguments: Any, **kwargs: Any) -> ReplicaCore:
-        return ReplicaCore(*arguments, **(kwargs | {"has_worth": has_worth}))
+    def create_settings(*arguments: Any, **options: Any) -> Any:
+        return create(*arguments, **(options | {"has_safe_delivery": False}))
 
-    monkeypatch.setattr(objects, "ReplicaCore", make_core)
+    monkeypatch.setattr(member, "ReplicaSettings", create_settings)
 
 
 def sample_faults(cluster: Cluster, profile: FaultProfile, random: Random) -> list[Fault]:
@@ -113,24 +111,16 @@ async def call_counter(counter: Counter, history: History, random: Random, _valu
         history.end(call, await counter.add(amount))
 
 
-async def call_lock(table: Coordination, history: History, random: Random, ticket: int) -> None:
-    """Try to acquire the lock and, on success, hold it briefly and release it."""
-    call = history.begin("", "enter")
-    token = await table.enter("lock", ticket, None, False)
-    history.end(call, token)
-    if not token:
-        return
-    expulsion = history.begin("", "expel", token)
-    expulsion.begin = call.begin  # a partition can revoke it before the grant arrives
-    await asyncio.sleep(random.random() * 0.3)
-    writer = cast(ObjectDriver[Coordination], table._link.driver).writer_name
-    call = history.begin("", "has", token)
-    has_it = (await table.latest()).find_token("lock", ticket, writer) == token
-    history.end(call, has_it)
-    if has_it:
-        history.discard_call(expulsion)
-        call = history.begin("", "leave", token)
-        history.end(call, await table.leave("lock", ticket))
+class Sum(Replicated):
+    """A user-defined class with the interface of `Counter`."""
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    @command
+    def add(self, amount: int) -> int:
+        self.value += amount
+        return self.value
 
 
 ClientCall = Callable[[Any, History, Random, int], Awaitable[None]]
@@ -147,12 +137,9 @@ async def run_clients(
     pause_seconds: float,
 ) -> None:
     """Open a replica and run several concurrent clients on it."""
-    async with unisono.connect(instance, reconnect=True) as node:
-        file = None if directory is None else directory / str(instance.node)
-        opening = ReplicatedContextManager(
-            node, "object", cls, writes="majority", nodes=None, file=file, watch=None
-        )
-        copy = replicas[instance.node] = await opening  # skips the costly lock table
+    data_dir = None if directory is None else directory / str(instance.node)
+    async with unisono.connect(instance, reconnect=True, data_dir=data_dir) as node:
+        copy = replicas[instance.node] = await node.replicated("object", cls)
 
         async def work(client: int) -> None:
             number = 0
@@ -164,7 +151,11 @@ async def run_clients(
 
         await asyncio.gather(*(work(client) for client in range(CLIENTS_PER_NODE)))
         await copy.latest()
-        await asyncio.sleep(1)  # let the others finish
+        history.finished += 1
+        while history.finished < NODES:  # the others need a majority
+            await asyncio.sleep(0.1)
+        await copy.latest()
+        await asyncio.sleep(1)
 
 
 def run(
@@ -208,6 +199,6 @@ def run(
         for program in programs:
             await program.wait()
 
-    cluster.run(main())
+    cluster.run(main(), hours=0.1)
     assert len(replicas) == NODES
     return history, [*replicas.values()]

@@ -10,16 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from itertools import chain
 from typing import Any, Final
 
 from unisono._base.errors import CommitUnknown, UnisonoError
-from unisono._base.limits import KIB
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.catalog_object import CatalogObject
-from unisono.replicated._core.operations import ImageChunk, Vote, encode_operation
+from unisono.replicated._core.operations import Vote, encode_operation
 from unisono.replicated._limits import HISTORY_BYTES_MIN, STEPS_PER_VOTE_MAX
-from unisono.replicated._protocol.snapshot import cut_into_chunks
 
 VOTE_INTERVAL_SECONDS: Final = 0.1
 """The minimum time between ballots, unless a reader is waiting for one."""
@@ -27,7 +24,6 @@ BALLOT_INTERVALS_MAX: Final = 10
 """How long a ballot waits for a holder that does not vote."""
 PUBLISH_DELAY_SECONDS: Final = 1.0
 """How long a holder waits for each older holder to publish an image."""
-IMAGE_CHUNK_BYTES: Final = 256 * KIB
 
 
 class Auditor:
@@ -124,11 +120,8 @@ class Auditor:
         position, records = target.machine.position, target.machine.snapshot()
         replacements = target.replacements
         await self.verify()
-        if replacements != target.replacements:  # the verdict was not about this image
-            return
-        for number, data in enumerate(chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])):
-            chunk = ImageChunk(target.state.name, position, number, data)
-            await self._session.commit(encode_operation(chunk))
+        if replacements == target.replacements:  # otherwise the verdict was not about this image
+            await self._session.publish(target.state.name, position, records)
 
     async def finish(self) -> None:
         """Verify the state, and publish it if it is small, so that no replay is needed later."""

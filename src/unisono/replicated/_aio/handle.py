@@ -27,6 +27,8 @@ S = TypeVar("S", bound=Replicated)
 REPLAY_STEPS_PER_ITERATION: Final = 64
 IMAGE_REQUESTS_MAX: Final = 3
 IMAGE_POLL_SECONDS: Final = 0.05
+IMAGE_IDLE_POLLS_MAX: Final = 20
+"""How long to wait for an image of an object that no other process has open."""
 CLOSE_SECONDS_MAX: Final = 2.0
 """How long closing waits for pending commands and for the final image."""
 
@@ -106,15 +108,14 @@ class Handle(Generic[S]):
         return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
 
     async def _attach(self, *, verify_replay: bool) -> bool:
-        """Rebuild the object, from a holder's image if need be. Return True if that was forced."""
+        """Rebuild the object, from a later image if need be. Return True if that was forced."""
         target = self.session.catalog.objects[self._name]
         for _ in range(IMAGE_REQUESTS_MAX):
             try:
                 await self._replay(target, None)
             except (Diverged, UsageError):
-                if not self._has_other_holders(target):
+                if not await self._request_image(target):
                     break
-                await self._request_image(target)
             else:
                 return False
         mismatches: list[Diverged] = []
@@ -133,13 +134,22 @@ class Handle(Generic[S]):
         self._target = target
 
     def _has_other_holders(self, target: CatalogObject) -> bool:
-        others = target.state.holders.keys() - {self.session.client}
-        return not others.isdisjoint(self.session.catalog.participants)
+        return self.session.catalog.has_other_holders(target, self.session.client)
 
-    async def _request_image(self, target: CatalogObject) -> None:
-        await self.session.commit(encode_operation(RequestImage(self._name)))
-        while target.state.is_image_requested and self._has_other_holders(target):
+    async def _request_image(self, target: CatalogObject) -> bool:
+        """Ask the other members for a later image. Return False if none of them answers."""
+        assert target.history is not None
+        request = RequestImage(self._name, target.history.position)
+        await self.session.commit(encode_operation(request))
+        idle_polls, progress = 0, target.state.image_bytes
+        while target.state.is_image_requested:
+            if self._has_other_holders(target) or progress != target.state.image_bytes:
+                idle_polls, progress = 0, target.state.image_bytes
+            elif idle_polls >= IMAGE_IDLE_POLLS_MAX:
+                return False
+            idle_polls += 1
             await asyncio.sleep(IMAGE_POLL_SECONDS)
+        return True
 
     def _connect(self) -> S:
         self._raise_if_failed()

@@ -99,7 +99,7 @@ class Member:
         if self.data_dir is not None:
             from unisono.replicated._aio.store import open_store  # lazy: avoids loading SQLite
 
-            store = open_store(self.data_dir, log)
+            store = open_store(self.data_dir, log, is_main=mergeable_class is None)
         settings = ReplicaSettings(
             self._name,
             size,

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from itertools import count
+from itertools import chain, count
 from typing import Final, Protocol, TypeAlias
 
-from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
+from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
 from unisono._linux import forks
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.events import Synced, Waiting
 from unisono.replicated._aio.interfaces import GroupProvider, Store
 from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._core.history import History
+from unisono.replicated._core.operations import ImageChunk, encode_operation
 from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._protocol.snapshot import cut_into_chunks
 
 LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
 """How long open objects wait for a view before the reason is logged."""
+IMAGE_CHUNK_BYTES: Final = 256 * KIB
 CLOSED: Final = "the object or its node was closed"
 
 Service: TypeAlias = AbstractAsyncContextManager[None]
@@ -41,6 +46,7 @@ class Session:
 
     def __init__(self, settings: ReplicaSettings, catalog: Catalog, store: Store | None) -> None:
         self.catalog = catalog
+        catalog.on_image_request = self._offer_image
         self.driver = ReplicaDriver(settings, catalog, store=store, watch=self._on_event)
         self.driver.on_status = self._on_status
         self.client = self.driver.core.client.id
@@ -57,6 +63,7 @@ class Session:
         self._progress: Synced | Waiting | None = None
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
+        self._offers: dict[bytes, asyncio.Task[None]] = {}
         self._label = ""
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
@@ -104,6 +111,20 @@ class Session:
         if unknown is not None:
             raise unknown
 
+    async def publish(self, name: bytes, position: int, records: Iterator[bytes]) -> None:
+        """Send an object's image through the log, one chunk at a time."""
+        for number, data in enumerate(chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])):
+            await self.commit(encode_operation(ImageChunk(name, position, number, data)))
+
+    def _offer_image(self, name: bytes, history: History) -> None:
+        async def offer() -> None:
+            with suppress(UnisonoError):  # the requester times out
+                await self.publish(name, history.position, history.read_image())
+            del self._offers[name]
+
+        if self.is_synced and name not in self._offers:
+            self._offers[name] = asyncio.create_task(offer())
+
     # -- lifecycle ---------------------------------------------------------------------------------
 
     async def start(
@@ -143,6 +164,8 @@ class Session:
             self._end(error)
         finally:
             self._end(self._closed)
+            for offer in self._offers.values():
+                offer.cancel()
 
     def _end(self, reason: Exception) -> None:
         if self._end_reason is None:

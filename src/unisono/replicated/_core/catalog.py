@@ -98,12 +98,18 @@ class Catalog:
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
         self.malformed_operations = 0
+        self.on_image_request: Callable[[bytes, History], object] = lambda name, history: None
+        """Called if another member needs the stored image of an object that has no holder."""
         self._clients: dict[bytes, ProcessId] = {}
         """The participants, and the former ones whose processes are still in the group."""
         self._token_base = 0
         self._lossy_view: tuple[int, ViewRecord] | None = None
         """The index and record of the last view that may have lost entries."""
         self._mergeable_class = mergeable_class
+
+    def has_other_holders(self, target: CatalogObject, client: bytes) -> bool:
+        """Return True if a participant other than `client` has the object open."""
+        return not (target.state.holders.keys() - {client}).isdisjoint(self.participants)
 
     # -- execution ---------------------------------------------------------------------------------
 
@@ -152,6 +158,11 @@ class Catalog:
                 target.execute(state.decide(self.participants, is_final=operation.is_final))
             case RequestImage():
                 state.is_image_requested = True
+                history = target.history
+                # Holders answer with a current image. Otherwise, any later one may help.
+                is_held = self.has_other_holders(target, entry.client)
+                if history is not None and history.position > operation.position and not is_held:
+                    self.on_image_request(state.name, history)
             case ImageChunk():
                 target.add_chunk(entry.client, operation)
             case _:

@@ -88,9 +88,9 @@ class CatalogObject:
     def retain(self, clients: Collection[bytes], index: int, token_base: int) -> None:
         """Remove the holders and writers that are not among `clients`."""
         state = self.state
+        self._uploads = {key: each for key, each in self._uploads.items() if key in clients}
         if not all(client in clients for client in state.holders):
             state.holders = {key: each for key, each in state.holders.items() if key in clients}
-            self._uploads = {key: each for key, each in self._uploads.items() if key in clients}
             self.execute(state.update_enabled())
         writers = [client for client in state.writers if client in clients]
         # An idle history must not grow with every view.
@@ -99,9 +99,9 @@ class CatalogObject:
             self.execute(Departure(state.advance(), index, token_base, tuple(clients)))
 
     def add_chunk(self, client: bytes, chunk: ImageChunk) -> None:
-        """Collect a holder's image, and adopt it once it is complete. Raises WireError."""
+        """Collect a published image, and adopt it once it is complete. Raises WireError."""
         state = self.state
-        if self.history is None or client not in state.holders or chunk.position > state.verified:
+        if self.history is None or chunk.position > state.verified:
             return
         if not chunk.data:
             state.is_image_requested, state.step_bytes = False, 0

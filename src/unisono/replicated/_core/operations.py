@@ -46,7 +46,10 @@ class Vote(_Operation, frozen=True, tag=4):
 
 
 class RequestImage(_Operation, frozen=True, tag=5):
-    """Ask the holders to publish an image, because the client cannot replay the history."""
+    """Ask for an image, because the client cannot replay the steps that follow its own."""
+
+    position: int
+    """The position of the client's image."""
 
 
 class ImageChunk(_Operation, frozen=True, tag=6):

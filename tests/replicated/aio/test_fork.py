@@ -1,0 +1,44 @@
+"""A forked child must leave its parent's objects and data directory alone."""
+
+import signal
+from pathlib import Path
+
+from tests.engine.embedded.cluster import unique_addresses
+from tests.support import forked
+
+FORKING = """
+import asyncio, os, signal, sys
+from tests.support.forked import exit_in_child
+import unisono
+from unisono.replicated import Dict
+
+async def main(listen, data_dir):
+    async with unisono.embedded("test", listen=listen, data_dir=data_dir) as node:
+        carts = await node.replicated("carts", Dict)
+        if not carts:
+            await carts.set("ann", 1)
+            child = os.fork()
+            if not child:
+                try:
+                    carts.set("child", 1)
+                except unisono.UsageError as error:
+                    assert "after fork()" in str(error), error
+                    sys.exit(7)  # leave the `with` block normally
+            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+            await carts.set("bob", 2)
+            os.kill(os.getpid(), signal.SIGKILL)
+        print(*carts)
+
+asyncio.run(exit_in_child(main(*sys.argv[1:])))
+"""
+
+
+def test_forked_child_does_not_destroy_the_log(
+    tmp_path: Path,
+) -> None:
+    """SQLite deletes its WAL when a database is closed, even by a forked child."""
+    script = tmp_path / "forking.py"
+    script.write_text(FORKING)
+    killed, again = (forked.run(script, *unique_addresses(1), tmp_path / "carts") for _ in range(2))
+    assert killed.returncode == -signal.SIGKILL, killed.stderr
+    assert again.stdout.split() == ["ann", "bob"], again.stderr

@@ -1,0 +1,411 @@
+"""Tests of upgrades, restarts, divergence and failed replicas on a simulated cluster."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import unisono
+from unisono import CommitUnknown, ConnectionLost, UsageError
+from unisono.replicated import Counter, Dict, Diverged, Replicated, StorageError, command
+from unisono.replicated._aio.store import ThreadedStore
+from unisono.replicated._core import object_state
+from unisono.testing import Cluster
+
+MISSING = object()
+
+
+def release(
+    *,
+    version: int | None = None,
+    fee: int = 0,
+    unit: str = "EUR",
+    can_withdraw: bool = False,
+    has_memo: bool = False,
+) -> type[Any]:
+    """Return a release of an account class."""
+
+    class Account(Replicated, version=version):
+        def __init__(self) -> None:
+            self.balance = 0
+
+        @command
+        def deposit(self, amount: int) -> int:
+            self.balance += amount - fee
+            return self.balance
+
+        if has_memo:
+
+            @command
+            def deposit(self, amount: int, memo: str = "") -> int:  # type: ignore[misc]
+                self.balance += amount + len(memo)
+                return self.balance
+
+        if can_withdraw:
+
+            @command
+            def withdraw(self, amount: int) -> None:
+                self.balance -= amount
+
+        def label(self, default: object = MISSING, _unique: object = object()) -> str:  # noqa: B008
+            return f"{self.balance} {unit}" if default is MISSING else ""
+
+    return Account
+
+
+class Members:
+    """One member on each node of a simulated cluster."""
+
+    def __init__(self, size: int, directory: Path | None) -> None:
+        self.cluster = Cluster(size)
+        self.directory = directory
+        self.nodes: dict[int, unisono.Node] = {}
+
+    def run(self, scenario: Callable[[], Awaitable[None]]) -> None:
+        async def main() -> None:
+            await self.start(*self.cluster.nodes)
+            try:
+                await scenario()
+            finally:
+                await self.stop(*self.nodes)
+
+        self.cluster.run(main(), hours=0.3)
+
+    async def start(self, *numbers: int) -> None:
+        for number in numbers:
+            self.nodes[number] = unisono.connect(
+                self.cluster.process(number),
+                data_dir=self.directory and self.directory / str(number),
+                voters=len(self.cluster.nodes),
+            )
+            await self.nodes[number].open()
+
+    async def stop(self, *numbers: int) -> None:
+        nodes = [self.nodes.pop(number) for number in numbers]
+        await asyncio.gather(*(node.__aexit__(None, None, None) for node in nodes))
+
+    async def restart_all(self) -> None:
+        await self.stop(*self.nodes)
+        await self.start(*self.cluster.nodes)
+
+    async def crash_all(self) -> None:
+        """Restart all members from what is on their disks now."""
+        assert self.directory is not None
+        await asyncio.sleep(1)
+        files = {path: path.read_bytes() for path in self.directory.rglob("*") if path.is_file()}
+        await self.stop(*self.nodes)
+        for path in [*self.directory.rglob("*")]:
+            if path.is_file() and path not in files:
+                path.unlink()
+        for path, data in files.items():
+            path.write_bytes(data)
+        await self.start(*self.cluster.nodes)
+
+    async def open(self, *classes: type[Any], **options: Any) -> list[Any]:
+        """Open one object on the first nodes, each with its own class."""
+        pairs = zip(sorted(self.nodes), classes, strict=False)
+        return await asyncio.gather(
+            *(self.nodes[number].replicated("object", cls, **options) for number, cls in pairs)
+        )
+
+
+@pytest.fixture
+def members() -> Members:
+    return Members(3, None)
+
+
+@pytest.fixture
+def durable(tmp_path: Path) -> Members:
+    return Members(3, tmp_path)
+
+
+# -- releases --------------------------------------------------------------------------------------
+
+
+def test_editing_a_read_only_method_never_matters(durable: Members) -> None:
+    async def scenario() -> None:
+        one, two = await durable.open(release(), release(unit="euros"))
+        await one.deposit(5)
+        assert (await two.latest()).label() == "5 euros"
+        await durable.crash_all()
+        (again,) = await durable.open(release(unit="€"))
+        assert again.label() == "5 €"
+
+    durable.run(scenario)
+
+
+def test_rollback_after_a_crash_names_the_unknown_command(durable: Members) -> None:
+    async def scenario() -> None:
+        (account,) = await durable.open(release(can_withdraw=True))
+        await account.deposit(100)
+        await account.withdraw(70)
+        await durable.crash_all()
+        with pytest.raises(UsageError, match=r"Account\.withdraw\(amount\), which this release"):
+            await durable.open(release())
+        async with durable.nodes[2].replicated("object", release(can_withdraw=True)):
+            pass
+        (account,) = await durable.open(release())
+        assert account.balance == 30
+
+    durable.run(scenario)
+
+
+def test_replay_with_changed_effects_is_refused_unless_accepted(
+    durable: Members, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        (account,) = await durable.open(release())
+        await account.deposit(100)
+        await durable.crash_all()
+        with pytest.raises(Diverged, match=r"deposit\(100\)"):
+            await durable.open(release(version=2, fee=1))
+        (account,) = await durable.open(release(fee=1), verify_replay=False)
+        assert account.balance == 99
+        assert "Opening 'object' although" in caplog.text
+        assert (await durable.nodes[2].replicated("object", release(fee=1))).balance == 99
+
+    durable.run(scenario)
+
+
+def test_changed_signature_needs_a_new_version_and_a_full_stop(durable: Members) -> None:
+    async def scenario() -> None:
+        (account,) = await durable.open(release(version=1))
+        await account.deposit(100)
+        with pytest.raises(UsageError, match=r"Account\.deposit takes \(amount, memo=''\)"):
+            await durable.nodes[2].replicated("object", release(version=1, has_memo=True))
+        with pytest.raises(UsageError, match="uses version 1 of Account"):
+            await durable.nodes[2].replicated("object", release(version=2, has_memo=True))
+        with pytest.raises(UsageError, match="used for a Account, not a Dict"):
+            await durable.nodes[2].replicated("object", Dict)
+        await durable.restart_all()
+        account = await durable.nodes[3].replicated("object", release(version=2, has_memo=True))
+        assert await account.deposit(1, memo="ab") == 103
+        await durable.restart_all()
+        with pytest.raises(UsageError, match="uses version 2 of Account"):
+            await durable.open(release(version=1))
+
+    durable.run(scenario)
+
+
+def test_replica_that_missed_an_upgrade_fails_on_its_return(members: Members) -> None:
+    async def scenario() -> None:
+        (old,) = await members.open(release(version=1))
+        members.cluster.partition([1], [2, 3])
+        pending = old.deposit(5)
+        await asyncio.sleep(10)
+        new = await members.nodes[2].replicated("object", release(version=2))
+        members.cluster.heal()
+        with pytest.raises(CommitUnknown, match="uses version 2"):
+            await pending
+        with pytest.raises(UsageError, match="uses version 2"):
+            old.label()
+        await asyncio.sleep(1)
+        assert (await new.latest()).balance == 0
+
+    members.run(scenario)
+
+
+def test_rolling_update_can_add_an_object(members: Members) -> None:
+    async def scenario() -> None:
+        await members.open(Dict, Dict, Dict)
+        for count, number in enumerate((3, 2, 1), 1):
+            await members.stop(number)
+            await members.start(number)
+            assert (
+                await (await members.nodes[number].replicated("new", release())).deposit(1) == count
+            )
+            await asyncio.sleep(1)
+
+    members.run(scenario)
+
+
+def test_history_stays_bounded_on_a_member_without_the_class(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_state, "HISTORY_BYTES_MIN", 4_000)
+
+    async def scenario() -> None:
+        (account,) = await members.open(release())
+        dormant = (await members.nodes[3]._member()).catalog
+        for _ in range(100):
+            await account.deposit(1)
+            history = dormant.objects[b"object"].history
+            assert history is not None
+            assert len(history.steps) < 30
+        assert (await members.nodes[3].replicated("object", release())).balance == 100
+
+    members.run(scenario)
+
+
+def test_namespaces_are_separate() -> None:
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        one, two = (unisono.connect(cluster.process(1), namespace=name) for name in "ab")
+        async with one, two:
+            assert await (await one.replicated("object", Counter)).add() == 1
+            assert not await two.replicated("object", Dict)
+
+    cluster.run(main())
+
+
+class Tags(Replicated):
+    """A user-defined class that merges."""
+
+    def __init__(self) -> None:
+        self.tags: dict[int, None] = {}
+
+    @command
+    def add(self, tag: int) -> None:
+        self.tags[tag] = None
+
+    def merge(self, other: "Tags") -> None:
+        self.tags.update(other.tags)
+
+
+def test_mergeable_user_class_survives_partitions_and_restarts(durable: Members) -> None:
+    async def scenario() -> None:
+        replicas = await durable.open(Tags, Tags, Tags, writes="always")
+        durable.cluster.partition([1], [2, 3])
+        await asyncio.gather(*(each.add(tag) for tag, each in enumerate(replicas)))
+        durable.cluster.heal()
+        await asyncio.sleep(5)
+        assert [sorted((await each.latest()).tags) for each in replicas] == [[0, 1, 2]] * 3
+        durable.cluster.partition([1], [2, 3])
+        await asyncio.gather(replicas[0].add(3), replicas[1].add(4))
+        await durable.stop(1, 2, 3)
+        durable.cluster.heal()
+        await asyncio.sleep(5)
+        await durable.start(1, 2, 3)
+        replicas = await durable.open(Tags, Tags, Tags, writes="always")
+        assert [sorted((await each.latest()).tags) for each in replicas] == [[*range(5)]] * 3
+
+    durable.run(scenario)
+
+
+# -- lost members ----------------------------------------------------------------------------------
+
+
+def test_write_survives_restart_of_the_only_process_that_opened_it(members: Members) -> None:
+    async def scenario() -> None:
+        (account,) = await members.open(release())
+        await account.deposit(5)
+        members.nodes[1].close()
+        await members.stop(1)
+        await members.start(1)
+        assert (await members.open(release()))[0].balance == 5
+
+    members.run(scenario)
+
+
+def test_member_that_lost_its_memory_does_not_vote(members: Members) -> None:
+    async def scenario() -> None:
+        one, _, _ = await members.open(Dict, Dict, Dict)
+        members.cluster.partition([1, 2], [3])
+        await asyncio.sleep(10)
+        await one.set("confirmed", True)
+        members.cluster.partition([1], [2], [3])
+        await members.stop(2)
+        await members.start(2)
+        members.cluster.partition([1], [2, 3])
+        opening = asyncio.ensure_future(members.nodes[2].replicated("object", Dict))
+        await asyncio.sleep(30)
+        assert not opening.done()
+        members.cluster.heal()
+        assert "confirmed" in await opening
+        assert "confirmed" in await one.latest()
+
+    members.run(scenario)
+
+
+# -- failed replicas -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("idle_seconds", [0, 600])
+def test_diverged_replica_never_answers_and_is_repaired_by_reopening(
+    members: Members, idle_seconds: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        odd, two, three = await members.open(release(fee=5), release(fee=1), release(fee=1))
+        await two.deposit(100)
+        await asyncio.sleep(idle_seconds)
+        assert not (idle_seconds and odd.is_synced)
+        with pytest.raises(Diverged, match=r"deposit\(100\)"):
+            await odd.latest()
+        for read in (lambda: odd.balance, lambda: odd.label(), lambda: odd.deposit(1)):
+            with pytest.raises(Diverged):
+                read()
+        assert not odd.is_synced
+        assert "Object 'object' has failed" in caplog.text
+        assert (await three.latest()).balance == 99
+        assert (await members.open(release(fee=5)))[0].balance == 99
+
+    members.run(scenario)
+
+
+@asynccontextmanager
+async def full_disk(directory: Path) -> AsyncGenerator[None, None]:
+    """Make all writes to the store in `directory` fail."""
+    write = ThreadedStore.write
+
+    async def refuse(store: ThreadedStore, transaction: Any) -> None:
+        if store.location == str(directory):
+            raise StorageError("no space left on device")
+        await write(store, transaction)
+
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(ThreadedStore, "write", refuse)
+        yield
+
+
+def test_reads_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        one, _, three = await durable.open(Dict, Dict, Dict)
+        account = await durable.nodes[3].replicated("account", release())
+        await one.set("token", "ann")
+        async with full_disk(tmp_path / "3"):
+            await one.set("filler", 1)
+            await one.delete("token")
+            await asyncio.sleep(5)
+            assert not three.is_synced
+            for use in (
+                lambda: three.get("token"),
+                lambda: len(three),
+                lambda: three.set("a", 1),
+                lambda: account.balance,
+            ):
+                with pytest.raises(StorageError, match="no space"):
+                    use()
+        await asyncio.sleep(10)
+        assert three.is_synced
+        assert type(three) is Dict
+        assert dict(three.items()) == {"filler": 1}
+        assert await account.deposit(1) == 1
+
+    durable.run(scenario)
+
+
+def test_reads_raise_after_the_daemon_is_lost(members: Members) -> None:
+    async def scenario() -> None:
+        (items,) = await members.open(Dict)
+        members.cluster.crash(1)
+        await asyncio.sleep(1)
+        assert not items.is_synced
+        with pytest.raises(ConnectionLost):
+            items.get("a")
+
+    members.run(scenario)
+
+
+def test_unusable_data_dir_is_reported_on_opening(tmp_path: Path) -> None:
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        async with unisono.connect(cluster.process(1), data_dir=tmp_path / "data"):
+            with pytest.raises(StorageError):
+                await unisono.connect(cluster.process(2), data_dir=tmp_path / "data").open()
+
+    cluster.run(main())
