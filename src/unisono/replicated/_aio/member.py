@@ -74,6 +74,7 @@ class Member:
         self.session = self._create_session(log, size, None)
         self.locks = LockClient(self.session, self._node._failure_detection_seconds)
         await self.session.start(self._node, log, self._create_admin_socket())
+        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
 
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets
