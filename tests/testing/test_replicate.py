@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
 import unisono
 from tests.support.hanging import HungNodes
+from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.cluster import ring_settings
 
@@ -177,5 +179,27 @@ def test_restarted_replica_does_not_form_a_majority_with_one_survivor() -> None:
         Application(cluster, 3)
         await two.replica.commit()
         assert two.words == [b"kept"]
+
+    cluster.run(main())
+
+
+def test_replica_joins_even_if_writers_outrun_its_snapshots(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    tuning = Tuning(chunk_bytes=100, retained_bytes=0, retained_bytes_max=0, join_entries_max=1)
+    settings = partial(ReplicaSettings, tuning=tuning)
+    monkeypatch.setattr("unisono.replicated._aio.replica.ReplicaSettings", settings)
+    cluster = Cluster(3, seed=1)
+
+    async def main() -> None:
+        one, _, three = await start(cluster)
+        three.process.kill()
+        await one.replica.commit(bytes(1_000), b"b", b"c")
+        three = Application(cluster, 3)
+        for _ in range(200):
+            await one.replica.commit(b"word")
+            if three.events and three.replica.is_synced:
+                return
+        pytest.fail("the replica did not join while the writes continued")
 
     cluster.run(main())

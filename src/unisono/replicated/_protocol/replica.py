@@ -24,6 +24,7 @@ from unisono.replicated._protocol.messages import (
     Message,
     MoreState,
     NewState,
+    Part,
     PrepareOk,
     Request,
     StartView,
@@ -378,6 +379,11 @@ class ReplicaCore:
         fetch = self._fetch
         if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
             return
+        if message.part is Part.HEADER and fetch.until is None and self._catch_up.has_snapshot:
+            # The writers outran the last snapshot and would outrun this one, so pause them.
+            self._end_fetch()
+            self._finish_catching_up()
+            return
         self._catch_up.received_bytes += len(message.data)
         self.counters["received_bytes"] += len(message.data)
         try:
@@ -388,6 +394,7 @@ class ReplicaCore:
             return  # the retry timer starts over
         if trailer is not None:
             self.counters["received_snapshots"] += fetch.has_snapshot
+            self._catch_up.has_snapshot |= fetch.has_snapshot
             self._end_fetch()
             self._on_fetched(fetch, trailer)
 
@@ -422,6 +429,7 @@ class ReplicaCore:
     def discard_state(self) -> None:
         """Replace the state machine's contents, which are known to be wrong, with a peer's."""
         self.state.is_damaged = True
+        self._catch_up = _CatchUp()
         self._end_fetch()
         self.propose_view()
 
@@ -547,6 +555,7 @@ class _CatchUp:
 
     def __init__(self) -> None:
         self.received_bytes = 0
+        self.has_snapshot = False
         self.is_done = False
         self.wait_ticks = 0
         self._remaining = 0
