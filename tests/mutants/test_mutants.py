@@ -8,6 +8,7 @@ from tests.mutants.catalogue import MUTANTS, PACKAGES
 from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
 from tests.mutants.mutant import Mutant, SnippetMismatch
+from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, run_with_mutant
 from unisono._engine.totem.timers import Timers
 
@@ -20,7 +21,7 @@ def test_mutant_names_are_unique() -> None:
 
 def test_every_mutant_applies() -> None:
     """A stale snippet raises SnippetMismatch. Only the long tests run the mutated code."""
-    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CUTS, *RULES):
+    for mutant in (*MUTANTS.values(), *AIS, *AIS_GROUP, *CUTS, *RULES, *REPLICATION):
         with mutant.applied():
             pass
 

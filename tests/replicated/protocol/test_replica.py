@@ -1,0 +1,238 @@
+"""Tests of one replica, with the test in the role of its group, its peers and its disk."""
+
+from random import Random
+from typing import TypeVar
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from tests.replicated.protocol.builders import (
+    Operations,
+    local_state,
+    process,
+    record,
+    report,
+    voters,
+)
+from unisono._base.errors import StorageError
+from unisono.replicated._protocol.log import ORIGIN, Participant, Position
+from unisono.replicated._protocol.messages import (
+    DoViewChange,
+    GetState,
+    Message,
+    PrepareOk,
+    Request,
+    StartView,
+    StartViewChange,
+    decode_message,
+    encode_message,
+)
+from unisono.replicated._protocol.replica import ReplicaCore
+from unisono.replicated._protocol.settings import ReplicaSettings, Tuning
+from unisono.replicated._protocol.transfer import Donation
+
+M = TypeVar("M")
+VIEW = b"view 5"
+
+
+class Harness:
+    """Replica a, in a group with b and c."""
+
+    def __init__(self, *, is_durable: bool = True, is_safe: bool = False, **tuning: int) -> None:
+        settings = ReplicaSettings("a", 3, is_durable, False, is_safe, Tuning(**tuning))
+        self.executed = Operations()
+        self.core = ReplicaCore(settings, self.executed, Random(1).randbytes, lambda: 0)
+        self.core.state.member = b"a"
+        self.core.on_members(process("a"), map(process, "abc"))
+        self.core.take_messages()
+
+    def deliver(self, message: Message, sender: str = "b", *, is_safe: bool = True) -> None:
+        self.core.receive(encode_message(message), process(sender), is_safe=is_safe)
+
+    def store(self) -> None:
+        while self.core.take_transaction():
+            self.core.on_stored()
+
+    def sent(self, kind: type[M]) -> list[M]:
+        messages = map(decode_message, self.core.take_messages())
+        return [message for message in messages if isinstance(message, kind)]
+
+    def start_message(self, position: Position = ORIGIN) -> StartView:
+        settings = self.core.settings
+        view = record(5, voters("abc", is_durable=settings.is_durable), "bc", is_forced=True)
+        me = Participant(process("a"), self.core.client.id, b"a", "a", False)
+        view = replace(view, participants=(me, *view.participants))
+        return StartView(VIEW, view, position, process("b"), settings.has_safe_delivery, (), "")
+
+    def acknowledge(self, names: str) -> None:
+        head = self.core.state.log.head
+        for name in names:
+            self.deliver(PrepareOk(VIEW, head, head.index), name)
+
+    def establish(self) -> "Harness":
+        self.deliver(StartViewChange(VIEW, 5))
+        self.deliver(self.start_message())
+        self.store()
+        self.acknowledge("abc")
+        assert self.core.is_synced
+        self.core.take_messages()
+        return self
+
+
+def test_report_waits_until_the_promise_is_stored() -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    assert not replica.sent(DoViewChange)
+    replica.store()
+    assert replica.sent(DoViewChange)
+
+
+def test_view_number_is_promised_only_once() -> None:
+    replica = Harness(is_durable=False)
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(StartViewChange(b"rival", 5), "c")
+    assert [each.view_id for each in replica.sent(DoViewChange)] == [VIEW]
+
+
+def test_only_the_primary_of_the_promised_view_can_start_it() -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(replica.start_message(), "c")
+    assert replica.core.view is None
+    replica.deliver(StartViewChange(b"view 6", 6))
+    replica.deliver(replica.start_message())
+    assert replica.core.view is None
+
+
+def test_backup_does_not_announce_a_decision() -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    for name in "abc":
+        replica.deliver(report(name, view_id=VIEW), name)
+    assert not replica.sent(StartView)
+
+
+@pytest.mark.parametrize(("view_id", "is_started"), [(VIEW, True), (b"earlier", False)])
+def test_primary_counts_only_reports_for_its_own_view(view_id: bytes, is_started: bool) -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5), "a")
+    for name in "abc":
+        replica.deliver(report(name, view_id=view_id), name)
+    assert bool(replica.sent(StartView)) == is_started
+
+
+def test_promise_ends_the_current_view() -> None:
+    replica = Harness(is_durable=False, is_safe=True).establish()
+    replica.deliver(StartViewChange(b"view 6", 6))
+    replica.deliver(Request(VIEW, 1, b"late"))
+    assert replica.core.state.log.head.index == 1
+
+
+def test_request_from_an_earlier_view_is_dropped() -> None:
+    replica = Harness().establish()
+    replica.deliver(Request(b"view 4", 1, b"late"))
+    assert replica.core.state.log.head.index == 1
+
+
+def test_transitional_delivery_commits_nothing() -> None:
+    replica = Harness(is_durable=False, is_safe=True).establish()
+    replica.deliver(Request(VIEW, 1, b"regular"))
+    replica.deliver(Request(VIEW, 2, b"transitional"), is_safe=False)
+    assert replica.executed == [b"regular"]
+
+
+def test_acknowledgement_of_a_different_log_starts_a_view_change() -> None:
+    replica = Harness().establish()
+    replica.deliver(Request(VIEW, 1, b"mine"))
+    replica.acknowledge("ab")
+    replica.deliver(PrepareOk(VIEW, Position(2, b"another"), 2), "c")
+    replica.store()
+    assert replica.executed == []
+    assert replica.sent(StartViewChange)
+
+
+def test_entry_is_acknowledged_as_stored_only_after_the_write() -> None:
+    replica = Harness().establish()
+    replica.deliver(Request(VIEW, 1, b"x"))
+    assert [(each.received.index, each.stored) for each in replica.sent(PrepareOk)] == [(2, 1)]
+    replica.store()
+    assert [each.stored for each in replica.sent(PrepareOk)] == [2]
+
+
+@pytest.mark.parametrize(
+    ("is_durable", "is_safe", "is_renewed"),
+    [(False, True, True), (False, False, False), (True, True, False)],
+)
+def test_lost_connection_is_amnesia_only_if_the_daemon_acknowledged_for_the_replica(
+    is_durable: bool, is_safe: bool, is_renewed: bool
+) -> None:
+    replica = Harness(is_durable=is_durable, is_safe=is_safe).establish()
+    replica.core.on_gap()
+    assert (replica.core.state.member != b"a") == is_renewed
+
+
+def fetch_log(replica: Harness) -> tuple[list[Message], Position]:
+    """Start a view whose log the replica lacks. Return the donor's response and its new head."""
+    donor = local_state(b"uncommitted")
+    replica.deliver(StartViewChange(VIEW, 5))
+    start = replica.start_message(donor.log.head)
+    replica.deliver(start)
+    (request,) = replica.sent(GetState)
+    donor.start_view(start.position, start.record)
+    return [*Donation(request, Tuning(transfer_window=9)).take(donor)], donor.log.head
+
+
+def test_acknowledgements_that_arrive_during_a_fetch_count() -> None:
+    replica = Harness()
+    response, head = fetch_log(replica)
+    for name in "bc":
+        replica.deliver(PrepareOk(VIEW, head, head.index), name)
+    assert replica.core.state.normal_view == 0
+    for message in response:
+        replica.deliver(message)
+    replica.acknowledge("a")
+    assert replica.executed == [b"uncommitted"]
+
+
+def test_log_of_an_abandoned_view_is_not_installed() -> None:
+    replica = Harness()
+    response, _ = fetch_log(replica)
+    replica.deliver(StartViewChange(b"view 6", 6))
+    for message in response:
+        replica.deliver(message)
+    assert replica.core.state.log.head == ORIGIN
+
+
+def test_rejected_replica_stops_with_the_reason() -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    with pytest.raises(StorageError, match="another cluster"):
+        replica.deliver(
+            replace(replica.start_message(), rejected=((process("a"), "another cluster"),))
+        )
+
+
+def test_replica_withdraws_while_its_disk_is_too_far_behind() -> None:
+    replica = Harness(backlog_bytes_max=1_000).establish()
+    for number in range(1, 20):
+        replica.deliver(Request(VIEW, number, bytes(400)))
+    assert not replica.core.is_synced
+    assert replica.core.state.writes.backlog_bytes < 2_000
+    replica.store()
+    assert replica.sent(StartViewChange)
+
+
+def test_idle_replica_needs_no_timer() -> None:
+    replica = Harness().establish()
+    replica.core.tick()
+    replica.store()
+    assert not replica.core.needs_tick
+
+
+@given(st.binary(max_size=30))
+def test_malformed_message_is_counted_and_dropped(tail: bytes) -> None:
+    replica = Harness().establish()
+    replica.core.receive(b"\x94\x10\xc1" + tail, process("b"), is_safe=True)
+    assert (replica.core.counters["malformed_messages"], replica.core.is_synced) == (1, True)
