@@ -15,6 +15,7 @@ from unisono.replicated._aio.handle import Handle
 from unisono.replicated._aio.leases import MAJORITY_POLL_SECONDS, Coordinator, default_lease
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.coordination import LOCK_TABLE, Coordination
+from unisono.replicated._core.replicated_object import set_failure
 
 FAILURE_DETECTION_SECONDS: Final = 8.0
 """The failure detection time to assume if the daemon does not report it."""
@@ -128,6 +129,7 @@ class LockClient:
         target = self._session.catalog.objects.get(LOCK_TABLE)
         table = target.machine.object if target and target.machine else None
         if isinstance(table, Coordination) and not self._is_closed and self._session.error is None:
+            set_failure(table, None)  # left over if the disk was full
             if table.delay or any(table.sessions()):
                 self._start()
 

@@ -34,6 +34,7 @@ class Director:
         self._disturbed: set[int] = set()
         self._refused: set[int] = set()
         self._copied: set[int] = set()
+        self._leaving: set[int] = set()
         self._has_backup = self._has_wrong_clock = False
         self._lost_at = dict.fromkeys(HOSTS, 0)
         """For each host, the last request that was submitted before it lost data."""
@@ -48,6 +49,7 @@ class Director:
             self._log(f"--- {step}")
             yield from self._perform(step)
             yield step.pause
+            yield from self._retire_removed()
         self._streams.clear()
         yield from self._expect_service(self._running)
         yield IDLE_SECONDS
@@ -259,20 +261,24 @@ class Director:
         if step.action is Action.CHANGE_PEERS:
             yield from self._shut_down(model.peers, Action.STOP)
             model.peers ^= {*step.hosts}
+            for host in sorted(removed):
+                self._wipe(host)
         else:
             model.peers |= added
             for host in sorted(added):
                 self._start(host)
             for host in sorted(self._running - removed - added)[:1]:
                 self._system.reconfigure(host, added, removed)
-            if removed:  # the operator may switch a host off only after its removal has succeeded
-                yield from self._wait(lambda: not removed & set().union(*model.voter_sets), 3)
-                removed -= set().union(*model.voter_sets)
-                yield from self._shut_down(removed, Action.POWER_OFF)
-                model.peers -= removed
-        for host in sorted(removed):
-            self._wipe(host)
+            self._leaving |= removed
         self._review_losses()
+
+    def _retire_removed(self) -> Iterator[float]:
+        """Switch off the members whose removal has succeeded."""
+        for host in sorted(self._leaving - set().union(*self.model.voter_sets)):
+            self._leaving.remove(host)
+            yield from self._shut_down([host], Action.POWER_OFF)
+            self.model.peers.discard(host)
+            self._wipe(host)
 
     def _start_over(self, host: int, action: Action) -> Iterator[float]:
         """Create a new cluster from one member's store or from the backup, and clear the others."""
@@ -290,6 +296,7 @@ class Director:
         self.model.start_over()
         self._copied.clear()
         self._refused.clear()
+        self._leaving.clear()
         for peer in sorted(self.model.peers):
             self._start(peer)
 
