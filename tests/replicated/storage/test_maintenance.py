@@ -23,6 +23,7 @@ from tests.replicated.storage.model import (
 from unisono._base.errors import StorageError
 from unisono.replicated._protocol.log import decode_view_record
 from unisono.replicated._protocol.storage import Contents
+from unisono.replicated._storage import maintenance
 from unisono.replicated._storage.maintenance import (
     backup,
     force_new_cluster,
@@ -77,7 +78,10 @@ def test_reading_something_else_is_an_error(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
-def test_restores_have_equal_logs_and_distinct_members(tmp_path: Path) -> None:
+def test_restores_have_equal_logs_and_distinct_members(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(maintenance, "CHANGES_PER_TRANSACTION", 2)
     model = create_crashed(tmp_path / "source")
     backup(tmp_path / "source", tmp_path / "backup")
     assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o600

@@ -5,10 +5,10 @@ callbacks receive the work done and the total, in units that may differ between 
 call. The total is 0 while it is unknown.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -43,6 +43,8 @@ from unisono.replicated._storage.object_files import refuse_object_file
 from unisono.replicated._storage.reader import read_directory, read_verified_prefix
 from unisono.replicated._storage.records import Progress, cut_into_batches, storage_errors
 from unisono.replicated._storage.verification import StoredLog
+
+CHANGES_PER_TRANSACTION: Final = 16
 
 Snapshot: TypeAlias = tuple[SnapshotHeader, Iterable[bytes]]
 """A header and the state machine's records, as `Executor.snapshot` returns them."""
@@ -178,10 +180,10 @@ def restore(file: Path, data_dir: Path, progress: Progress | None = None) -> Non
             write_atomically(marker, b"", mode=0o600)
             for name, contents in logs.items():
                 if _is_main(contents):
-                    _replace_log(LogFiles(data_dir), name, _force(contents), progress)
+                    _restore_log(LogFiles(data_dir), name, _force(contents), progress)
                 else:
                     files = LogFiles.of_object(data_dir, name)
-                    _replace_log(files, name, _as_new_member(contents), progress)
+                    _restore_log(files, name, _as_new_member(contents), progress)
             marker.unlink()
             sync_directory(data_dir)
 
@@ -217,14 +219,13 @@ def force_new_cluster(
             raise StorageError(f"{data_dir} has no usable data: use another member or a backup")
         for stored in others if salvage else ():
             if stored.best_manifest and list_problems({b"": stored.to_contents()}):
-                _replace_log(
-                    stored.files, _name(stored), _as_new_member(_salvage(stored)), progress
-                )
+                salvaged = _as_new_member(_salvage(stored))
+                _rewrite(stored, salvaged, _list_changes(salvaged))
         forced = _force(kept)
         if contents.damage:
-            _replace_log(main.files, _name(main), forced, progress)
+            _rewrite(main, forced, _list_changes(forced))
         else:
-            _write(main.files, _name(main), forced, [AppendEntries([*forced.entries][-1:])])
+            _rewrite(main, forced, [AppendEntries([*forced.entries][-1:])])
 
 
 def _salvage(stored: StoredLog) -> Contents:
@@ -268,23 +269,30 @@ def _describe(contents: Contents, member: bytes) -> Metadata:
     return Metadata(member, b"", cluster, number, number, head, head.index)
 
 
-def _replace_log(files: LogFiles, name: bytes, contents: Contents, progress: Progress) -> None:
-    """Replace a log in one transaction, so that an interruption leaves it as it was."""
-
-    def list_changes() -> Iterator[Change]:
-        chunks = [*contents.chunks]
-        yield from (StageChunk(number, chunk) for number, chunk in enumerate(chunks))
-        header = contents.snapshot or SnapshotHeader(ORIGIN, 0, None, {})
-        yield InstallSnapshot(header, len(chunks), discards_log=True)
-        yield from map(AppendEntries, cut_into_batches(contents.entries))
-
-    progress(0, 1)
-    _write(files, name, contents, [*list_changes()])
-    progress(1, 1)
+def _list_changes(contents: Contents) -> list[Change]:
+    """Return the changes that replace a log with `contents`."""
+    chunks = [StageChunk(number, chunk) for number, chunk in enumerate(contents.chunks)]
+    header = contents.snapshot or SnapshotHeader(ORIGIN, 0, None, {})
+    install = InstallSnapshot(header, len(chunks), discards_log=True)
+    return [*chunks, install, *map(AppendEntries, cut_into_batches(contents.entries))]
 
 
-def _write(files: LogFiles, name: bytes, contents: Contents, changes: list[Change]) -> None:
+def _restore_log(files: LogFiles, name: bytes, contents: Contents, progress: Progress) -> None:
+    """Fill a new log in small transactions. It is inconsistent until the last one."""
     assert contents.metadata is not None
+    changes = _list_changes(contents)
     with closing(LogStore(files, name, is_locked=True)) as store:
+        store.open()
+        for start in range(0, len(changes), CHANGES_PER_TRANSACTION):
+            end = min(start + CHANGES_PER_TRANSACTION, len(changes))
+            store.write(Transaction(contents.metadata, changes[start:end]))
+            store.checkpoint_if_due()
+            progress(end, len(changes))
+
+
+def _rewrite(stored: StoredLog, contents: Contents, changes: list[Change]) -> None:
+    """Change an existing log in one transaction, so that an interruption loses nothing."""
+    assert contents.metadata is not None
+    with closing(LogStore(stored.files, _name(stored), is_locked=True)) as store:
         store.open()
         store.write(Transaction(contents.metadata, changes))
