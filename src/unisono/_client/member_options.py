@@ -8,8 +8,6 @@ from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
 
 DEFAULT_NAMESPACE: Final = "default"
-GRACE_SECONDS: Final = 2.0
-"""The default grace period of locks and leaders."""
 NAMESPACE_BYTES_MAX: Final = 64
 
 

@@ -12,6 +12,7 @@ from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
+from unisono._base.limits import GRACE_SECONDS
 from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.backend import Lock as Mutex
@@ -21,7 +22,6 @@ from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
 from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
-    GRACE_SECONDS,
     MemberOptions,
     parse_member_options,
     reject_file_argument,

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ConnectionLost
+from unisono._base.limits import GRACE_SECONDS
 from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
-    GRACE_SECONDS,
     MemberOptions,
     parse_member_options,
     reject_file_argument,

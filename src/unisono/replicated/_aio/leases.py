@@ -23,6 +23,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, UnisonoError
+from unisono._base.limits import GRACE_SECONDS
 from unisono._linux.lease_host import LeaseHost
 from unisono.replicated._aio.lease_expiry import (
     RETRY_SECONDS,
@@ -278,7 +279,9 @@ class Coordinator(Observer):
         self._membership = membership
         self._origin = (*host.identify(),)
         self._loop = asyncio.get_running_loop()
-        self._expiry = LeaseExpiry(table, self.submit, membership, host, node_id, lease)
+        self._expiry = LeaseExpiry(
+            table, self.submit, membership, host, node_id, lease + GRACE_SECONDS
+        )
         self._sessions: dict[Terms, LeaseSession] = {}
         self._requests: dict[str, Request] = {}
         self._releases: dict[int, asyncio.Future[None]] = {}
