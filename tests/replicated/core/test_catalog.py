@@ -99,7 +99,7 @@ class Log:
         """Append a batch and return its number."""
         batch = CommandBatch()
         for name, *arguments in calls:
-            batch.add(name, tuple(arguments))
+            batch.add(name, tuple(arguments), None)
         version = self.replicas[0].target.state.program.version
         self.append(
             client, Batch(NAME, version, self.index + 1, received, 0, 0, encode(batch.runs))

@@ -1,0 +1,52 @@
+"""Batches of command calls, and the conversion of keyword arguments for them."""
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated import Replicated, command
+from unisono.replicated._core.command_batch import CommandBatch, check_runs, split_runs
+from unisono.replicated._core.plain_values import decode, encode
+from unisono.replicated._limits import BATCH_BYTES
+
+MISSING = object()
+
+
+def test_calls_arrive_in_order_as_they_were_when_added() -> None:
+    batch, items = CommandBatch(), [(1,)]
+    batch.add("set", ("\ud800", items), 0)
+    items.clear()
+    with pytest.raises(UsageError, match="set cannot be replicated"):
+        batch.add("set", ("a", {1}), 1)
+    batch.add("set", (b"a", 2**70), 2)
+    batch.add("clear", (), 3)
+    calls = [*split_runs(check_runs(decode(encode(batch.runs))))]
+    assert calls == [("set", ("\ud800", [(1,)])), ("set", (b"a", 2**70)), ("clear", ())]
+    assert batch.waiting == [0, 2, 3]
+
+
+def test_batch_is_full_by_calls_or_by_bytes() -> None:
+    batch = CommandBatch(calls_max=2)
+    assert [batch.add("clear", (), None) for _ in range(2)] == [False, True]
+    for large in ("x" * BATCH_BYTES, b"x" * BATCH_BYTES, [b"x" * BATCH_BYTES]):
+        assert CommandBatch().add("put", (large,), None)
+
+
+def test_malformed_runs_raise_wire_error() -> None:
+    for runs in (1, [1], [["a", 1]], [["a", -1, []]], [["a", 2, [1, 2, 3]]], [[b"a", 1, [1]]]):
+        with pytest.raises(WireError):
+            check_runs(runs)
+
+
+def test_keyword_call_omits_trailing_defaults() -> None:
+    class Stock(Replicated):
+        @command
+        def add(self, name: str, count: int = 1, packs: int = 1, note: object = MISSING) -> None:
+            pass
+
+    stock, sent = Stock(), list[Any]()
+    stock._link.driver = cast("Any", SimpleNamespace(submit=lambda _, each: sent.append(each)))
+    _ = stock.add(count=2, name="tea"), stock.add("tea", packs=3)
+    assert sent == [("tea", 2), ("tea", 1, 3)]
