@@ -50,7 +50,7 @@ def release(
             def withdraw(self, amount: int) -> None:
                 self.balance -= amount
 
-        def label(self, default: object = MISSING, _unique: object = object()) -> str:  # noqa: B008
+        def label(self, default: object = MISSING, _unique: object = object()) -> str:
             return f"{self.balance} {unit}" if default is MISSING else ""
 
     return Account
@@ -335,7 +335,7 @@ def test_diverged_replica_never_answers_and_is_repaired_by_reopening(
         assert not (idle_seconds and odd.is_synced)
         with pytest.raises(Diverged, match=r"deposit\(100\)"):
             await odd.latest()
-        for read in (lambda: odd.balance, lambda: odd.label(), lambda: odd.deposit(1)):
+        for read in (lambda: odd.balance, lambda: str(odd.label()), lambda: odd.deposit(1)):
             with pytest.raises(Diverged):
                 read()
         assert not odd.is_synced

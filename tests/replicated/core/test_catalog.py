@@ -107,7 +107,7 @@ class Log:
         return self.index
 
     def vote(self, client: bytes, replica: Replica) -> None:
-        digests = replica.machine.digests(1_000)
+        digests = replica.machine.digests(replica.target.state.verified, 1_000)
         self.append(client, Vote(NAME, replica.target.state.verified, digests, False))
 
 
@@ -150,7 +150,7 @@ def test_results_and_exceptions_survive_an_image() -> None:
     names = ("pen", "tea", "milk", "cake", "cup")
     number = log.call(ANN, *(("sell", name) for name in names), ("steal",))
     log.vote(ANN, replica)
-    replica.target.detach()
+    replica.target.detach(ANN)
     assert replica.target.history is not None
     assert not replica.target.history.steps
     other = Replica()
@@ -276,7 +276,7 @@ def test_majority_of_holders_outvotes_the_first_voter() -> None:
     assert recipient.attach(create_release(1)).count == 21
 
 
-def test_image_is_adopted_only_if_it_is_verified_and_complete() -> None:
+def test_image_is_adopted_only_if_it_is_complete() -> None:
     log, cls = Log(2), create_release(1)
     live, dormant = log.replicas
     log.open(ANN, cls)
@@ -291,8 +291,6 @@ def test_image_is_adopted_only_if_it_is_verified_and_complete() -> None:
         return dormant.catalog.export(NAME)
 
     before = {"count": 0, "note": "", PENDING_KEY: [["add", [1]]]}
-    assert publish(chunks) == before
-    log.vote(ANN, live)
     assert publish(chunks[:1] + chunks[2:]) == before
     log.call(ANN, ("add", 2))
     assert publish(chunks) == {"count": 1, "note": "", PENDING_KEY: [["add", [2]]]}

@@ -189,7 +189,7 @@ class Handle(Generic[S]):
         if self._auditor is not None:
             self._auditor.stop()
         if self._target is not None and self._target.observer is self:
-            self._target.detach()
+            self._target.detach(session.client)
         if self._has_registered and not session.is_stopping:
             session.submit((encode_operation(Close(self._name)),), lambda _: None)
         self._reject(failure or UsageError(CLOSED), blocks_reads=failure is not None)

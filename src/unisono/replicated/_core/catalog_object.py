@@ -101,7 +101,7 @@ class CatalogObject:
     def add_chunk(self, client: bytes, chunk: ImageChunk) -> None:
         """Collect a published image, and adopt it once it is complete. Raises WireError."""
         state = self.state
-        if self.history is None or chunk.position > state.verified:
+        if self.history is None or chunk.position > state.position:
             return
         if not chunk.data:
             state.is_image_requested, state.step_bytes = False, 0
@@ -149,15 +149,20 @@ class CatalogObject:
             self.machine = machine if history is self.history else self._rebuild(cls, on_mismatch)
         self.observer = observer
 
-    def detach(self) -> None:
-        """Stop the machine of a user class. If its state is verified, it becomes the image."""
-        machine, self.observer = self.machine, None
+    def detach(self, client: bytes) -> None:
+        """Stop the machine that `client` runs for a user class.
+
+        Its state becomes the image if it is verified, or if no other holder could contradict it.
+        """
+        machine, state, self.observer = self.machine, self.state, None
         if machine is None:
             return
         machine.on_changes = None
         if self.history is not None:
             self.machine = None
-            if machine.position == self.state.position == self.state.verified:
+            if state.position == state.verified or (
+                [*state.holders] == [client] and not state.votes
+            ):
                 self.history = History(machine.position, machine.snapshot)
 
     def fail(self, error: Exception) -> None:

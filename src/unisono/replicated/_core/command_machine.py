@@ -50,8 +50,8 @@ class CommandMachine(Generic[S]):
         self.on_changes: Callable[[list[Change]], object] | None = None
         """Called with the successful commands of each batch."""
         self._is_verified = is_verified
-        self._unverified: deque[tuple[bytes, Step]] = deque()
-        """The most recent steps, each with the digest of its effects."""
+        self._unverified: deque[tuple[int, bytes, Step | None]] = deque()
+        """The positions and digests of the steps that await a verdict, and the steps if known."""
         self._initial_attributes = frozenset(vars(self.object))
         self._enabled: dict[str, str] = {}
         """The signatures of the commands that may run."""
@@ -82,7 +82,8 @@ class CommandMachine(Generic[S]):
             self._enable({name: _format(each) for name, each in step.commands.items()})
         self.position = step.position
         if self._is_verified:
-            self._unverified.append((digest_trace(trace).to_bytes(DIGEST_BYTES), step))
+            digest = digest_trace(trace).to_bytes(DIGEST_BYTES)
+            self._unverified.append((step.position, digest, step))
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Pass a view record to the object."""
@@ -201,17 +202,18 @@ class CommandMachine(Generic[S]):
 
     # -- verification ------------------------------------------------------------------------------
 
-    def digests(self, count: int) -> bytes:
-        """Return the digests of the first `count` steps that have no verdict yet."""
-        return b"".join(each for (each, _), _ in zip(self._unverified, range(count), strict=False))
+    def digests(self, start: int, count: int) -> bytes:
+        """Return the digests of up to `count` steps that follow position `start`."""
+        end = start + count
+        return b"".join(each for position, each, _ in self._unverified if start < position <= end)
 
     def _check(self, verdict: Verdict) -> None:
         first = verdict.position + 1 - len(verdict.digests) // DIGEST_BYTES
         differing = []
-        while self._unverified and self._unverified[0][1].position <= verdict.position:
-            digest, step = self._unverified.popleft()
-            offset = (step.position - first) * DIGEST_BYTES
-            if digest != verdict.digests[offset : offset + DIGEST_BYTES]:
+        while self._unverified and self._unverified[0][0] <= verdict.position:
+            position, digest, step = self._unverified.popleft()
+            offset = (position - first) * DIGEST_BYTES
+            if offset >= 0 and digest != verdict.digests[offset : offset + DIGEST_BYTES]:
                 differing.append(step)
         if differing:
             raise Diverged(
@@ -232,7 +234,8 @@ class CommandMachine(Generic[S]):
         }
         values = {name: {} if name in dicts else pack(each) for name, each in attributes.items()}
         deleted = sorted(self._initial_attributes - attributes.keys())
-        head = encode([self.position, values, deleted, self._enabled, self.results.pack()])
+        digests = [[position, digest] for position, digest, _ in self._unverified]
+        head = encode([self.position, values, deleted, self._enabled, self.results.pack(), digests])
         return _stream_image(head, dicts)
 
     def load(self) -> "Loader":
@@ -289,6 +292,7 @@ class Loader:
         deleted: list[str],
         enabled: dict[str, str],
         results: list[Any],
+        digests: list[Any],
     ) -> None:
         # Attributes that the image's release did not have keep their values from `__init__`.
         machine, self._has_head = self._machine, True
@@ -297,6 +301,7 @@ class Loader:
         for name, value in values.items():
             self._attributes[name] = self._journal.adopt(value, None)
         machine.position = position
+        machine._unverified += ((int(step), bytes(digest), None) for step, digest in digests)
         machine.results.load(results, machine.cls.__module__)
         machine._enable(enabled)
 
@@ -338,7 +343,9 @@ def _refuse(name: str, *_arguments: object) -> NoReturn:
     )
 
 
-def _describe(step: Step) -> str:
+def _describe(step: Step | None) -> str:
+    if step is None:
+        return "a command that preceded its last shutdown"
     if type(step) is not Calls:
         return "a membership change"
     runs = decode_runs(step.batch.runs)
