@@ -33,7 +33,7 @@ class Members:
             self.dicts.pop(node, None)
             self.cluster.start(node)
             self.cluster.spawn(node, self._serve)
-        while not self.dicts.keys() >= {*nodes}:  # noqa: ASYNC110
+        while not self.dicts.keys() >= {*nodes}:
             await asyncio.sleep(0.1)
 
     def run(self, test: Callable[[], Coroutine[Any, Any, None]]) -> None:
