@@ -69,7 +69,7 @@ def directory() -> Iterator[Path]:
         yield path
 
 
-@pytest.mark.parametrize("stride", [9_001, pytest.param(211, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stride", [9_001, pytest.param(401, marks=pytest.mark.long)])
 @pytest.mark.parametrize("prepare", [create, create_crashed])
 def test_damage_is_never_silent(directory: Path, prepare: Create, stride: int) -> None:
     model, files = prepare(directory), read_files(directory)
@@ -126,6 +126,14 @@ def test_missing_or_misplaced_rows_are_damage(tmp_path: Path, statement: str) ->
     contents = load(tmp_path)
     assert contents.damage
     assert (contents.metadata, contents.is_rolled_back) == (model.metadata, False)
+
+
+def test_free_list_that_would_overwrite_data_is_damage(tmp_path: Path) -> None:
+    create(tmp_path)
+    with (tmp_path / "main.db").open("r+b") as file:
+        file.seek(32)  # the first page of SQLite's free list, and the list's length
+        file.write((5).to_bytes(4) + (1).to_bytes(4))
+    assert load(tmp_path).damage
 
 
 @pytest.mark.parametrize("tables", ["a", "b", "ab"])

@@ -136,7 +136,7 @@ async def test_salvage_also_covers_the_logs_of_mergeable_objects(tmp_path: Path)
     async with run_alone(tmp_path) as (carts, seen):
         await carts.set("ann", 1)
         await seen.set("bob", "balance=1000")
-    (database,) = await asyncio.to_thread(sorted, tmp_path.glob("object-*.db"))
+    (database,) = await asyncio.to_thread(lambda: [*tmp_path.glob("object-*.db")])
     replace_in(database, b"balance=1000", b"balance=9000")
     await asyncio.to_thread(maintenance.force_new_cluster, tmp_path, salvage=True)
     async with run_alone(tmp_path) as (carts, seen):
