@@ -141,6 +141,19 @@ def test_cluster_in_memory_continues_once_every_place_is_filled() -> None:
     assert is_blocked(*reports, silent="d")
 
 
+@pytest.mark.parametrize("spares", ["d", "de"])
+def test_returning_spare_cannot_replace_the_log_of_refilled_voters(spares: str) -> None:
+    """While the spares were away, b and c restarted and continued from a's lower view number."""
+    refilled = start(report("a", IN_MEMORY), wiped("b", IN_MEMORY), wiped("c", IN_MEMORY))
+    configuration = refilled.record.configuration
+    view = start(
+        *(report(name, configuration, view=2, member=id_) for id_, name in configuration.voters),
+        *(report(name, IN_MEMORY, view=5) for name in spares),
+    )
+    assert (participants(view), view.record.is_forced, view.warning) == ("abc", False, "")
+    assert view.record.lagging == tuple(map(process, spares))
+
+
 def test_spares_on_other_nodes_do_not_fill_the_places_of_absent_voters() -> None:
     assert is_blocked(report("a", IN_MEMORY), wiped("d", IN_MEMORY), wiped("e", IN_MEMORY))
 

@@ -140,6 +140,8 @@ def _plan(
     for cluster in _list_clusters(reports):
         plan = _plan_cluster(reports, cluster, proposal, join_entries_max, is_complete=is_complete)
         if isinstance(plan, _Plan):
+            if plan.warning:
+                return _plan_older_log(reports, cluster, proposal, join_entries_max) or plan
             return plan
         if any(each.cluster == cluster and _has_history(each) for each in reports.values()):
             blocked = blocked or plan
@@ -192,7 +194,10 @@ def _plan_cluster(
         if token_base <= current.token_base + best.head.index:  # the wall clock is behind
             token_base = current.token_base + TOKEN_GAP
         planned = replace(current, voters=refilled[-1], token_base=token_base)
-        is_lossless = 2 * sum(each.id in counted for each in current.voters) >= len(current.voters)
+        is_lossless = all(
+            2 * sum(voter.id in counted for voter in each.voters) >= len(each.voters)
+            for each in best.configurations
+        )
         warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
         outgoing = tuple(
             replace(each, voters=voters)
@@ -200,6 +205,23 @@ def _plan_cluster(
         )
         return _Plan(donor, members, planned, is_forced=True, warning=warning, outgoing=outgoing)
     return _explain_missing_quorum(best.configurations, counted)
+
+
+def _plan_older_log(
+    reports: Reports, cluster: bytes, proposal: Proposal, join_entries_max: int
+) -> _Plan | None:
+    """Return a view that has a quorum once the highest-ranked logs are left out, if there is one.
+
+    View numbers can repeat after most voters have lost their data. A replica that was absent at the
+    time may then outrank the new voters, and must not replace what they have committed since.
+    """
+    remaining = dict(reports)
+    while (donor := _find_donor(remaining)) is not None:
+        del remaining[donor]
+        plan = _plan_cluster(remaining, cluster, proposal, join_entries_max, is_complete=False)
+        if isinstance(plan, _Plan):
+            return plan
+    return None
 
 
 def _find_rejected(reports: Reports, configuration: Configuration) -> dict[ProcessId, str]:
