@@ -7,6 +7,7 @@
 #   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST
 #   make mutants     inject each known bug and find a seed for which a checker detects it
+#   make model       check the model of the replication protocol with spin (5 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
 #   make docs        build the documentation, with warnings as errors, and run its examples
 #   make rewrite     regenerate all generated files
@@ -28,6 +29,7 @@ ACCEPTANCE_ARGS ?=
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
+MODEL_ARGS ?=
 
 # Always cache bytecode, outside the source tree. Otherwise every test worker and every daemon that it starts would
 # recompile all of its modules.
@@ -37,17 +39,17 @@ export PYTHON
 
 PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile
 
-.PHONY: run dev daemons setup demo check format test test-all acceptance sim mutants bench docs \
-    rewrite all clean
+.PHONY: run dev daemons spin setup demo check format test test-all acceptance sim mutants model bench \
+    docs rewrite all clean
 .NOTPARALLEL:
 
 run dev:
 	@bash tools/setup.sh $@ "$(VENV)"
 
-daemons:
+daemons spin:
 	@bash tools/setup.sh $@
 
-setup: dev daemons
+setup: dev daemons spin
 	@bash tools/setup.sh libvirt "$(VENV)"
 	@for what in $(BROWSER); do bash tools/setup.sh "$$what"; done
 
@@ -79,6 +81,9 @@ mutants: dev
 	@$(BIN)/python -m tests.mutants --jobs $(WORKERS) $(MUTANTS)
 	@$(BIN)/python -m tools.generate_properties
 
+model: run spin
+	@$(BIN)/python -m model $(MODEL_ARGS)
+
 bench: dev daemons
 	@$(BIN)/python -m bench $(BENCH_ARGS)
 
@@ -94,4 +99,4 @@ clean:
 	@if [ -e "$(VENV)/pyvenv.cfg" ]; then rm -rf "$(VENV)"; fi
 	rm -rf docs/_build build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis \
 	    .import_linter_cache htmlcov .coverage .coverage.*
-	find src tests tools examples bench docs -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
+	find src tests tools examples bench model docs -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true

@@ -5,6 +5,7 @@
 #   setup.sh dev     VENV  also install the development tools, as pinned in constraints/dev.txt
 #   setup.sh daemons       install the Debian packages for interoperability tests and benchmarks
 #   setup.sh libvirt VENV  build libvirt-python, which needs some of those packages
+#   setup.sh spin          install spin and gcc, to check the model of the replication protocol
 #   setup.sh browser       install Chromium, for the tests of the simulator's web page
 #
 # $PYTHON selects the interpreter; the default is Debian's. Debian packages are installed only when running as root,
@@ -190,15 +191,16 @@ libvirt() { # build libvirt-python in an existing environment, if its build depe
   fi
 }
 
-what=${1:?run, dev, daemons, libvirt or browser}
+what=${1:?run, dev, daemons, libvirt, spin or browser}
 case $what in
   run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
   run | dev) environment "$what" ;;
   daemons) install_packages "${daemons[@]}" ;;
   libvirt) libvirt ;;
+  spin) install_packages spin gcc libc6-dev ;;
   browser) install_packages chromium ;;
   *)
-    say "unknown command $what: expected run, dev, daemons, libvirt or browser"
+    say "unknown command $what: expected run, dev, daemons, libvirt, spin or browser"
     exit 2
     ;;
 esac

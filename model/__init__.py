@@ -1,0 +1,1 @@
+"""A Promela model of the replication protocol, and the program that checks it. See README.md."""

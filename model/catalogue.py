@@ -1,0 +1,148 @@
+"""The checks: the bounds of each search, and the verdict that it must reach."""
+
+from typing import Final, Literal, NamedTuple
+
+
+class Bounds(NamedTuple):
+    """The size of a search. parameters.pml describes the fields."""
+
+    members: int
+    voters: int
+    views: int
+    busy_views: int = 0
+    reconfigurations: int = 0
+    losses: int = 0
+    damages: int = 0
+    catch_ups: int = 0
+    in_memory: bool = False
+    empty: bool = False
+
+
+Verdict = Literal["safe", "violated", "reached"]
+
+
+class Check(NamedTuple):
+    """One run of the verifier."""
+
+    name: str
+    bounds: Bounds
+    expected: Verdict = "safe"
+    removed: tuple[str, ...] = ()
+    """The rules that are switched off, as named in parameters.pml."""
+    goal: str = ""
+    """For a reachability check, the event after which an operation must be able to commit."""
+    is_large: bool = False
+
+
+def _without(*rules: str, bounds: Bounds, expected: Verdict = "violated") -> Check:
+    return Check("without-" + "+".join(map(_dashed, rules)), bounds, expected, removed=rules)
+
+
+def _reach(goal: str, bounds: Bounds) -> Check:
+    return Check("commit-" + _dashed(goal), bounds, "reached", goal=goal)
+
+
+def _large(name: str, bounds: Bounds) -> Check:
+    return Check(name, bounds, is_large=True)
+
+
+def _dashed(constant: str) -> str:
+    return constant.lower().replace("_", "-")
+
+
+# Each rule is removed within bounds that one of the safety checks covers with all rules in place.
+CRASHES_3: Final = Bounds(3, 3, views=4, busy_views=2)
+CRASHES_4: Final = Bounds(4, 4, views=3, busy_views=1)
+DISKS_3: Final = Bounds(3, 3, views=2, busy_views=1, losses=2, damages=1, catch_ups=1)
+CATCH_UP_3: Final = Bounds(3, 3, views=2, busy_views=1, catch_ups=1)
+DISKS_4: Final = Bounds(4, 4, views=2, losses=2, damages=1)
+MEMORY_3: Final = Bounds(3, 3, views=2, busy_views=1, losses=2, reconfigurations=1, in_memory=True)
+MEMORY_4: Final = Bounds(4, 3, views=2, losses=1, reconfigurations=1, in_memory=True)
+MEMORY_SPARE: Final = Bounds(4, 3, views=3, losses=2, in_memory=True)
+RECONFIGURE_3: Final = Bounds(3, 3, views=2, busy_views=1, reconfigurations=2, catch_ups=1)
+RECONFIGURE_4: Final = Bounds(4, 3, views=2, reconfigurations=2, losses=1)
+BOOTSTRAP_3: Final = Bounds(3, 3, views=3, busy_views=1, losses=1, empty=True)
+BOOTSTRAP_4: Final = Bounds(4, 4, views=2, busy_views=1, losses=1, empty=True)
+
+SAFETY: Final = (
+    Check("crashes-3", CRASHES_3),
+    Check("crashes-4", CRASHES_4),
+    Check("disks-3", DISKS_3),
+    Check("disks-4", DISKS_4),
+    Check("memory-3", MEMORY_3),
+    Check("memory-4", MEMORY_4),
+    Check("memory-spare", MEMORY_SPARE),
+    Check("reconfigure-3", RECONFIGURE_3),
+    Check("reconfigure-4", RECONFIGURE_4),
+    Check("bootstrap-3", BOOTSTRAP_3),
+    Check("bootstrap-4", BOOTSTRAP_4),
+    Check("bootstrap-memory-3", BOOTSTRAP_3._replace(in_memory=True)),
+)
+
+REMOVALS: Final = (
+    _without("MAJORITY", bounds=CRASHES_4),
+    _without("PROMISE_STORED", bounds=CRASHES_3),
+    _without("GREATER_VIEW", bounds=CRASHES_3),
+    _without("LATEST_VIEW", bounds=CRASHES_3),
+    _without("LONGEST_LOG", bounds=CRASHES_3),
+    _without("ALL_RECEIVED", bounds=CRASHES_3),
+    _without("MAJORITY_STORED", bounds=CRASHES_3),
+    _without("COMMIT_WITH_RECORD", bounds=CRASHES_3),
+    _without("VIEW_WITH_LOG", bounds=CRASHES_3),
+    _without("NEW_IDENTITY", bounds=DISKS_3),
+    _without("DAMAGE_COVERED", bounds=DISKS_3),
+    _without("DONOR_EXECUTED", bounds=DISKS_3),
+    # A majority holds the record that the donor has executed, so truncation loses no last copy.
+    # Each of the two rules protects an intact log if the other is removed.
+    _without("NO_TRUNCATION", bounds=DISKS_3, expected="safe"),
+    _without("NO_TRUNCATION", "DONOR_EXECUTED", bounds=CATCH_UP_3),
+    Check("without-donor-executed-or-damage", CATCH_UP_3, removed=("DONOR_EXECUTED",)),
+    _without("OLD_QUORUM_REPORTS", bounds=RECONFIGURE_4),
+    _without("OLD_QUORUM_STORES", bounds=RECONFIGURE_4),
+    _without("NEW_QUORUM", bounds=RECONFIGURE_3),
+    _without("VOTERS_ONLY", bounds=RECONFIGURE_4),
+    _without("PARTICIPANT_QUORUM", bounds=MEMORY_3),
+    _without("BOOTSTRAP_ALL", bounds=BOOTSTRAP_3),
+    _without("BOOTSTRAP_NO_HISTORY", bounds=DISKS_3),
+    _without("REFILL_ALL_PLACES", bounds=DISKS_4),
+    _without("REFILL_HALF_WITH_DATA", bounds=DISKS_3),
+    _without("REFILL_STAYS_JOINT", bounds=RECONFIGURE_4._replace(reconfigurations=1)),
+    _without("QUORUM_BEFORE_LOSS", bounds=MEMORY_SPARE),
+)
+
+REACHABILITY: Final = (
+    _reach("AFTER_CRASH", CRASHES_3),
+    _reach("AFTER_DIVERGENCE", CRASHES_3),
+    _reach("AFTER_CATCH_UP", CATCH_UP_3),
+    _reach("AFTER_REPAIR", Bounds(3, 3, views=2, busy_views=1, damages=1)),
+    _reach("AFTER_LOSS", Bounds(3, 3, views=2, busy_views=1, reconfigurations=1, losses=1)),
+    _reach("AFTER_RECONFIGURATION", Bounds(4, 3, views=2, busy_views=1, reconfigurations=1)),
+    _reach("AFTER_REFILL", Bounds(4, 4, views=2, busy_views=1, losses=2)),
+    _reach("AFTER_BOOTSTRAP", BOOTSTRAP_3),
+)
+
+LIMITS: Final = (
+    Check("limit-bootstrap-with-spare", Bounds(4, 3, views=2, empty=True), "violated"),
+)
+"""Situations outside the protocol's assumptions. README.md describes them."""
+
+LARGE: Final = (
+    _large("large-crashes-3", Bounds(3, 3, views=5, busy_views=2)),
+    _large("large-crashes-4", Bounds(4, 4, views=4, busy_views=1)),
+    _large("large-disks-3", Bounds(3, 3, views=3, busy_views=1, losses=1, damages=1, catch_ups=1)),
+    _large("large-disks-4", Bounds(4, 4, views=3, losses=2, damages=2, catch_ups=1)),
+    _large("large-memory-3", Bounds(3, 3, views=4, losses=2, catch_ups=1, in_memory=True)),
+    _large("large-memory-4", MEMORY_4._replace(losses=2, catch_ups=1)),
+    _large("large-reconfigure-3", Bounds(3, 3, views=3, reconfigurations=2, losses=2, damages=1)),
+    _large("large-reconfigure-4", Bounds(4, 3, views=3, reconfigurations=2)),
+    _large("large-replace-4", Bounds(4, 3, views=3, reconfigurations=1, losses=1)),
+    _large(
+        "large-everything-4",
+        Bounds(4, 3, views=2, reconfigurations=1, losses=1, damages=1, catch_ups=1),
+    ),
+    _large("large-bootstrap-4", Bounds(4, 4, views=3, busy_views=1, losses=1, empty=True)),
+)
+
+CHECKS: Final = {
+    check.name: check for check in (*SAFETY, *REMOVALS, *REACHABILITY, *LIMITS, *LARGE)
+}
