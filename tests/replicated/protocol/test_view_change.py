@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from tests.replicated.protocol.builders import CLUSTER, local_state, process, report, voters
 from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
@@ -158,6 +159,21 @@ def test_spares_on_other_nodes_do_not_fill_the_places_of_absent_voters() -> None
     assert is_blocked(report("a", IN_MEMORY), wiped("d", IN_MEMORY), wiped("e", IN_MEMORY))
 
 
+def test_places_are_not_refilled_if_the_cluster_may_have_grown() -> None:
+    """Member a missed the growth to five. Only a minority has restarted; d and e have the data."""
+    five = voters("abcde", is_durable=False)
+    present = report("a", IN_MEMORY), wiped("b", five), wiped("c", five)
+    assert is_blocked(*present)
+    assert not is_blocked(*present, wiped("d", five), wiped("e", five))
+
+
+def test_cluster_in_memory_starts_over_if_only_a_discarded_state_is_left() -> None:
+    discarded = replace(report("a", IN_MEMORY), is_damaged=True, configurations=())
+    assert is_blocked(discarded, wiped("b", IN_MEMORY))
+    view = start(discarded, wiped("b", IN_MEMORY), wiped("c", IN_MEMORY))
+    assert (participants(view), view.position.index) == ("abc", 0)
+
+
 def test_durable_cluster_needs_the_operator_after_losing_most_disks() -> None:
     assert is_blocked(report("a", THREE), wiped("b"), wiped("c"))
 
@@ -265,6 +281,11 @@ def test_request_is_granted_in_full_or_not_at_all() -> None:
     reports = *(report(name, THREE) for name in "abc"), report("d")
     assert voter_ids(start(*reports, request=Reconfiguration(("d",), ("a",)))) == "bcd"
     assert voter_ids(start(*reports, request=Reconfiguration(("d", "e"), ("a",)))) == "abc"
+
+
+def test_granted_request_does_not_keep_a_member_from_regaining_its_vote() -> None:
+    reports = report("a", THREE), wiped("b"), report("c", THREE)
+    assert voter_ids(start(*reports, request=Reconfiguration(add=("c",)))) == "Bac"
 
 
 def test_removal_that_would_leave_no_working_majority_is_ignored() -> None:

@@ -215,6 +215,8 @@ class FullStack:
                 disk.delay_seconds = value
             case Action.FILL_DISK:
                 cluster.fill_disk(host)
+            case Action.DISCARD_STATE if application and application.core:
+                application.core.discard_state()
             case Action.SET_CLOCK:
                 cluster.set_clock(host, value - self._clocks[host])
                 self._clocks[host] = value

@@ -50,10 +50,9 @@ def plan_configuration(
     if request is not None and (requested := _grant(request, voters, spares)):
         size = planned.size if len(requested) == len(voters) else len(requested)
         removed = _update_removed(planned.removed, request)
-        planned = replace(planned, voters=requested, size=size, removed=removed)
-    else:
-        spares = {name: spare for name, spare in spares.items() if name not in planned.removed}
-        planned = replace(planned, voters=_repair(voters, present, spares, planned.size))
+        planned, voters = replace(planned, size=size, removed=removed), [*requested]
+    spares = {name: spare for name, spare in spares.items() if name not in planned.removed}
+    planned = replace(planned, voters=_repair(voters, present, spares, planned.size))
     can_commit = planned.has_majority({report.member for report in participants})
     return planned if can_commit else current
 

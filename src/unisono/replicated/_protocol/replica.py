@@ -369,7 +369,8 @@ class ReplicaCore:
         if self.settings.is_mergeable and not is_participant:
             self._finish_catching_up()  # states are merged only while all writers are paused
             return
-        self._catch_up.is_done = False
+        # A request to join that is still pending would interrupt this transfer, or another's.
+        self._catch_up.is_done, self._catch_up.wait_ticks = False, 0
         self._fetch = Fetch(request, state, self.settings)
         self._outbox.append(request)
 

@@ -129,8 +129,8 @@ def _find_donor(reports: Reports) -> ProcessId | None:
 
 
 def _has_history(report: DoViewChange) -> bool:
-    """Return True if the replica holds, or has lost, committed entries."""
-    return report.commit > 0 or report.is_damaged
+    """Return True if the replica holds committed entries, or a damaged store that had some."""
+    return report.is_durable if report.is_damaged else report.commit > 0
 
 
 def _plan(
@@ -189,7 +189,7 @@ def _plan_cluster(
         )
         return _Plan(donor, participants, planned, is_forced=False)
     refilled = [_refill(each, members.values(), counted) for each in best.configurations]
-    if is_complete and all(refilled):
+    if is_complete and all(refilled) and not _may_have_grown(current, members.values(), counted):
         token_base = proposal.wall_time_us
         if token_base <= current.token_base + best.head.index:  # the wall clock is behind
             token_base = current.token_base + TOKEN_GAP
@@ -303,6 +303,18 @@ def _refill(
     return tuple(Voter(report.member, report.name) for report in ordered)
 
 
+def _may_have_grown(
+    configuration: Configuration, reports: Collection[DoViewChange], counted: Collection[bytes]
+) -> bool:
+    """Return True if absent members may have been added since `configuration`.
+
+    The members that lost their data may be the only ones here that knew. Their settings still tell.
+    """
+    known_size = max(configuration.declared_size, len({report.name for report in reports}))
+    voting = {voter.id for voter in configuration.voters if voter.id in counted}
+    return any(report.size > known_size for report in reports if report.member not in voting)
+
+
 def _explain_missing_quorum(
     configurations: tuple[Configuration, ...], counted: Collection[bytes]
 ) -> Blocked:
@@ -319,10 +331,10 @@ def _explain_missing_quorum(
 
 
 def _plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -> _Plan | Blocked:
-    if any(report.is_damaged for report in reports.values()):
+    is_durable = any(report.is_durable for report in reports.values())
+    if is_durable and any(report.is_damaged for report in reports.values()):
         return Blocked("a member's store is damaged, and no member with intact data is present", 1)
     size = max((report.size for report in reports.values()), default=1)
-    is_durable = any(report.is_durable for report in reports.values())
     candidates = {
         report.name: Voter(report.member, report.name)
         for report in reversed([*reports.values()])
@@ -334,7 +346,8 @@ def _plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) 
         return Blocked(reason, max(size - len(candidates), 0))
     restored = {process: each for process, each in reports.items() if _has_history(each)}
     donor = _find_donor(restored or reports)
-    assert donor is not None
+    if donor is None:
+        return Blocked("no replica that is present has an intact log", 1)
     source = reports[donor].configurations[-1] if restored else None
     configuration = Configuration(
         proposal.cluster,

@@ -139,6 +139,8 @@ class ModelCluster:
                 state.disk_delay = value
             case Action.FILL_DISK:
                 state.is_full = True
+            case Action.DISCARD_STATE if member:
+                member.core.discard_state()
             case Action.SET_CLOCK:
                 state.clock_offset = value
             case Action.REPAIR:

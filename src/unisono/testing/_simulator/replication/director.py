@@ -98,14 +98,17 @@ class Director:
             case Action.USE_STALE_COPY:
                 if host in self._copied:
                     yield from self._damage(host, action)
+            case Action.DISCARD_STATE:
+                self._discard_state(host)
             case _:
                 self._disturb(host, action, value)
 
     # -- observations ------------------------------------------------------------------------------
 
     def on_ledger(self, host: int, ledger: Sequence[int]) -> None:
-        """Check a member's ledger."""
-        self.history.observe(host, ledger)
+        """Check a member's ledger, unless it may predate an excused loss."""
+        if self.plan.is_mergeable or self._served[host] >= self.history.rewound_at:
+            self.history.observe(host, ledger)
 
     def on_response(self, request: Request, ledger: Sequence[int], token: int, view: int) -> None:
         """Check a response, and note that its member has recovered."""
@@ -149,7 +152,7 @@ class Director:
         if self._sides[host] == _ALONE:
             return
         is_beyond_repair = host in model.foreign or (host in model.impaired and model.size == 1)
-        if not (is_beyond_repair or history.has_lost_writes or history.protected is not None):
+        if not (is_beyond_repair or history.rewound_at or history.protected is not None):
             raise history.fail("refusal", f"member {host} exited: {reason}")
         self._refused.add(host)
         self._on_data_lost(host)
@@ -209,6 +212,16 @@ class Director:
         elif action is not Action.RESTART_DAEMON:
             self._disturbed.add(host)
         self._system.disturb(host, action, value)
+
+    def _discard_state(self, host: int) -> None:
+        """Report a divergence, which takes a majority that agrees on another state."""
+        model = self.model
+        others = model.peers - model.impaired - {host}
+        if host in self._running and model.is_bootstrapped and model.must_serve(others):
+            self._system.disturb(host, Action.DISCARD_STATE, 0)
+            self.history.forget(host)
+            self._on_data_lost(host)
+            self._submit(host, Action.READ)
 
     def _damage(self, host: int, action: Action) -> Iterator[float]:
         yield from self._shut_down([host], Action.POWER_OFF)

@@ -49,7 +49,11 @@ def generate_plan(seed: int, members: int = 0) -> Plan:
         tuning=_draw_tuning(random),
         steps=(),
     )
-    return plan._replace(steps=_Generator(plan, random).generate())
+    steps = [*_Generator(plan, random).generate()]
+    for _ in range(0 if is_mergeable else random.choice((0, 0, 0, 3))):
+        step = Step(Action.DISCARD_STATE, (random.randint(1, members),))
+        steps.insert(random.randint(0, len(steps)), step)
+    return plan._replace(steps=tuple(steps))
 
 
 def _draw_tuning(random: Random) -> Tuning:

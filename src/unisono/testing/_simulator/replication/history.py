@@ -34,7 +34,8 @@ class History:
         """The length of each running member's ledger when it was last read."""
         self.protected: int | None = None
         """If faults have exceeded what can be survived, the number of writes that must remain."""
-        self.has_lost_writes = False
+        self.rewound_at = 0
+        """The last request that was submitted before committed writes were dropped, or 0."""
         self._token = 0
         self._void_until = 0
         """The last request that was submitted before an excused loss."""
@@ -93,7 +94,7 @@ class History:
     def rewind(self, ledger: Sequence[int]) -> None:
         """Continue from `ledger`, after an excused loss or an operator's decision."""
         self.committed[:] = ledger
-        self.has_lost_writes, self._void_until = True, self.requests
+        self.rewound_at = self._void_until = self.requests
 
     def forget(self, host: int) -> None:
         """Record that a member's process has exited."""

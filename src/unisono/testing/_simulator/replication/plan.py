@@ -36,6 +36,8 @@ class Action(Enum):
     FILL_DISK = auto()
     REPAIR = auto()
     """End the delays and free the disk."""
+    DISCARD_STATE = auto()
+    """Tell a running member that its state has diverged."""
     SET_CLOCK = auto()
     """Set the wall clock to `value` seconds ahead of the true time."""
 
