@@ -51,9 +51,9 @@ def test_alarms_can_be_received_by_anyone_but_sent_only_by_root(tmp_path: Path) 
 
 
 def test_one_at_a_time_fails_over_when_its_node_stops(tmp_path: Path) -> None:
-    one, two = tmp_path / "one", tmp_path / "two"
+    one, two, three = (tmp_path / name for name in ("one", "two", "three"))
     with (
-        in_thread({one: (1, 1001), two: (2, 1001)}) as cluster,
+        in_thread({one: (1, 1001), two: (2, 1001), three: (3, 1001)}) as cluster,
         Program("one_at_a_time.py", "--instance", str(two)) as first,
     ):
         first.expect("serving")
