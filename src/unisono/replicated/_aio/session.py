@@ -159,7 +159,7 @@ class Session:
                 started.set_result(None)
                 await self._closing.wait()
         except Exception as error:  # noqa: BLE001  # re-raised in the callers of the objects
-            if started.done():
+            if started.done() and self._task is not None:  # not in a forked child
                 LOG.error("The replica of %s has stopped: %s", self._label, error)
             self._end(error)
         finally:
