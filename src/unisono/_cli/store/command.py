@@ -135,6 +135,10 @@ def _backup(options: Namespace) -> _Outcome:
 
 
 def _restore(options: Namespace) -> _Outcome:
+    if options.file.is_dir():
+        raise UsageError(f"{options.file} is a directory, not a backup: the backup comes first")
+    if options.data_dir.is_dir() and any(options.data_dir.glob("*.db")):
+        raise UsageError(f"{options.data_dir} is not empty: restore into a new directory")
     with progress_bar("Reading") as progress:
         status = offline.read_status(options.file, progress=progress)
     confirm(

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from unisono.replicated._admin.status import StoreMember, StoreStatus, describe_cluster
+from unisono.replicated._admin.status import StoreMember, StoreStatus
 from unisono.replicated._admin.voters import change_voters
-from unisono.replicated._admin.waiting import catch_up, settle, time_limit
+from unisono.replicated._admin.waiting import catch_up, observe, time_limit
 from unisono.replicated._protocol.configuration import Reconfiguration
 
 if TYPE_CHECKING:
@@ -60,11 +60,9 @@ class StoreAdmin:
     async def status(self) -> StoreStatus:
         """Return the state of the cluster as this member sees it, even without a majority.
 
-        If a view change is in progress, this waits up to two seconds for its outcome.
+        This waits up to two seconds for the outcome of a view change, or for a member's slow disk.
         """
-        driver = (await self._get_member()).driver
-        await settle(driver)
-        return describe_cluster(driver)
+        return await observe((await self._get_member()).driver)
 
     async def members(self) -> tuple[StoreMember, ...]:
         """Return the voters, followed by the other running members, even without a majority."""

@@ -31,8 +31,8 @@ class StoreMember:
     """Only a "voter" counts towards a majority. A "spare" also holds the data, and replaces an
     absent voter automatically. A "removed" member is a spare that is never promoted that way."""
     state: Presence
-    """Whether the member is "present", "lagging" (running, but unresponsive or still catching up)
-    or "absent". The state is "unknown" if the status was read from files."""
+    """Whether the member is "present", "lagging" (running, but unresponsive, catching up or waiting
+    for its disk) or "absent". The state is "unknown" if the status was read from files."""
     is_durable: bool
     """Whether the member has a data directory."""
 
@@ -75,8 +75,8 @@ class StoreStatus:
         return tuple(each.name for each in self.members if each.role == "voter")
 
 
-def describe_cluster(driver: ReplicaDriver) -> StoreStatus:
-    """Return the status of a running replica, without waiting for anything."""
+def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreStatus:
+    """Return a replica's status, in which members that have not stored `expected_index` lag."""
     core = driver.core
     state = core.state
     configuration = state.executor.configuration
@@ -89,7 +89,7 @@ def describe_cluster(driver: ReplicaDriver) -> StoreStatus:
         size=configuration.size if configuration and configuration.cluster else core.settings.size,
         is_available=driver.is_synced,
         reason=explain_unavailability(driver),
-        members=_list_members(core, configuration),
+        members=_list_members(core, configuration, expected_index),
         removed=configuration.removed if configuration else (),
     )
 
@@ -115,11 +115,11 @@ def explain_unavailability(driver: ReplicaDriver) -> str:
 
 
 def _list_members(
-    core: ReplicaCore, configuration: Configuration | None
+    core: ReplicaCore, configuration: Configuration | None, expected_index: int
 ) -> tuple[StoreMember, ...]:
     running = {each.member: (each.name, each.is_durable) for each in core.peers.values()}
     running[core.state.member] = core.settings.name, core.settings.is_durable
-    present = _find_present(core)
+    present = _find_present(core) - find_slow_disks(core, expected_index)
     voters = {} if configuration is None else dict(configuration.voters)
     removed = () if configuration is None else configuration.removed
     is_durable = configuration is not None and configuration.is_durable
@@ -134,6 +134,15 @@ def _list_members(
 
     members = map(describe, voters.keys() | running.keys())
     return tuple(sorted(members, key=lambda each: (each.role != "voter", each.name, each.id)))
+
+
+def find_slow_disks(core: ReplicaCore, index: int) -> set[bytes]:
+    """Return the IDs of the members that have not stored `index`. A view tolerates a minority."""
+    if (view := core.view) is None:
+        return set()
+    durable = {each.member for each in core.peers.values() if each.is_durable}
+    participants = {each.member for each in view.record.participants}
+    return {member for member in durable & participants if not view.has_stored(member, index)}
 
 
 def _find_present(core: ReplicaCore) -> set[bytes]:

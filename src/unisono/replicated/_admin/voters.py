@@ -10,7 +10,7 @@ from typing import Final
 
 from unisono._base.errors import UsageError
 from unisono.replicated._admin.status import StoreStatus, describe_cluster
-from unisono.replicated._admin.waiting import catch_up, time_limit, wait_until
+from unisono.replicated._admin.waiting import catch_up, observe, time_limit, wait_until
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._protocol.configuration import Reconfiguration, majority
 
@@ -36,15 +36,17 @@ async def change_voters(
         )
     async with time_limit(driver, timeout, "change the voters"):
         await _wait_for_start(driver, request.add)
-        await catch_up(driver)
-        while not is_applied(request, status := describe_cluster(driver)):
-            check_request(request, status)
-            if _has_caught_up(request, status) and driver.core.reconfiguration is None:
-                await _propose(driver, request)
+        while True:
+            await catch_up(driver)
+            status = await observe(driver)
+            if is_applied(request, status):
+                return status
+            if status.is_available:
+                check_request(request, status)
+                if _has_caught_up(request, status) and driver.core.reconfiguration is None:
+                    await _propose(driver, request)
             if not is_applied(request, describe_cluster(driver)):
                 await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
-                await catch_up(driver)
-        return status
 
 
 async def _wait_for_start(driver: ReplicaDriver, names: tuple[str, ...]) -> None:

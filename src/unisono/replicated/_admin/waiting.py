@@ -6,12 +6,17 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from unisono._base.errors import ClusterTimeout, UsageError
-from unisono.replicated._admin.status import explain_unavailability
+from unisono.replicated._admin.status import (
+    StoreStatus,
+    describe_cluster,
+    explain_unavailability,
+    find_slow_disks,
+)
 from unisono.replicated._aio.driver import ReplicaDriver
 
 POLL_INTERVAL_SECONDS: Final = 0.02
 SETTLE_SECONDS_MAX: Final = 2.0
-"""How long a status request waits for the outcome of a view change."""
+"""How long a status request waits for the outcome of a view change, or for a slow disk."""
 
 
 async def wait_until(driver: ReplicaDriver, condition: Callable[[], object]) -> None:
@@ -22,11 +27,18 @@ async def wait_until(driver: ReplicaDriver, condition: Callable[[], object]) -> 
         await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def settle(driver: ReplicaDriver) -> None:
-    """Give a view change a moment to either succeed or find out what it lacks."""
+async def observe(driver: ReplicaDriver) -> StoreStatus:
+    """Return the status, after giving any view change and all disks a moment to finish."""
+    core = driver.core
+    index = core.state.commit
+
+    def has_settled() -> bool:
+        return not find_slow_disks(core, index) if driver.is_synced else core.blocked is not None
+
     with suppress(TimeoutError, UsageError):
         async with asyncio.timeout(SETTLE_SECONDS_MAX):
-            await wait_until(driver, lambda: driver.is_synced or driver.core.blocked)
+            await wait_until(driver, has_settled)
+    return describe_cluster(driver, index)
 
 
 async def catch_up(driver: ReplicaDriver) -> None:

@@ -71,6 +71,10 @@ class ActiveView:
             if self.commit_index:
                 self._configurations = self._configurations[-1:]
 
+    def has_stored(self, member: bytes, index: int) -> bool:
+        """Return True if a member has reported in this view that it has stored up to `index`."""
+        return self._stored.get(member, 0) >= index
+
     def take_acknowledgement(self, head: Position, stored: int) -> PrepareOk | None:
         """Return an acknowledgement if the others need to hear of this replica's progress."""
         is_implied = self.uses_safe_delivery and self._reported_received > 0

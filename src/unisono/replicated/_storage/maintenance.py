@@ -134,6 +134,8 @@ def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None
     The backup has the whole log, because the stored commit index may lag behind writes that have
     been acknowledged. `file` is replaced if it is an earlier backup.
     """
+    if file.parent.resolve() == data_dir.resolve():
+        raise StorageError(f"cannot write {file}: keep backups outside the data directory")
     logs = read_logs(data_dir, progress)
     if problems := list_problems(logs):
         raise StorageError(f"cannot back up {data_dir}: {problems[0]}; use another member")
@@ -212,7 +214,7 @@ def force_new_cluster(
         if not salvage and (problems := list_problems({_name(main): contents})):
             raise StorageError(
                 f"{data_dir}: {problems[0]}. Use another member or a backup if you can; otherwise "
-                "salvage what is left, which may lose acknowledged writes"
+                "salvage what is left (--salvage), which may lose acknowledged writes"
             )
         kept = _salvage(main)
         if not _is_main(kept):

@@ -1,0 +1,155 @@
+"""Tests for `unisono store`. Procedures with several members are in test_disaster_recovery.py."""
+
+import io
+import json
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.loopback import LOOP
+from unisono import blocking, replicated
+from unisono._cli.store import command
+from unisono.replicated import Dict
+
+LISTEN = f"{LOOP}.73.1:17473"
+VALUE = {"bytes": b"\xff", "keys": {1: (2,)}, "nan": float("nan"), "text": "é\x1b\x9b\ud800"}
+VALUE_AS_JSON = {
+    "bytes": {"$base64": "/w=="},
+    "keys": {"$items": [[1, [2]]]},
+    "nan": {"$float": "nan"},
+    "text": "é\x1b\x9b\ud800",
+}
+
+
+class Result(NamedTuple):
+    status: int
+    out: str
+    err: str
+
+
+Store = Callable[..., Result]
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+@pytest.fixture
+def store(capsys: pytest.CaptureFixture[str]) -> Store:
+    return lambda *words: Result(command.run([*map(str, words)]), *capsys.readouterr())
+
+
+@pytest.fixture
+def data_dir(tmp_path: Path) -> Path:
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def node(data_dir: Path) -> Iterator[blocking.Node]:
+    with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as node:
+        node.replicated("orders", Dict).set("x", VALUE)
+        yield node
+
+
+def read_files(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def test_live_and_offline_inspection_agree(
+    store: Store, node: blocking.Node, data_dir: Path, tmp_path: Path
+) -> None:
+    def inspect(path: Path, state: str) -> None:
+        status = json.loads(store("status", path, "--json").out)
+        assert status["is_live"] == status["is_available"] == (state == "present")
+        (member,) = json.loads(store("members", path, "--json").out)
+        assert (member["name"], member["role"], member["state"]) == (LISTEN, "voter", state)
+        objects = json.loads(store("objects", path, "--json").out)
+        assert [(each["name"], each["class_name"]) for each in objects] == [("orders", "Dict")]
+        assert json.loads(store("show", path, "orders", "--json").out) == {"x": VALUE_AS_JSON}
+        assert r'"é\u001b\x9b\ud800"' in store("show", path, "orders").out
+        assert json.loads(store("verify", path, "--json").out)["is_intact"]
+        assert store("show", path, "x") == (1, "", "unisono store: there is no object named 'x'\n")
+
+    inspect(data_dir, "present")
+    assert "offline" in store("status", data_dir, "--offline").out
+    assert json.loads(store("backup", data_dir, tmp_path / "backup", "--json").out)["is_live"]
+    node.close()
+    files = read_files(data_dir)
+    inspect(data_dir, "unknown")
+    inspect(tmp_path / "backup", "unknown")
+    assert read_files(data_dir) == files
+
+
+def test_errors_are_one_line(
+    store: Store, node: blocking.Node, data_dir: Path, tmp_path: Path
+) -> None:
+    backup, torn, empty = tmp_path / "backup", tmp_path / "torn", tmp_path / "empty"
+    store("backup", data_dir, backup)
+    torn.write_bytes(backup.read_bytes()[:-1])
+    empty.mkdir()
+    for words, message in [
+        (("status", tmp_path / "missing"), "No such file"),
+        (("objects", empty), "not a data directory"),
+        (("verify", torn), "incomplete or damaged"),
+        (("backup", data_dir, data_dir / "main.db"), "data directory"),
+        (("backup", data_dir, tmp_path / "missing" / "backup"), "No such file"),
+        (("restore", torn, empty, "--yes"), "incomplete or damaged"),
+        (("restore", data_dir, empty, "--yes"), "not a backup"),
+        (("restore", backup, data_dir, "--yes"), "not empty"),
+        (("remove-member", data_dir, LISTEN), "the only voter"),
+        (("add-member", empty, LISTEN), "no member is running"),
+        (("force-new-cluster", data_dir, "--yes"), "is running"),
+    ]:
+        status, out, err = store(*words, "--json")
+        assert (status, err) == (1, f"unisono store: {json.loads(out)['error']}\n")
+        assert message in err
+
+
+@pytest.mark.long
+def test_destructive_commands_need_confirmation(
+    store: Store,
+    node: blocking.Node,
+    data_dir: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node.store.backup(tmp_path / "backup")
+    node.close()
+    files = read_files(data_dir)
+    commands = [("force-new-cluster", data_dir), ("restore", tmp_path / "backup", tmp_path / "new")]
+    for words in commands:
+        for stdin in (io.StringIO("yes\n"), Terminal("y\n")):
+            monkeypatch.setattr(sys, "stdin", stdin)
+            status, _, err = store(*words)
+            assert status == 1 and "are lost" in err and "not confirmed" in err
+    assert read_files(data_dir) == files and not (tmp_path / "new").exists()
+    for words in commands:
+        monkeypatch.setattr(sys, "stdin", Terminal("yes\n"))
+        assert store(*words).status == 0
+        assert replicated.inspect_store(words[-1]).status.cluster == ""
+
+
+def test_damage_fails_verification(store: Store, node: blocking.Node, data_dir: Path) -> None:
+    node.close()
+    database = data_dir / "main.db"
+    database.write_bytes(database.read_bytes().replace(b"orders", b"orderz"))
+    status, out, _ = store("verify", data_dir, "--json")
+    assert status == 1 and "damaged" in json.loads(out)["problems"][0]
+    assert "damaged" in store("status", data_dir).out
+    assert store("objects", data_dir).status == 1
+    assert "--salvage" in store("force-new-cluster", data_dir, "--yes").err
+
+
+@pytest.mark.long
+def test_progress_is_shown_only_on_a_terminal(
+    store: Store, node: blocking.Node, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert store("verify", data_dir).err == ""
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(sys, "stderr", terminal := Terminal())
+    assert json.loads(store("verify", data_dir, "--json").out)["is_intact"]
+    assert "Verifying" in terminal.getvalue()

@@ -1,0 +1,116 @@
+"""Backups of running members, and restoring them."""
+
+import asyncio
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.replicated.admin.fleet import Fleet, simulate
+from tests.support.loopback import LOOP
+from unisono import ClusterTimeout, blocking, replicated
+from unisono.replicated import Counter, Dict, Replicated, StorageError, command
+from unisono.testing import Cluster
+
+LISTEN = f"{LOOP}.72.1:17472"
+
+
+class Account(Replicated):
+    def __init__(self) -> None:
+        self.balance = 0
+
+    @command
+    def deposit(self, amount: int) -> None:
+        self.balance += amount
+
+
+@pytest.mark.parametrize("is_durable", [pytest.param(False, marks=pytest.mark.long), True])
+def test_live_backup_restores_every_acknowledged_write(tmp_path: Path, is_durable: bool) -> None:
+    file, is_restored = tmp_path / "backup", False
+
+    def data_dir(number: int) -> Path | None:
+        if is_restored:
+            return tmp_path / f"new{number}"
+        return tmp_path / str(number) if is_durable else None
+
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        nonlocal is_restored
+        await fleet.start(1, 2, 3)
+        account = await fleet.nodes[1].replicated("account", Account)
+        cluster.partition([1, 2], [3])
+        await account.deposit(30)  # member 3 misses this
+        cluster.heal()
+        acknowledged = [*fleet.acknowledged]
+        await fleet[3].backup(file)
+        old = await fleet[1].status()
+        await fleet.stop(1, 2, 3)
+
+        replicated.restore_backup(file, tmp_path / "new2")
+        is_restored, fleet.acknowledged = True, acknowledged
+        await fleet.start(1, 2, 3)
+        await fleet.check()
+        assert (await fleet.nodes[1].replicated("account", Account)).balance == 30
+        assert (await fleet[1].status()).cluster != old.cluster
+
+    simulate(3, scenario, data_dir=data_dir)
+
+
+def test_only_a_stale_backup_works_without_a_majority(tmp_path: Path) -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.stop(2, 3)
+        with pytest.raises(ClusterTimeout, match="no majority"):
+            await fleet[1].backup(tmp_path / "backup", timeout=1)
+        assert not os.listdir(tmp_path)
+        await fleet[1].backup(tmp_path / "backup", stale=True)
+        assert {*fleet.acknowledged} <= {*replicated.read_object(tmp_path / "backup", "orders")}
+
+    simulate(3, scenario)
+
+
+async def test_writes_during_a_backup_from_memory_are_excluded(tmp_path: Path) -> None:
+    file = tmp_path / "backup"
+    async with unisono.embedded("shop", listen=LISTEN) as node:
+        items = await node.replicated("items", Dict)
+        expected = {key: bytes(200_000) for key in range(20)}
+        await asyncio.gather(*(items.set(*item) for item in expected.items()))
+        writes = []
+        await node.store.backup(
+            file, progress=lambda *_: writes.append(items.set(19 - len(writes) % 20, b"late"))
+        )
+        await asyncio.gather(*writes)
+        assert items[19] == b"late"
+    assert replicated.read_object(file, "items") == expected
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+async def test_cancelled_backup_leaves_no_file(tmp_path: Path) -> None:
+    async with unisono.embedded("shop", listen=LISTEN) as node:
+        items = await node.replicated("items", Dict)
+        await asyncio.gather(*(items.set(key, bytes(200_000)) for key in range(20)))
+        backup = asyncio.create_task(
+            node.store.backup(tmp_path / "backup", progress=lambda *_: backup.cancel())
+        )
+        with pytest.raises(asyncio.CancelledError):
+            await backup
+        while os.listdir(tmp_path):
+            assert not (tmp_path / "backup").exists()
+            await asyncio.sleep(0.001)
+
+
+def test_blocking_backup_includes_closed_mergeable_objects(tmp_path: Path) -> None:
+    data_dir, file = tmp_path / "data", tmp_path / "backup"
+    with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as node:
+        node.replicated("visits", Counter).add(3)
+        with node.replicated("sessions", Dict, writes="always") as sessions:
+            sessions.set("ann", 1)
+            assert {"sessions", "visits"} <= {each.name for each in node.store.objects()}
+        node.store.backup(file)
+        assert node.store.add_member(LISTEN).members == node.store.members()
+        shutil.copy(data_dir / "main.db", tmp_path / "copy.db")
+    assert replicated.read_object(file, "sessions") == {"ann": 1}
+    assert replicated.read_object(file, "visits") == 3
+    with pytest.raises(StorageError, match="not a backup"):
+        replicated.restore_backup(tmp_path / "copy.db", tmp_path / "new")

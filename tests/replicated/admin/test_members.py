@@ -1,0 +1,193 @@
+"""Listing and changing the voters, on simulated nodes under continuous load."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from tests.replicated.admin.fleet import Fleet, grow_and_shrink, simulate
+from unisono import ClusterTimeout, UsageError
+from unisono.replicated import StoreAdmin
+from unisono.testing import Cluster, Process
+
+
+async def roles(admin: StoreAdmin) -> list[str]:
+    return [f"{each.name} {each.role} {each.state}" for each in await admin.members()]
+
+
+@pytest.mark.parametrize("is_durable", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_three_to_five_to_three_loses_no_write(tmp_path: Path, is_durable: bool) -> None:
+    simulate(
+        5,
+        lambda _, fleet: grow_and_shrink(fleet, "node{}".format),
+        data_dir=lambda number: tmp_path / str(number) if is_durable else None,
+        pause=0.05,
+    )
+
+
+def test_status_explains_why_there_is_no_majority() -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, wait=False)
+        status = await fleet[1].status()
+        assert (status.cluster, status.is_available, status.voters) == ("", False, ())
+        assert "needs all 3 members" in status.reason
+        await fleet.start(2, 3)
+        before = await fleet[1].status()
+        assert (before.is_available, before.reason, len(before.cluster)) == (True, "", 32)
+        await fleet.stop(2, 3)
+        await asyncio.sleep(1)
+        status = await fleet[1].status()
+        assert (status.cluster, status.is_available) == (before.cluster, False)
+        assert "missing: node2, node3" in status.reason
+        expected = ["node1 voter present", "node2 voter absent", "node3 voter absent"]
+        assert await roles(fleet[1]) == expected
+        with pytest.raises(ClusterTimeout, match="change the voters within 1 s: no majority"):
+            await fleet[1].remove_member("node3", timeout=1)
+        with pytest.raises(ClusterTimeout, match="no majority"):
+            await fleet[1].objects(timeout=1)
+
+    simulate(3, scenario)
+
+
+def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        third = asyncio.get_running_loop().create_future()
+
+        async def serve(instance: Process) -> None:
+            async with unisono.connect(instance, data_dir=tmp_path / "3") as node:
+                third.set_result(node.store)
+                await asyncio.Future()
+
+        cluster.spawn(3, serve)
+        await fleet.start(1, 2)
+        cluster.fill_disk(3)
+        await fleet.wait_for_writes()
+        assert (await roles(fleet[1]))[2] == "node3 voter lagging"
+        assert (await roles(await third))[2] == "node3 voter lagging"
+        assert "full" in (await third.result().status()).reason
+        with pytest.raises(UsageError, match="no working majority"):
+            await fleet[1].remove_member("node2")
+
+    simulate(3, scenario, data_dir=lambda number: tmp_path / str(number))
+
+
+def test_removed_member_is_promoted_only_on_request() -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.start(4)
+        status = await fleet[1].replace_member("node3", "node4")
+        assert (status.voters, status.removed) == (("node1", "node2", "node4"), ("node3",))
+        await fleet.stop(2, 3)
+        await fleet.start(3)  # with a new ID
+        assert await roles(fleet[1]) == [
+            "node1 voter present",
+            "node2 voter absent",
+            "node4 voter present",
+            "node3 removed present",
+        ]
+        status = await fleet[1].replace_member("node2", "node3")
+        assert (status.voters, status.removed) == (("node1", "node3", "node4"), ("node2",))
+        await fleet.check()
+
+    simulate(4, scenario)
+
+
+@pytest.mark.long
+def test_larger_configured_size_brings_removed_members_back() -> None:
+    size = 3
+
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        nonlocal size
+        await fleet.start(1, 2, 3)
+        await fleet.start(4)
+        await fleet[1].remove_member("node4")
+        size = 4
+        for number in (1, 2, 3):
+            assert len((await fleet[4].status()).voters) == 3
+            await fleet.stop(number)
+            await fleet.start(number)
+        status = await fleet[4].status()
+        assert (len(status.voters), status.removed) == (4, ())
+
+    simulate(4, scenario, voters=lambda _: size)
+
+
+@pytest.mark.long
+def test_replacement_that_happened_automatically_succeeds() -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.stop(3)
+        await fleet.start(4)
+        assert (await fleet[1].status()).voters == ("node1", "node2", "node4")
+        assert (await fleet[1].replace_member("node3", "node4")).removed == ("node3",)
+
+    simulate(4, scenario)
+
+
+def test_invalid_changes_are_refused(tmp_path: Path) -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.start(4)
+        await fleet.stop(3)
+        await fleet.wait_for_writes()
+        admin = fleet[1]
+        before = await admin.status()
+        for call, message in [
+            (lambda: admin.add_member("node9"), r"no member named node9 .*: node4\)"),
+            (lambda: admin.add_member("node4"), "restart it with a data_dir"),
+            (lambda: admin.add_member("node4", timeout=0), "timeout must be positive"),
+            (lambda: admin.remove_member("node9"), "node9 is not a member; the members are node1"),
+            (lambda: admin.remove_member("node2"), "no working majority: 1 of 2 .* node3$"),
+            (lambda: admin.replace_member("node3", "node3"), "with itself"),
+            (lambda: admin.replace_member("node3", "node2"), "node2 is already a voter"),
+        ]:
+            with pytest.raises(UsageError, match=message):
+                await call()
+        after = await admin.status()
+        assert (after.view, after.members) == (before.view, before.members)
+        await admin.remove_member("node3")
+        await admin.remove_member("node2")
+        with pytest.raises(UsageError, match="the only voter"):
+            await admin.remove_member("node1")
+
+    simulate(4, scenario, data_dir=lambda number: tmp_path / str(number) if number < 4 else None)
+
+
+@pytest.mark.long
+def test_cancelled_change_is_not_proposed_again() -> None:
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        core = (await fleet.nodes[1]._member()).driver.core
+        change = asyncio.create_task(fleet[1].remove_member("node3"))
+        while core.reconfiguration is None:
+            await asyncio.sleep(0)
+        cluster.partition([1], [2, 3])
+        change.cancel()
+        await asyncio.sleep(10)
+        cluster.heal()
+        await fleet.check()
+        core.propose_view()
+        await fleet.check()
+        assert len((await fleet[1].status()).voters) == 3
+
+    simulate(3, scenario)
+
+
+def test_new_machine_and_stale_member_wait_for_the_committed_write(tmp_path: Path) -> None:
+    """Member 3 misses writes and member 1 dies, so only member 2 has them."""
+
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.stop(3)
+        await fleet.wait_for_writes()
+        await fleet.stop(1, 2)
+        acknowledged = len(fleet.acknowledged)
+        await fleet.start(3, 4, wait=False)
+        await asyncio.sleep(15)
+        assert "no majority" in (await fleet[4].status()).reason
+        assert len(fleet.acknowledged) == acknowledged
+        await fleet.start(2)
+        await fleet.check()
+        assert (await fleet[4].status()).voters == ("node2", "node3", "node4")
+
+    simulate(4, scenario, data_dir=lambda number: tmp_path / str(number))
