@@ -16,9 +16,10 @@ import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.aio.lease_model import Exclusion, SkewedHost
 from unisono._base.config.settings import RingSettings
+from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
 from unisono._linux.lease_host import lease_host
-from unisono.replicated import Leadership, Lock, LockLost
+from unisono.replicated import Counter, Leadership, Lock, LockLost
 from unisono.replicated._core import coordination
 from unisono.testing import Cluster, Process
 
@@ -218,6 +219,57 @@ def test_lock_of_exited_process_passes_on_promptly() -> None:
         assert not waiting.done(), "no member can tell whether the holder is still running"
         await spawn_member(cluster, 1)
         await asyncio.wait_for(waiting, 1)
+
+    cluster.run(main(), hours=0.05)
+
+
+def test_members_that_take_no_locks_expire_a_dead_holder() -> None:
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        (_, one), (_, two), _ = [await spawn_member(cluster, n) for n in cluster.nodes]
+        await one.lock("job").acquire()
+        cluster.power_off(1)
+        await asyncio.sleep(35)
+        assert await two.lock("job").acquire(wait=False)
+
+    cluster.run(main(), hours=0.05)
+
+
+def test_first_grant_is_delayed_if_an_earlier_lock_table_may_have_been_lost() -> None:
+    cluster = Cluster(2)
+
+    async def main() -> None:
+        (first, one), (_, two) = [await spawn_member(cluster, n) for n in cluster.nodes]
+        await one.replicated("data", Counter)
+        first.kill()
+        await spawn_member(cluster, 1)
+        began = cluster.now
+        await two.lock("job", lease=30, grace=10).acquire()
+        assert cluster.now - began == pytest.approx(44, abs=1)
+
+    cluster.run(main(), hours=0.05)
+
+
+def test_storage_failure_ends_locks_until_the_disk_recovers(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    cluster = Cluster(1)
+
+    async def refuse(_transaction: object) -> None:
+        raise StorageError("the disk is full")
+
+    async def main() -> None:
+        async with connect(cluster, cluster.process(1), tmp_path) as node:
+            lock = await acquired(node.lock("job"))
+            token = lock.token
+            with monkeypatch.context() as patch:
+                patch.setattr((await node._member()).driver._store, "write", refuse)
+                assert "the disk is full" in await lock.lost()
+                with pytest.raises(StorageError):
+                    await node.lock("job").acquire()
+            await asyncio.sleep(2)
+            assert (await acquired(node.lock("job"))).token > token
 
     cluster.run(main(), hours=0.05)
 

@@ -47,7 +47,7 @@ class LockClient:
         if not opening.done():
             await asyncio.wait([opening])
         if opening.cancelled():
-            raise UsageError(_CLOSED)
+            raise self._session.error or UsageError(_CLOSED)
         return opening.result()
 
     async def try_open(self) -> Coordinator | None:
@@ -87,6 +87,8 @@ class LockClient:
     def _start(self) -> asyncio.Task[Coordinator]:
         if self._is_closed:
             raise UsageError(_CLOSED)
+        if self._session.error is not None:
+            raise self._session.error.with_traceback(None)
         if self._opening is None or (self._opening.done() and self._coordinator is None):
             self._opening = self._loop.create_task(self._open_table())
             self._opening.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -98,9 +100,12 @@ class LockClient:
         with suppress(UnisonoError):
             self._lease = default_lease(await self._query_timeout() or FAILURE_DETECTION_SECONDS)
         self._handle = handle = Handle(session, LOCK_TABLE, Coordination, None)
+        assert self._opening is not None
+        handle.on_end = self._opening.cancel
         try:
             table = await handle.open(verify_replay=False)
         except BaseException:
+            handle.on_end = lambda: None
             handle.end()
             raise
         self._coordinator = Coordinator(

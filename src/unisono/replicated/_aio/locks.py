@@ -29,7 +29,7 @@ def _check_name(name: object) -> str:
     return str.__str__(name)
 
 
-def _check_timing(*, lease: float | None, grace: float, ttl: float | None = None) -> None:
+def _check_timing(*, lease: object, grace: object, ttl: object = None) -> None:
     for argument, value in (("ttl", ttl), ("lease", lease)):
         if value is not None and not (isinstance(value, int | float) and 0 < value < inf):
             raise UsageError(
