@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+import unisono
 from tests.replicated.admin.fleet import Fleet, grow_and_shrink, simulate
 from unisono import ClusterTimeout, UsageError
 from unisono.replicated import StoreAdmin
