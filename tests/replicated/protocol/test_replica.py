@@ -236,3 +236,14 @@ def test_malformed_message_is_counted_and_dropped(tail: bytes) -> None:
     replica = Harness().establish()
     replica.core.receive(b"\x94\x10\xc1" + tail, process("b"), is_safe=True)
     assert (replica.core.counters["malformed_messages"], replica.core.is_synced) == (1, True)
+
+
+def test_pending_request_to_join_does_not_interrupt_a_transfer() -> None:
+    """Otherwise two replicas that join at the same time can cancel each other's views forever."""
+    replica = Harness(is_durable=False)
+    replica.core._catch_up.wait_ticks = 1
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(replica.start_message(Position(7, b"position")))
+    assert replica.sent(GetState)
+    replica.core.tick()
+    assert not replica.sent(StartViewChange)

@@ -269,8 +269,8 @@ class FullStack:
         file.write_bytes(data)
 
     def reconfigure(self, host: int, add: Collection[int], remove: Collection[int]) -> None:
-        names = [[f"node{each}" for each in sorted(hosts)] for hosts in (add, remove)]
-        self._applications[host].jobs.put_nowait(partial(_reconfigure, *names))
+        added, removed = ([f"node{each}" for each in sorted(hosts)] for hosts in (add, remove))
+        self._applications[host].jobs.put_nowait(partial(_reconfigure, added, removed))
 
     def back_up(self, host: int) -> bool:
         try:

@@ -310,7 +310,8 @@ def _may_have_grown(
 
     The members that lost their data may be the only ones here that knew. Their settings still tell.
     """
-    known_size = max(configuration.declared_size, len({report.name for report in reports}))
+    names = {report.name for report in reports}.union(configuration.removed)
+    known_size = max(configuration.declared_size, len(names))
     voting = {voter.id for voter in configuration.voters if voter.id in counted}
     return any(report.size > known_size for report in reports if report.member not in voting)
 

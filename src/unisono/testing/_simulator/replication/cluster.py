@@ -78,6 +78,11 @@ class ModelCluster:
         self._pids = count(1)
         self._backup = Contents()
 
+    def count_events(self) -> Counter[str]:
+        """Return the event counts of all members so far."""
+        running = (host.member.core.counters for host in self._hosts.values() if host.member)
+        return sum(running, self.counters)
+
     def send(self, message: Message) -> None:
         """Multicast a member's message."""
         if self._is_tracing and message.data:

@@ -217,7 +217,7 @@ class Director:
         """Report a divergence, which takes a majority that agrees on another state."""
         model = self.model
         others = model.peers - model.impaired - {host}
-        if host in self._running and model.is_bootstrapped and model.must_serve(others):
+        if host in self._running - model.impaired and model.must_serve(others):
             self._system.disturb(host, Action.DISCARD_STATE, 0)
             self.history.forget(host)
             self._on_data_lost(host)
@@ -307,6 +307,7 @@ class Director:
         if self._has_wrong_clock:
             self.history.excuse_tokens()
         self.model.start_over()
+        self._review_losses()
         self._copied.clear()
         self._refused.clear()
         self._leaving.clear()

@@ -76,6 +76,8 @@ class FailureModel:
             return bool(self.impaired & self.peers) or not self._plan.is_durable
         if not self._plan.is_durable:
             return self.has_lost_majority
+        if not self.is_bootstrapped:  # restored data is on one disk, which spares do not wait for
+            return bool(self.impaired & self.peers or self._plan.spares)
         looks_new = len(self.peers - self.proven) >= self.size
         return self.has_lost_majority and (looks_new or bool(self.stale))
 

@@ -39,7 +39,11 @@ def run_plan(plan: Plan, trace: Callable[[str], object] | None = None) -> Counte
     except Exception as error:
         name = "livelock" if isinstance(error, Livelock) else "crash"
         raise Violation(name, scheduler.now, repr(error)) from error
-    return director.counters + cluster.counters + Counter(responses=director.history.acknowledged)
+    return (
+        director.counters
+        + cluster.count_events()
+        + Counter(responses=director.history.acknowledged)
+    )
 
 
 def find_violation(plan: Plan) -> Violation | None:
