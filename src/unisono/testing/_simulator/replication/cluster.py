@@ -193,5 +193,6 @@ class ModelCluster:
         changes.append(InstallSnapshot(header, len(changes), discards_log=True))
         member, head = self.random.randbytes(MEMBER_ID_BYTES), header.position
         metadata = Metadata(member, b"", b"", header.view, header.view, head, head.index)
+        disk.alter(Action.WIPE)
         disk.write(Transaction(metadata, changes))
         return ledger.writes

@@ -185,6 +185,7 @@ class Director:
         if host in self._refused:
             self._wipe(host)
         self._running.add(host)
+        self.model.sizes[host] = self.model.size
         self._system.start(host, self.model.size)
         self._submit(host, Action.READ)
 

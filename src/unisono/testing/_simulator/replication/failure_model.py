@@ -22,6 +22,8 @@ class FailureModel:
         self.foreign: set[int] = set()
         self.proven: set[int] = set()
         """The hosts whose disks certainly hold committed entries."""
+        self.sizes = dict.fromkeys(HOSTS, 0)
+        """The number of voters in the settings with which each member was last started."""
         self.is_bootstrapped = False
         self._voters: list[tuple[int, frozenset[int]]] = []
 
@@ -85,13 +87,14 @@ class FailureModel:
         """Return True if the given members, which can reach each other, must accept writes."""
         healthy = healthy - self.foreign
         intact = healthy - self.impaired
-        is_complete = healthy == self.peers
+        expected = max((self.sizes[host] for host in healthy), default=0)
+        is_complete = healthy == self.peers and len(healthy) >= expected
         if is_complete and not self._plan.is_durable:
             return all(
                 voters <= healthy or _is_majority(intact, voters) for voters in self.voter_sets
             )
         if not self.is_bootstrapped:
-            return intact == self.peers
+            return is_complete and intact == self.peers
         if self._plan.is_mergeable:
             return bool(intact & self.proven)
         if all(_is_majority(intact, voters) for voters in self.voter_sets):
