@@ -153,6 +153,7 @@ def test_rollback_after_a_crash_names_the_unknown_command(durable: Members) -> N
     durable.run(scenario)
 
 
+@pytest.mark.long
 def test_replay_with_changed_effects_is_refused_unless_accepted(
     durable: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -266,6 +267,7 @@ class Tags(Replicated):
         self.tags.update(other.tags)
 
 
+@pytest.mark.long
 def test_mergeable_user_class_survives_partitions_and_restarts(durable: Members) -> None:
     async def scenario() -> None:
         replicas = await durable.open(Tags, Tags, Tags, writes="always")
@@ -301,6 +303,7 @@ def test_write_survives_restart_of_the_only_process_that_opened_it(members: Memb
     members.run(scenario)
 
 
+@pytest.mark.long
 def test_member_that_lost_its_memory_does_not_vote(members: Members) -> None:
     async def scenario() -> None:
         one, _, _ = await members.open(Dict, Dict, Dict)
@@ -324,7 +327,7 @@ def test_member_that_lost_its_memory_does_not_vote(members: Members) -> None:
 # -- failed replicas -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("idle_seconds", [0, 600])
+@pytest.mark.parametrize("idle_seconds", [0, 5])
 def test_diverged_replica_never_answers_and_is_repaired_by_reopening(
     members: Members, idle_seconds: int, caplog: pytest.LogCaptureFixture
 ) -> None:

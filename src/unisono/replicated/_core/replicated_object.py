@@ -378,7 +378,7 @@ def _failed_class(cls: type[Replicated]) -> type[Replicated]:
         return f"<{cls.__name__}, failed: {self._link.failure}>"
 
     namespace = {"__slots__": (), "__getattribute__": get_attribute, "__repr__": describe}
-    return type(cls)(cls.__name__, (cls,), namespace)
+    return type(cls.__name__, (cls,), namespace)
 
 
 def _shorten(value: Any) -> str:
