@@ -1,4 +1,4 @@
-"""The state that the page for users shows."""
+"""Run the state class from the how-to on `replicate`."""
 
 import re
 from pathlib import Path
@@ -7,10 +7,10 @@ from typing import Any
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "replicate-your-state.md"
 
 
-def test_page_when_followed_then_its_state_can_be_copied_and_merged() -> None:
+def test_documented_state_can_be_restored_and_merged() -> None:
     state, program, merge, _ = re.findall(r"(?ms)^```python\n(.*?)^```", PAGE.read_text())
     names: dict[str, Any] = {}
-    exec(state + merge, names)  # noqa: S102  our own page
+    exec(state + merge, names)  # noqa: S102  # trusted input
     compile(program, PAGE, "exec")
     one, two, three = (names["Votes"]() for _ in range(3))
     one.apply(b'["ann", "yes"]')

@@ -103,7 +103,9 @@ class Session:
         unknown = None
         if not self.is_stopping:
             done: asyncio.Future[CommitUnknown | None] = asyncio.Future()
-            self.submit((operation,), lambda outcome: None if done.done() else done.set_result(outcome))
+            self.submit(
+                (operation,), lambda outcome: None if done.done() else done.set_result(outcome)
+            )
             unknown = await done
         if self.is_stopping:
             await self.close()
