@@ -40,7 +40,7 @@ def release(
         if has_memo:
 
             @command
-            def deposit(self, amount: int, memo: str = "") -> int:  # type: ignore[misc]
+            def deposit(self, amount: int, memo: str = "") -> int:  # type: ignore[misc]  # a changed signature
                 self.balance += amount + len(memo)
                 return self.balance
 

@@ -6,13 +6,10 @@ and `OrderedGroup` with a group that authenticates its members.
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._protocol.storage import Contents, Transaction
-
-if TYPE_CHECKING:
-    from unisono.replicated._aio.member import Member as ClusterMember
 
 
 class OrderedGroup(Protocol):
@@ -71,7 +68,7 @@ class OpenObject(Protocol):
         ...
 
 
-class ObjectHost(GroupProvider, Protocol):
+class MemberHost(GroupProvider, Protocol):
     """The part of a node that replicated objects and locks need."""
 
     _objects: set[OpenObject]
@@ -79,10 +76,6 @@ class ObjectHost(GroupProvider, Protocol):
 
     async def _failure_detection_seconds(self) -> float:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
-        ...
-
-    async def _member(self) -> "ClusterMember":
-        """Return the node's member, which is running but not necessarily in sync."""
         ...
 
 

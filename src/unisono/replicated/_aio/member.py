@@ -9,7 +9,7 @@ from typing import Final
 
 from unisono._base.inline_calls import run_inline
 from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.interfaces import ObjectHost
+from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.lock_client import LockClient
 from unisono.replicated._aio.session import Service, Session
 from unisono.replicated._core.catalog import Catalog
@@ -34,7 +34,7 @@ def log_name(namespace: str, mergeable_object: bytes | None = None) -> bytes:
 class Member:
     """The replica of the log that holds a namespace's objects and lock table."""
 
-    def __init__(self, node: ObjectHost, data_dir: Path | None, namespace: str) -> None:
+    def __init__(self, node: MemberHost, data_dir: Path | None, namespace: str) -> None:
         self.data_dir = data_dir
         self.namespace = namespace
         self.session: Session

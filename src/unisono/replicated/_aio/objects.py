@@ -5,19 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import UsageError
 from unisono._linux import forks
 from unisono.replicated._aio.batcher import fail_all
 from unisono.replicated._aio.events import Watch
 from unisono.replicated._aio.handle import Handle
-from unisono.replicated._aio.interfaces import ObjectHost
+from unisono.replicated._aio.interfaces import MemberHost
+from unisono.replicated._aio.member import Member
 from unisono.replicated._aio.session import CLOSED, Session
 from unisono.replicated._core.replicated_object import Replicated
 
 S = TypeVar("S", bound=Replicated)
 Writes: TypeAlias = Literal["majority", "always"]
+
+
+class ObjectHost(MemberHost, Protocol):
+    """A node on which objects can be opened."""
+
+    async def _member(self) -> Member:
+        """Return the node's member, which is running but not necessarily in sync."""
+        ...
 
 
 class ReplicatedContextManager(Generic[S]):

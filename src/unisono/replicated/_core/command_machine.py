@@ -255,7 +255,7 @@ class CommandMachine(Generic[S]):
 
     def merge(self, other: "CommandMachine[S]", position: int) -> None:
         """Absorb another partition's replica with the class's `merge`, and move to `position`."""
-        self._run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]
+        self._run_hook(0, 0, [], lambda obj: obj.merge(other.object))  # type: ignore[attr-defined]  # checked on opening
         self.position = position
         self.results.merge(other.results)
         self._unverified.clear()
