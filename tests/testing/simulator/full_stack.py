@@ -88,7 +88,7 @@ class Application:
         self.core, self._catalog = member.driver.core, member.catalog
         if not self._plan.is_mergeable:
             state = self.core.state
-            state.start_view = partial(self._start_view, state)  # type: ignore[method-assign]
+            vars(state)["start_view"] = partial(self._start_view, state)
         async with asyncio.TaskGroup() as tasks:
             worker = tasks.create_task(self._work(node, tasks))
             await member.driver.stopped.wait()

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import count
 from random import Random
 from typing import Final
@@ -27,33 +26,14 @@ from unisono.testing._simulator.replication.disk import Disk
 from unisono.testing._simulator.replication.groups import Groups, Message
 from unisono.testing._simulator.replication.history import Request
 from unisono.testing._simulator.replication.ledger import Ledger
-from unisono.testing._simulator.replication.member import Member
+from unisono.testing._simulator.replication.member import Host, Member
 from unisono.testing._simulator.replication.message_text import describe_message
 from unisono.testing._simulator.replication.plan import HOSTS, Action, Plan
 from unisono.testing._simulator.replication.system import Observer
 from unisono.testing._simulator.scheduler import Scheduler
 
-EPOCH_NS: Final = 1_700_000_000 * SECOND
 RECONFIGURATION_ATTEMPTS_NS: Final = (0, SECOND // 20, SECOND)
 RECONFIGURATION_TIMEOUT_NS: Final = 2 * SECOND
-
-
-@dataclass(slots=True)
-class Host:
-    """What outlives a member's process."""
-
-    number: int
-    disk: Disk
-    scheduler: Scheduler
-    member: Member | None = None
-    process_delay: float = 0
-    disk_delay: float = 0
-    is_full: bool = False
-    clock_offset: float = 0
-
-    def wall_time_ns(self) -> int:
-        """Return the time on this host's clock."""
-        return EPOCH_NS + self.scheduler.now + int(self.clock_offset * SECOND)
 
 
 class ModelCluster:
@@ -68,7 +48,7 @@ class ModelCluster:
     ) -> None:
         self.scheduler = scheduler
         self.observer = observer
-        self.log = log or (lambda text: None)
+        self.log: Callable[[str], object] = log or (lambda text: None)
         self.random = Random(f"{plan.seed}/model")
         self.groups = Groups(scheduler, self.random)
         self.counters: Counter[str] = Counter()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final, Protocol
 
 from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
@@ -14,24 +17,57 @@ from unisono.replicated._protocol.configuration import ProcessId, Reconfiguratio
 from unisono.replicated._protocol.replica import Established, ReplicaCore
 from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
-from unisono.testing._simulator.replication.groups import Event, Message
+from unisono.testing._simulator.replication.disk import Disk
+from unisono.testing._simulator.replication.groups import Event, Groups, Message
 from unisono.testing._simulator.replication.history import Request
 from unisono.testing._simulator.replication.ledger import Ledger
 from unisono.testing._simulator.replication.plan import Action
+from unisono.testing._simulator.replication.system import Observer
+from unisono.testing._simulator.scheduler import Scheduler
 
-if TYPE_CHECKING:
-    from unisono.testing._simulator.replication.cluster import Host, ModelCluster
-
+EPOCH_NS: Final = 1_700_000_000 * SECOND
 REACTION_NS: Final = MS // 10
 WRITE_NS: Final = (MS // 5, MS // 2, MS, 4 * MS)
 WRITE_RETRY_NS: Final = SECOND
+
+
+class Environment(Protocol):
+    """The part of the simulated cluster that its members use."""
+
+    scheduler: Scheduler
+    observer: Observer
+    random: Random
+    groups: Groups
+    counters: Counter[str]
+    log: Callable[[str], object]
+
+    def send(self, message: Message) -> None:
+        """Multicast a member's message."""
+
+
+@dataclass(slots=True)
+class Host:
+    """What outlives a member's process."""
+
+    number: int
+    disk: Disk
+    scheduler: Scheduler
+    member: Member | None = None
+    process_delay: float = 0
+    disk_delay: float = 0
+    is_full: bool = False
+    clock_offset: float = 0
+
+    def wall_time_ns(self) -> int:
+        """Return the time on this host's clock."""
+        return EPOCH_NS + self.scheduler.now + int(self.clock_offset * SECOND)
 
 
 class Member:
     """One run of a member's process."""
 
     def __init__(
-        self, cluster: ModelCluster, host: Host, process: ProcessId, settings: ReplicaSettings
+        self, cluster: Environment, host: Host, process: ProcessId, settings: ReplicaSettings
     ) -> None:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
