@@ -26,7 +26,7 @@ def _complete(*words: str) -> set[str]:
 @in_one_test(
     ("words", "offered"),
     [
-        (["unisono", "st"], {"status"}),
+        (["unisono", "st"], {"status", "store"}),
         (["unisono", "status", "--j"], {"--json"}),
         (["unisono", "keyring", "i"], {"install"}),
         (["unisono", "keyring", "install", "--g"], {"--generate"}),

@@ -114,3 +114,42 @@ def test_blocking_backup_includes_closed_mergeable_objects(tmp_path: Path) -> No
     assert replicated.read_object(file, "visits") == 3
     with pytest.raises(StorageError, match="not a backup"):
         replicated.restore_backup(tmp_path / "copy.db", tmp_path / "new")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("origin", ["restore", "force"])
+def test_new_cluster_raises_tokens_and_rejects_old_data(tmp_path: Path, origin: str) -> None:
+    directories = {number: tmp_path / str(number) for number in (1, 2, 3)}
+    size = 3
+
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        nonlocal size
+        await fleet.start(1, 2, 3)
+        acknowledged = [*fleet.acknowledged]
+        async with fleet.nodes[3].lock("job"):
+            await fleet[1].backup(tmp_path / "backup")
+            await fleet.stop(1)
+        await fleet.wait_for_writes()
+        async with fleet.nodes[2].lock("job") as lock:
+            lost_token = lock.token
+        await fleet.stop(2, 3)
+
+        size, fleet.acknowledged, directories[2] = 2, acknowledged, tmp_path / "new2"
+        if origin == "force":
+            replicated.force_new_cluster(directories[1])
+        else:
+            directories[1] = tmp_path / "new1"
+            for number in (1, 2):
+                replicated.restore_backup(tmp_path / "backup", directories[number])
+        await fleet.start(1, 2)
+        async with fleet.nodes[2].lock("job") as lock:
+            assert lock.token > lost_token
+
+        old = replicated.read_object(directories[3], "orders")
+        with pytest.raises(StorageError, match="belongs to cluster"):
+            async with unisono.connect(cluster.process(3), data_dir=directories[3]) as node:
+                await node.replicated("orders", Dict)
+        assert replicated.read_object(directories[3], "orders") == old
+        await fleet.check()
+
+    simulate(3, scenario, data_dir=directories.get, voters=lambda _: size)

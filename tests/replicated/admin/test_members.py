@@ -65,7 +65,7 @@ def test_member_with_a_full_disk_is_reported_as_lagging(tmp_path: Path) -> None:
         await fleet.wait_for_writes()
         assert (await roles(fleet[1]))[2] == "node3 voter lagging"
         assert (await roles(await third))[2] == "node3 voter lagging"
-        assert "full" in (await third.result().status()).reason
+        assert "No space left" in (await third.result().status()).reason
         with pytest.raises(UsageError, match="no working majority"):
             await fleet[1].remove_member("node2")
 
@@ -93,24 +93,18 @@ def test_removed_member_is_promoted_only_on_request() -> None:
     simulate(4, scenario)
 
 
-@pytest.mark.long
-def test_larger_configured_size_brings_removed_members_back() -> None:
-    size = 3
+def test_removal_outlasts_a_change_of_the_configured_size() -> None:
+    """Once member 1 is removed, all remaining voters are configured with the larger size."""
 
     async def scenario(_: Cluster, fleet: Fleet) -> None:
-        nonlocal size
-        await fleet.start(1, 2, 3)
-        await fleet.start(4)
-        await fleet[1].remove_member("node4")
-        size = 4
-        for number in (1, 2, 3):
-            assert len((await fleet[4].status()).voters) == 3
-            await fleet.stop(number)
-            await fleet.start(number)
-        status = await fleet[4].status()
-        assert (len(status.voters), status.removed) == (4, ())
+        await fleet.start(1)
+        await fleet.start(2)
+        await fleet[1].replace_member("node1", "node2")
+        await fleet.start(3)
+        status = await fleet[2].status()
+        assert (status.size, status.voters) == (3, ("node2", "node3"))
 
-    simulate(4, scenario, voters=lambda _: size)
+    simulate(3, scenario, voters=lambda number: 1 if number == 1 else 3)
 
 
 @pytest.mark.long

@@ -96,8 +96,8 @@ class StoreAdmin:
         """Take away a member's vote, so that it can be switched off. This is idempotent.
 
         The cluster continues with one voter fewer. The member can still read and write while it
-        runs, but becomes a voter again only through `add_member` or `replace_member`, or if all
-        voters are configured with a larger size. If it is a spare, it is no longer promoted.
+        runs, but becomes a voter again only through `add_member` or `replace_member`. If it is a
+        spare, it is no longer promoted automatically.
 
         If the call is cancelled or times out, the change may still take effect.
 

@@ -46,7 +46,7 @@ async def catch_up(driver: ReplicaDriver) -> None:
     # An abandoned barrier stays queued, so submit none while there is no majority.
     await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
     outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-    driver.submit((b"",), lambda error: outcome.done() or outcome.set_result(error))
+    driver.submit((b"",), lambda error: None if outcome.done() else outcome.set_result(error))
     if await outcome is not None:
         await catch_up(driver)  # a barrier has no effect, so it can always be repeated
 

@@ -4,7 +4,7 @@ Any choice is safe, because the old voters must commit it first. The policy only
 working voters: a member that lost its data or its host is replaced once a spare has caught up.
 
 A member that an operator has removed is not such a spare, because it is probably about to be
-switched off. It votes again only if the operator adds it, or configures a larger size.
+switched off. It votes again only if the operator adds it.
 """
 
 from collections.abc import Collection, Sequence
@@ -63,8 +63,7 @@ def _follow_settings(current: Configuration, voters: Collection[DoViewChange]) -
     if len(sizes) != 1 or current.declared_size in sizes:
         return current
     (size,) = sizes
-    removed = () if size > current.declared_size else current.removed
-    return replace(current, size=size, declared_size=size, removed=removed)
+    return replace(current, size=size, declared_size=size)
 
 
 def _update_removed(removed: tuple[str, ...], request: Reconfiguration) -> tuple[str, ...]:
