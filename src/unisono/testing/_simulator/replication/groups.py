@@ -1,7 +1,7 @@
 """A model of one process group with extended virtual synchrony (Moser et al., 1994).
 
-It orders messages without simulating packets, and when a ring breaks it makes use of all the freedom
-that the specification leaves: each side receives a different part of the messages in flight.
+It orders messages without simulating packets. When a ring breaks, it uses all the freedom that the
+specification leaves: each side receives a different part of the messages in flight.
 """
 
 from collections.abc import Callable, Mapping
