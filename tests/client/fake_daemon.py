@@ -168,7 +168,9 @@ class FakeDaemon:
                 if answer == CsError.OK:
                     self._remove_member(client, Reason.LEAVE, to=[client])
             case stream_protocol.Query(request, stream_protocol.QueryType.STATUS, _):
-                status = json.dumps({"node_id": self.node_id, "clients": len(self.clients)})
+                status = json.dumps(
+                    {"node_id": self.node_id, "clients": len(self.clients), "nodes": [self.node_id]}
+                )
                 client.send(stream_protocol.encode_answer(request, status.encode()))
             case stream_protocol.Query(request, stream_protocol.QueryType.MEMBERS, name):
                 client.send(

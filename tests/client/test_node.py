@@ -21,7 +21,7 @@ async def test_open_node_reports_id_protocol_and_status(tmp_path: Path) -> None:
     async with FakeDaemon(tmp_path, node_id=7), unisono.connect(str(tmp_path)) as node:
         assert node.node_id == 7
         assert node.protocol == "stream"
-        assert await node.status() == {"node_id": 7, "clients": 1}
+        assert await node.status() == {"node_id": 7, "clients": 1, "nodes": [7]}
 
 
 async def test_members_works_for_any_group(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Coroutine
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import AddressUnavailable, ConfigError
 from unisono._base.log_events import LogEvent
@@ -30,7 +30,6 @@ from unisono._fencing.core.settings import (
     TcpSettings,
     VsockSettings,
 )
-from unisono._fencing.daemon.cluster_mode import ClusterMode
 from unisono._fencing.daemon.config_file import Configuration
 from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
@@ -50,6 +49,9 @@ from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level
+
+if TYPE_CHECKING:
+    from unisono._fencing.daemon.cluster_mode import ClusterMode
 
 Read = Callable[[], Configuration]
 POLL_INTERVAL_SECONDS: Final = 0.02
@@ -279,10 +281,14 @@ class FencingService:
         self._cluster.backend.start_on_reboot = settings.start_on_reboot
         return Responder(self._cluster.backend, access, settings.unknown, *reporting)
 
-    def _make_cluster(self, settings: FencingSettings, instance: Path | None) -> ClusterMode | None:
+    def _make_cluster(
+        self, settings: FencingSettings, instance: Path | None
+    ) -> "ClusterMode | None":
         if settings.cluster is None:
             return None
         endpoint = confirmation_endpoint(instance)
+        from unisono._fencing.daemon.cluster_mode import ClusterMode  # slow to import
+
         return ClusterMode(self._backend, settings.cluster, endpoint, self._log_message)
 
     async def _await_hypervisors(self) -> None:
