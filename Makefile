@@ -7,7 +7,7 @@
 #   make acceptance  run the acceptance tests (hours) and record the results in build/acceptance.jsonl
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST
 #   make mutants     inject each known bug and find a seed for which a checker detects it
-#   make model       check the model of the replication protocol with spin (5 minutes; MODEL_ARGS=--quick)
+#   make model       check the model of the replication protocol with spin (3 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
 #   make docs        build the documentation, with warnings as errors, and run its examples
 #   make rewrite     regenerate all generated files

@@ -123,6 +123,12 @@ REACHABILITY: Final = (
 
 LIMITS: Final = (
     Check("limit-bootstrap-with-spare", Bounds(4, 3, views=2, empty=True), "violated"),
+    Check(
+        "limit-memory-after-majority-loss",
+        MEMORY_SPARE._replace(reconfigurations=1),
+        "violated",
+        is_large=True,
+    ),
 )
 """Situations outside the protocol's assumptions. README.md describes them."""
 
@@ -140,6 +146,7 @@ LARGE: Final = (
         "large-everything-4",
         Bounds(4, 3, views=2, reconfigurations=1, losses=1, damages=1, catch_ups=1),
     ),
+    _large("large-refill-4", Bounds(4, 4, views=3, reconfigurations=1, losses=2)),
     _large("large-bootstrap-4", Bounds(4, 4, views=3, busy_views=1, losses=1, empty=True)),
 )
 
