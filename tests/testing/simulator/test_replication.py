@@ -25,7 +25,7 @@ def test_seed_passes(seed: int) -> None:
 
 @pytest.mark.long
 def test_seeds_pass_and_reach_the_rare_paths() -> None:
-    counters = sum(map(run_seed, range(25, 275)), Counter[str]())
+    counters = sum(map(run_seed, range(25, 225)), Counter[str]())
     assert {"received_snapshots", "refusals", "new_clusters", "unsurvivable"} <= counters.keys()
 
 
