@@ -55,7 +55,7 @@ inline is_quorum(set, old_quorum_rule) {
 /* A log with an operation always has a commit index. One with only view records may have none. */
 #define HAS_HISTORY(i) (HAS_OPERATION(replica[i].log) || replica[i].is_damaged)
 
-/* _find_donor: the intact replicas with the best rank, in each cluster or else among all. */
+/* find_donor: the intact replicas with the best rank, in each cluster or else among all. */
 inline find_donors(is_by_cluster) {
     candidates = 0;
     EACH_REPLICA(r) {
@@ -74,7 +74,7 @@ inline find_donors(is_by_cluster) {
     }
 }
 
-/* _plan_cluster and _refill: set `outcome` for the log of replica `best`. */
+/* _plan_cluster and plan_refill: set `outcome` for the log of replica `best`. */
 inline plan_cluster(best) {
     counted = 0;
     holders = 0; /* the replicas that are not rejected as foreign */
@@ -104,7 +104,7 @@ inline plan_cluster(best) {
     outcome = (is_ok -> NORMAL : (is_refillable -> REFILL : BLOCKED))
 }
 
-/* _plan and _plan_bootstrap: a new cluster is the last resort. */
+/* _plan and plan_bootstrap: a new cluster is the last resort. */
 inline plan_bootstrap() {
     EACH_REPLICA(q) {
         if

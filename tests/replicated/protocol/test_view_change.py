@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from tests.replicated.protocol.builders import CLUSTER, local_state, process, report, voters
 from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
 from unisono.replicated._protocol.messages import DoViewChange, StartView
-from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
+from unisono.replicated._protocol.planning import Blocked, Proposal
+from unisono.replicated._protocol.view_change import ViewChange
 
 THREE = voters("abc")
 IN_MEMORY = voters("abc", is_durable=False)

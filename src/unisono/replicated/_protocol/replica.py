@@ -7,10 +7,11 @@ timing, and it depends on the group only for the meaning of safe delivery.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono.replicated._protocol.active_view import ActiveView
+from unisono.replicated._protocol.catch_up import CatchUp
 from unisono.replicated._protocol.client import Client
 from unisono.replicated._protocol.configuration import ProcessId, Reconfiguration
 from unisono.replicated._protocol.executor import StateMachine
@@ -32,13 +33,11 @@ from unisono.replicated._protocol.messages import (
     decode_message,
     encode_message,
 )
+from unisono.replicated._protocol.planning import Blocked, Proposal
 from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
-from unisono.replicated._protocol.transfer import Donation, Fetch, Trailer
-from unisono.replicated._protocol.view_change import Blocked, Proposal, ViewChange
-
-STAGNANT_ROUNDS_MAX: Final = 8
-"""How many fetches may fail to narrow the gap before a replica joins, pausing the writers."""
+from unisono.replicated._protocol.transfer import Donations, Fetch, Trailer
+from unisono.replicated._protocol.view_change import ViewChange
 
 
 class Established(NamedTuple):
@@ -93,14 +92,11 @@ class ReplicaCore:
         """The latest view, whether or not this replica takes part in it."""
         self._early_acks: dict[ProcessId, PrepareOk] = {}
         """The acknowledgements in that view that arrived while its log was being fetched."""
-        self._fetch: Fetch | None = None
-        self._donations: dict[ProcessId, Donation] = {}
-        self._catch_up = _CatchUp()
+        self._donations = Donations(self._tuning)
+        self._catch_up = CatchUp(settings, self.state)
         self._stalled_ticks = 0
         self._retries = 0
         """The number of views proposed after a timeout since one was last established."""
-        self._join_delay = 0
-        """The ticks to wait before asking to join. It grows if the replica keeps dropping out."""
 
     @property
     def is_synced(self) -> bool:
@@ -114,13 +110,9 @@ class ReplicaCore:
         self._me, self._members = me, frozenset(members)
         self._unresponsive &= self._members
         self.peers = {key: each for key, each in self.peers.items() if key in self._members}
-        self._donations = {
-            process: donation
-            for process, donation in self._donations.items()
-            if process in self._members
-        }
-        if self._fetch is not None and self._fetch.donor not in self._members:
-            self._end_fetch()
+        self._donations.on_members(self._members)
+        if (fetch := self._catch_up.fetch) and fetch.donor not in self._members:
+            self._catch_up.end_fetch()
         self._leave_view()
         self._retries = 0
         self.propose_view()
@@ -139,8 +131,9 @@ class ReplicaCore:
         self.view = self._view_change = self._start = self.blocked = None
         self._stalled_ticks = 0
         self.state.retained_bytes = max(self.state.retained_bytes, self._tuning.retained_bytes_max)
-        if self._fetch is not None and self._fetch.until is not None:
-            self._end_fetch()  # its uncommitted entries are valid only for the view that chose them
+        if (fetch := self._catch_up.fetch) and fetch.until is not None:
+            # Its uncommitted entries are valid only for the view that chose them.
+            self._catch_up.end_fetch()
         if self.settings.is_mergeable and not self.state.is_damaged:
             self.state.advance_commit(self.state.log.head.index)
             self.state.execute_all()
@@ -176,10 +169,9 @@ class ReplicaCore:
             case StartView():
                 self._on_start_view(message, sender)
             case GetState() if message.donor == self._me:
-                self._donations[sender] = Donation(message, self._tuning)
-            case MoreState() if donation := self._donations.get(sender):
-                if donation.id == message.transfer:
-                    donation.on_consumed(message.consumed)
+                self._donations.on_request(message, sender)
+            case MoreState():
+                self._donations.on_credit(message, sender)
             case NewState():
                 self._on_new_state(message, sender)
             case _:
@@ -196,12 +188,11 @@ class ReplicaCore:
             ack := self.view.take_acknowledgement(state.log.head, state.stored_index)
         ):
             messages.append(ack)
-        if self._fetch and not self._is_disk_behind and (credit := self._fetch.take_credit()):
+        fetch = self._catch_up.fetch
+        if fetch and not self._is_disk_behind and (credit := fetch.take_credit()):
             messages.append(credit)
-        for process, donation in [*self._donations.items()]:
-            messages += donation.take(state)
-            if donation.is_finished:
-                del self._donations[process]
+        if self._donations:
+            messages += self._donations.take(state)
         self._outbox = []
         return [*map(encode_message, messages)]
 
@@ -256,7 +247,11 @@ class ReplicaCore:
         session = state.executor.sessions[self.client.id]
         if view.is_established:
             self.client.acknowledge(session)
-            return
+        else:
+            self._establish(view)
+            self.client.start_view(session)
+
+    def _establish(self, view: ActiveView) -> None:
         view.is_established = True
         self._retries = 0
         record = view.record
@@ -264,12 +259,11 @@ class ReplicaCore:
             present = {participant.member for participant in record.participants}
             is_complete = all(voter.id in present for voter in record.configuration.voters)
             tuning = self._tuning
-            state.retained_bytes = (
+            self.state.retained_bytes = (
                 tuning.retained_bytes if is_complete else tuning.retained_bytes_max
             )
         self.events.append(Established(record, self._catch_up.received_bytes, view.warning))
-        self._catch_up = _CatchUp()
-        self.client.start_view(session)
+        self._catch_up.reset()
 
     # -- view changes ------------------------------------------------------------------------------
 
@@ -353,36 +347,34 @@ class ReplicaCore:
     def _synchronize(self) -> None:
         """Enter the latest view, or fetch what is needed to do so."""
         start, state = self._start, self.state
-        if start is None or self._fetch is not None:
+        if start is None or self._catch_up.fetch is not None:
             return
-        is_participant = any(each.client == self.client.id for each in start.record.participants)
+        is_participant = self._takes_part(start)
         if is_participant and not state.is_damaged and state.log.contains(start.position):
             state.start_view(start.position, start.record)
             self.view = ActiveView(start, state.configurations)
             for sender, ack in self._early_acks.items():
                 self._on_prepare_ok(ack, sender)
             return
-        known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
-        until = start.position if is_participant else None
         transfer = self._random_bytes(ID_BYTES)
-        request = GetState(transfer, start.donor, known, until, start.record.number)
         if self.settings.is_mergeable and not is_participant:
             self._finish_catching_up()  # states are merged only while all writers are paused
             return
-        # A request to join that is still pending would interrupt this transfer, or another's.
-        self._catch_up.is_done, self._catch_up.wait_ticks = False, 0
-        self._fetch = Fetch(request, state, self.settings)
+        request = self._catch_up.begin_fetch(transfer, start, is_participant=is_participant)
         self._outbox.append(request)
+
+    def _takes_part(self, start: StartView) -> bool:
+        return any(each.client == self.client.id for each in start.record.participants)
 
     def _on_new_state(self, message: NewState, sender: ProcessId) -> None:
         if self.view is not None and not self.view.is_established:
             self._stalled_ticks = 0  # a participant is fetching the view's log
-        fetch = self._fetch
+        fetch = self._catch_up.fetch
         if fetch is None or (message.transfer, sender) != (fetch.id, fetch.donor):
             return
         if message.part is Part.HEADER and fetch.until is None and self._catch_up.has_snapshot:
             # The writers outran the last snapshot and would outrun this one, so pause them.
-            self._end_fetch()
+            self._catch_up.end_fetch()
             self._finish_catching_up()
             return
         self._catch_up.received_bytes += len(message.data)
@@ -391,12 +383,12 @@ class ReplicaCore:
             trailer = fetch.receive(message)
         except WireError:
             self.counters["failed_transfers"] += 1
-            self._end_fetch()
+            self._catch_up.end_fetch()
             return  # the retry timer starts over
         if trailer is not None:
             self.counters["received_snapshots"] += fetch.has_snapshot
             self._catch_up.has_snapshot |= fetch.has_snapshot
-            self._end_fetch()
+            self._catch_up.end_fetch()
             self._on_fetched(fetch, trailer)
 
     def _on_fetched(self, fetch: Fetch, trailer: Trailer) -> None:
@@ -407,31 +399,25 @@ class ReplicaCore:
             self._leave_view()
             self.propose_view()
         elif start is not None:
-            is_participant = any(
-                each.client == self.client.id for each in start.record.participants
-            )
-            if is_participant or fetch.has_snapshot or self._catch_up.should_continue(trailer):
+            if (
+                self._takes_part(start)
+                or fetch.has_snapshot
+                or self._catch_up.should_continue(trailer)
+            ):
                 self._synchronize()
             else:
                 self._finish_catching_up()
 
     def _finish_catching_up(self) -> None:
-        self._catch_up.is_done, self._catch_up.wait_ticks = True, self._join_delay
-        self._join_delay = min(
-            2 * self._join_delay + self._tuning.eviction_ticks, self._tuning.backoff_ticks_max
-        )
+        self._catch_up.finish()
         if not self._catch_up.wait_ticks:
             self.propose_view()
-
-    def _end_fetch(self) -> None:
-        self._fetch = None
-        self.state.writes.is_receiving = False
 
     def discard_state(self) -> None:
         """Replace the state machine's contents, which are known to be wrong, with a peer's."""
         self.state.is_damaged = True
-        self._catch_up = _CatchUp()
-        self._end_fetch()
+        self._catch_up.reset()
+        self._catch_up.end_fetch()
         self.propose_view()
 
     # -- the store ---------------------------------------------------------------------------------
@@ -457,7 +443,7 @@ class ReplicaCore:
     def suspend(self) -> None:
         """Withdraw from the cluster until the disk has caught up, or accepts writes again."""
         self.is_suspended = True
-        self._end_fetch()
+        self._catch_up.end_fetch()
         self._leave_view()
 
     # -- timeouts ----------------------------------------------------------------------------------
@@ -470,19 +456,19 @@ class ReplicaCore:
             return True
         if not self.is_synced:
             return bool(self._members) and not self.is_suspended
-        return bool(self.client.pending or self._join_delay) or state.commit < state.log.head.index
+        return (
+            bool(self.client.pending or self._catch_up.join_delay)
+            or state.commit < state.log.head.index
+        )
 
     def tick(self) -> None:
         """Advance all timeouts by `TICK_SECONDS`."""
         if not self.state.is_commit_stored:
             self.state.writes.is_dirty = True
-        for process, donation in [*self._donations.items()]:
-            donation.idle_ticks += 1
-            if donation.idle_ticks > self._tuning.backoff_ticks_max:
-                del self._donations[process]
+        self._donations.tick()
         self._stalled_ticks += 1
-        if self._fetch is not None:
-            self._tick_fetch(self._fetch)
+        if self._catch_up.fetch is not None:
+            self._tick_fetch(self._catch_up.fetch)
         if self.view is not None:
             self._tick_view(self.view)
         elif self._view_change is not None:
@@ -491,18 +477,18 @@ class ReplicaCore:
             self._catch_up.wait_ticks -= 1
             if not self._catch_up.wait_ticks:
                 self.propose_view()
-        elif self._fetch is None:
+        elif self._catch_up.fetch is None:
             self._retry_if_stalled()
 
     def _tick_fetch(self, fetch: Fetch) -> None:
         fetch.idle_ticks += not self._is_disk_behind
         if fetch.idle_ticks > self._retry_ticks:
-            self._end_fetch()
+            self._catch_up.end_fetch()
 
     def _tick_view(self, view: ActiveView) -> None:
         state = self.state
         if view.is_established:
-            self._join_delay = max(self._join_delay - 1, 0)
+            self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
         if not (self.client.pending or state.commit < state.log.head.index or state.is_damaged):
             self._stalled_ticks = 0
         elif self._stalled_ticks >= self._tuning.eviction_ticks:
@@ -549,21 +535,3 @@ class ReplicaCore:
         while transaction := state.take_transaction():
             yield transaction
             state.on_stored()
-
-
-class _CatchUp:
-    """The progress of a replica that fetches committed entries before it asks to join."""
-
-    def __init__(self) -> None:
-        self.received_bytes = 0
-        self.has_snapshot = False
-        self.is_done = False
-        self.wait_ticks = 0
-        self._remaining = 0
-        self._stagnant_rounds = 0
-
-    def should_continue(self, trailer: Trailer) -> bool:
-        """Return True if another fetch is worthwhile before joining."""
-        self._stagnant_rounds += 0 < self._remaining <= trailer.remaining
-        self._remaining = trailer.remaining
-        return trailer.remaining > 0 and self._stagnant_rounds < STAGNANT_ROUNDS_MAX

@@ -4,7 +4,7 @@ The recipient paces the stream, so that it neither starves requests nor outruns 
 Nothing is installed until the whole response has arrived.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
@@ -92,6 +92,45 @@ class Donation:
         last = start.index + len(entries)
         trailer = Trailer(start, min(state.commit, end, last), max(end - last, 0))
         return _stream(snapshot, entries, trailer, self._tuning.chunk_bytes)
+
+
+class Donations:
+    """The transfers that a replica is serving, at most one for each recipient."""
+
+    def __init__(self, tuning: Tuning) -> None:
+        self._tuning = tuning
+        self._active: dict[ProcessId, Donation] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._active)
+
+    def on_request(self, request: GetState, recipient: ProcessId) -> None:
+        """Begin a transfer, replacing any earlier one to the same recipient."""
+        self._active[recipient] = Donation(request, self._tuning)
+
+    def on_credit(self, credit: MoreState, recipient: ProcessId) -> None:
+        """Open the window of the transfer that `credit` refers to."""
+        donation = self._active.get(recipient)
+        if donation is not None and donation.id == credit.transfer:
+            donation.on_consumed(credit.consumed)
+
+    def on_members(self, members: Collection[ProcessId]) -> None:
+        """Abandon the transfers to processes that have left the group."""
+        self._active = {key: each for key, each in self._active.items() if key in members}
+
+    def take(self, state: LocalState) -> Iterator[NewState]:
+        """Yield the chunks that the windows allow."""
+        for recipient, donation in [*self._active.items()]:
+            yield from donation.take(state)
+            if donation.is_finished:
+                del self._active[recipient]
+
+    def tick(self) -> None:
+        """Abandon the transfers that have been idle for too long."""
+        for recipient, donation in [*self._active.items()]:
+            donation.idle_ticks += 1
+            if donation.idle_ticks > self._tuning.backoff_ticks_max:
+                del self._active[recipient]
 
 
 def _take_bytes(entries: list[Entry], limit: int) -> list[Entry]:
