@@ -63,6 +63,8 @@ RECONFIGURE_3: Final = Bounds(3, 3, views=2, busy_views=1, reconfigurations=2, c
 RECONFIGURE_4: Final = Bounds(4, 3, views=2, reconfigurations=2, losses=1)
 BOOTSTRAP_3: Final = Bounds(3, 3, views=3, busy_views=1, losses=1, empty=True)
 BOOTSTRAP_4: Final = Bounds(4, 4, views=2, busy_views=1, losses=1, empty=True)
+BOOTSTRAP_SPARE: Final = Bounds(4, 3, views=3, empty=True)
+BOOTSTRAP_PAIR: Final = Bounds(3, 2, views=4, busy_views=1, empty=True)
 
 SAFETY: Final = (
     Check("crashes-3", CRASHES_3),
@@ -77,6 +79,9 @@ SAFETY: Final = (
     Check("bootstrap-3", BOOTSTRAP_3),
     Check("bootstrap-4", BOOTSTRAP_4),
     Check("bootstrap-memory-3", BOOTSTRAP_3._replace(in_memory=True)),
+    Check("bootstrap-spare", BOOTSTRAP_SPARE),
+    Check("bootstrap-pair", BOOTSTRAP_PAIR),
+    Check("bootstrap-memory-spare", BOOTSTRAP_SPARE._replace(in_memory=True)),
 )
 
 REMOVALS: Final = (
@@ -104,6 +109,9 @@ REMOVALS: Final = (
     _without("PARTICIPANT_QUORUM", bounds=MEMORY_3),
     _without("BOOTSTRAP_ALL", bounds=BOOTSTRAP_3),
     _without("BOOTSTRAP_NO_HISTORY", bounds=DISKS_3),
+    _without("BOOTSTRAP_UNANIMOUS", bounds=BOOTSTRAP_SPARE),
+    _without("BOOTSTRAP_ALL_PLACES", bounds=BOOTSTRAP_PAIR),
+    _without("BOOTSTRAP_EXCLUSIVE", bounds=BOOTSTRAP_PAIR),
     _without("REFILL_ALL_PLACES", bounds=DISKS_4),
     _without("REFILL_HALF_WITH_DATA", bounds=DISKS_3),
     _without("REFILL_STAYS_JOINT", bounds=RECONFIGURE_4._replace(reconfigurations=1)),
@@ -122,7 +130,6 @@ REACHABILITY: Final = (
 )
 
 LIMITS: Final = (
-    Check("limit-bootstrap-with-spare", Bounds(4, 3, views=2, empty=True), "violated"),
     Check(
         "limit-memory-after-majority-loss",
         MEMORY_SPARE._replace(reconfigurations=1),
@@ -148,6 +155,8 @@ LARGE: Final = (
     ),
     _large("large-refill-4", Bounds(4, 4, views=3, reconfigurations=1, losses=2)),
     _large("large-bootstrap-4", Bounds(4, 4, views=3, busy_views=1, losses=1, empty=True)),
+    _large("large-bootstrap-spare", BOOTSTRAP_SPARE._replace(busy_views=1, losses=1)),
+    _large("large-bootstrap-reconfigure", BOOTSTRAP_SPARE._replace(reconfigurations=1)),
 )
 
 CHECKS: Final = {

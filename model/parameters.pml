@@ -26,6 +26,9 @@
 #define REFILL_HALF_WITH_DATA   22
 #define REFILL_STAYS_JOINT      23
 #define QUORUM_BEFORE_LOSS      24
+#define BOOTSTRAP_UNANIMOUS     25
+#define BOOTSTRAP_ALL_PLACES    26
+#define BOOTSTRAP_EXCLUSIVE     27
 
 /* The events after which a reachability check expects the cluster to commit again. */
 #define AFTER_CRASH             1

@@ -28,7 +28,7 @@ inline start_view() {
         replica[r].promise = (is_ok -> NEW.number : replica[r].promise)
     }
     /* Lemma: views start in the order of their numbers, so skipping numbers changes nothing. */
-    assert(NEW.number > highest_view || REMOVED || (EMPTY && MEMBERS > VOTERS));
+    assert(NEW.number > highest_view || REMOVED);
     highest_view = NEW.number;
 
     find_configurations(base, settled);
@@ -37,6 +37,11 @@ inline start_view() {
     NEW.cluster = (outcome == BOOTSTRAP -> started + 1 : replica[donor].cluster);
     NEW.places = (outcome == BOOTSTRAP -> 0 : places[last]);
     NEW.same_id = (outcome == BOOTSTRAP -> 0 : voters[last]) | (NEW.is_forced -> participants : 0);
+    if
+    :: outcome == BOOTSTRAP -> NEW.unanimous = ONLY(started)
+    :: outcome == REFILL -> NEW.unanimous = unanimous | (HAS(unanimous, last) << started)
+    :: else
+    fi;
     EACH_SLOT(s) {
         is_ok = outcome == REFILL && places[s] && s != last && RULE(REFILL_STAYS_JOINT);
         NEW.outgoing = NEW.outgoing | (is_ok << s)

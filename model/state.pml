@@ -46,6 +46,7 @@ typedef Record {
     byte places;      /* the names of the voters */
     byte same_id;
     byte outgoing;    /* for a forced record, the slots of the other refilled configurations */
+    byte unanimous;   /* the slots, among those and its own, whose quorum is all of the voters */
     bit is_forced;
     bit is_change     /* the configuration differs from that of the preceding record */
 }
@@ -72,7 +73,7 @@ int base;                 /* the log that the view starts from */
 /* Scratch variables, which never live across a nondeterministic choice. They become C globals, so
  * they must not be named like the verifier's locals (`t`, `tt`, `II`), which would shadow them. */
 hidden byte r, q, s, earlier, last, counted, holders, is_ok, is_refillable, has_amnesia, shape;
-hidden byte places[SLOTS], voters[SLOTS];
+hidden byte places[SLOTS], voters[SLOTS], unanimous;
 hidden int bits;
 
 inline choose_member(variable, set) {
@@ -128,7 +129,7 @@ inline normalize() {
         :: !HAS_RECORD(bits, s) ->
             record[s].number = 0; record[s].cluster = 0; record[s].places = 0;
             record[s].same_id = 0; record[s].outgoing = 0; record[s].is_forced = 0;
-            record[s].is_change = 0
+            record[s].is_change = 0; record[s].unanimous = 0
         :: else
         fi
     }

@@ -7,15 +7,17 @@
 
 /* -- quorums (configuration.py, LocalState.configurations) ------------------------------------- */
 
-/* Fill `places` and `voters` with the configurations that are in force for a replica that holds
- * `entries` and knows that the records in the slots below `known` are committed. */
+/* Fill `places`, `voters` and `unanimous` with the configurations in force for a replica that
+ * holds `entries` and knows that the records in the slots below `known` are committed. */
 inline find_configurations(entries, known) {
+    unanimous = 0;
     EACH_SLOT(s) {
         places[s] = 0; voters[s] = 0;
         if
         :: HAS_RECORD(entries, s) && record[s].is_change ->
             if
             :: s < known || record[s].is_forced ->
+                unanimous = (s < known -> 0 : record[s].unanimous);
                 for (earlier : 0 .. s) {
                     is_ok = s >= known && HAS(record[s].outgoing, earlier);
                     places[earlier] = (is_ok -> record[earlier].places : 0);
@@ -33,7 +35,7 @@ inline find_configurations(entries, known) {
 
 #define IS_MAJORITY(present, size) (2 * COUNT(present) + !RULE(MAJORITY) > COUNT(size))
 
-/* Set `is_ok` if `set` includes a majority of each configuration that was found. */
+/* Set `is_ok` if `set` includes a quorum of each configuration that was found. */
 inline is_quorum(set, old_quorum_rule) {
     is_ok = true;
     bits = 0; /* the number of configurations so far */
@@ -41,6 +43,8 @@ inline is_quorum(set, old_quorum_rule) {
         if
         :: places[s] && (s == last || RULE(old_quorum_rule)) && (bits == 0 || RULE(NEW_QUORUM)) ->
             is_ok = is_ok && IS_MAJORITY((set) & (RULE(VOTERS_ONLY) -> voters[s] : 15), places[s]);
+            is_ok = is_ok && (!HAS(unanimous, s) || !RULE(BOOTSTRAP_UNANIMOUS) ||
+                              SUBSET(places[s], (set) & voters[s]));
             bits++
         :: else
         fi
@@ -76,18 +80,19 @@ inline find_donors(is_by_cluster) {
 
 /* _plan_cluster and plan_refill: set `outcome` for the log of replica `best`. */
 inline plan_cluster(best) {
+    find_configurations(replica[best].log, settled);
     counted = 0;
-    holders = 0; /* the replicas that are not rejected as foreign */
+    holders = 0; /* the replicas that are neither foreign nor bound to another bootstrap */
     EACH_REPLICA(r) {
+        is_ok = !HAS_HISTORY(r) && !(unanimous && replica[r].log && RULE(BOOTSTRAP_EXCLUSIVE));
         if
-        :: HAS(group, r) && (replica[r].cluster == replica[best].cluster || !HAS_HISTORY(r)) ->
+        :: HAS(group, r) && (replica[r].cluster == replica[best].cluster || is_ok) ->
             holders = holders | ONLY(r);
             is_ok = !replica[r].is_damaged || RANK(r) <= RANK(best) || !RULE(DAMAGE_COVERED);
             counted = counted | (is_ok << r)
         :: else
         fi
     }
-    find_configurations(replica[best].log, settled);
     is_refillable = true;
     has_amnesia = false;
     EACH_SLOT(s) {
@@ -113,6 +118,13 @@ inline plan_bootstrap() {
         fi
     }
     outcome = (outcome == BLOCKED -> BOOTSTRAP : BLOCKED);
+    EACH_REPLICA(q) { /* _find_absent_founders */
+        find_configurations(replica[q].log, 0);
+        EACH_SLOT(s) {
+            is_ok = !HAS(group, q) || SUBSET(places[s], group) || !RULE(BOOTSTRAP_ALL_PLACES);
+            outcome = (is_ok -> outcome : BLOCKED)
+        }
+    }
     find_donors(false);
     outcome = (candidates -> outcome : BLOCKED)
 }

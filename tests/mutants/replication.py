@@ -43,7 +43,7 @@ REPLICATION: Final = (
         "An entry is committed once it is on one disk.",
         Configuration,
         "majority_index",
-        "-majority(len(reached))",
+        "-self.quorum_size",
         "-1",
     ),
     Mutant(
@@ -251,7 +251,7 @@ REPLICATION: Final = (
         "A store of another cluster is accepted.",
         planning,
         "is_foreign",
-        "report.cluster != configuration.cluster and has_history(report)",
+        "report.cluster != configuration.cluster",
         "False",
     ),
     Mutant(
@@ -269,6 +269,30 @@ REPLICATION: Final = (
         "plan_bootstrap",
         "len(candidates) < size or not is_complete",
         "not is_complete",
+    ),
+    Mutant(
+        "majority-commits-bootstrap",
+        "A bootstrap record needs only a majority of its voters.",
+        bootstrap,
+        "plan_bootstrap",
+        "is_unanimous=True",
+        "is_unanimous=False",
+    ),
+    Mutant(
+        "founder-bootstraps-again",
+        "A member starts another cluster while voters of its first bootstrap are absent.",
+        bootstrap,
+        "plan_bootstrap",
+        ":= _find_absent_founders(reports)",
+        ":= []",
+    ),
+    Mutant(
+        "founder-completes-rival",
+        "A member that holds one bootstrap record helps to commit another.",
+        view_change,
+        "_plan_cluster",
+        "if is_provisional(best):",
+        "if False:",
     ),
     Mutant(
         "bootstrap-ignores-silent",

@@ -5,8 +5,18 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tests.replicated.protocol.builders import CLUSTER, local_state, process, report, voters
+from tests.replicated.protocol.builders import (
+    CLUSTER,
+    Operations,
+    local_state,
+    process,
+    report,
+    settings,
+    voters,
+)
+from unisono.replicated._protocol.active_view import ActiveView
 from unisono.replicated._protocol.configuration import Configuration, Reconfiguration
+from unisono.replicated._protocol.local_state import LocalState
 from unisono.replicated._protocol.messages import DoViewChange, StartView
 from unisono.replicated._protocol.planning import Blocked, Proposal
 from unisono.replicated._protocol.view_change import ViewChange
@@ -126,8 +136,65 @@ def test_empty_members_do_not_bootstrap_beside_an_existing_cluster() -> None:
     assert is_blocked(report("a", THREE), report("d"), report("e"), report("f"))
 
 
-def test_interrupted_bootstrap_can_be_repeated_with_other_members() -> None:
-    assert voter_ids(start(report("a", THREE, commit=0), report("d"), report("e"))) == "ade"
+def founder(name: str, configuration: Configuration = THREE, *, seed: int = 0) -> DoViewChange:
+    """Return the report of a member with a provisional record after `seed` restored entries."""
+    unanimous = replace(configuration, is_unanimous=True)
+    return report(name, unanimous, configuration, length=seed + 1, commit=seed)
+
+
+def test_bootstrap_record_commits_only_on_the_disks_of_all_voters() -> None:
+    message = start(report("a"), report("b"), report("c"))
+    state = LocalState(settings(), Operations(), bytes)
+    state.start_view(message.position, message.record)
+    view = ActiveView(message, state.configurations)
+    view.on_safe_delivery(2)
+    for name in "abc":
+        assert view.commit_index == 0
+        view.on_stored(process(name), 1)
+    assert view.commit_index == 1
+    for name in "ab":
+        view.on_stored(process(name), 2)
+    assert view.commit_index == 2
+    state.advance_commit(1)
+    assert state.configurations == (message.record.configuration,)
+
+
+@pytest.mark.parametrize("seed", [0, 500])
+def test_interrupted_bootstrap_needs_all_of_its_voters(seed: int) -> None:
+    present = founder("a", seed=seed), founder("b", seed=seed)
+    decision = decide(*present, report("d"), report("e"))
+    assert isinstance(decision, Blocked)
+    assert "first start was interrupted" in decision.reason
+    assert "(missing: c)" in decision.reason
+    assert start(*present, report("c")).record.configuration == THREE
+
+
+@pytest.mark.parametrize("seed", [0, 500])
+def test_interrupted_bootstrap_completes_with_a_wiped_member(seed: int) -> None:
+    view = start(founder("a", seed=seed), report("b"), wiped("c"))
+    assert (voter_ids(view), view.position.index, view.warning) == ("Cab", seed + 1, "")
+    assert [each.quorum_size for each in view.record.outgoing] == [3]
+
+
+def test_bootstrap_is_repeated_once_wiped_members_fill_every_place() -> None:
+    assert is_blocked(founder("a"), wiped("b"), report("d"))
+    view = start(founder("a"), wiped("b"), wiped("c"))
+    assert view.record.configuration.cluster == b"new cluster"
+
+
+@pytest.mark.parametrize("seed", [0, 500])
+def test_member_of_two_bootstraps_counts_only_for_the_one_that_it_stored(seed: int) -> None:
+    """For all that a knows, d and e have seen its record commit and are serving."""
+    rival = voters("ade", cluster=b"rival")
+    present = founder("a", rival, seed=seed), founder("b", seed=seed), founder("c", seed=seed)
+    assert is_blocked(*present)
+    view = start(*present, report("d"), report("e"))
+    assert (participants(view), view.rejected) == ("ade", ())
+
+
+def test_member_with_a_provisional_record_joins_a_cluster_that_has_committed() -> None:
+    rival = voters("abd", cluster=b"rival")
+    assert participants(start(report("a", THREE), report("b", THREE), founder("d", rival))) == "abd"
 
 
 def test_two_processes_on_one_node_count_once() -> None:

@@ -1,4 +1,15 @@
-"""The first view of a cluster, which starts from empty members or from restored data."""
+"""The first view of a cluster, which starts from empty members or from restored data.
+
+Two clusters can arise only from two disjoint, complete sets of members that have no cluster:
+
+* The bootstrap record commits only when *all* of its voters have stored it. Until a replica knows
+  that it has committed, the record is *provisional* there, and a view needs all of those voters.
+* A provisional record may have committed elsewhere, so its holder takes no part in another
+  bootstrap. The exception is a bootstrap that fills every place of the first, which shows that the
+  first cluster is not running. The holder may still join a cluster that has committed.
+"""
+
+from msgspec.structs import replace
 
 from unisono.replicated._protocol.configuration import Configuration, Voter
 from unisono.replicated._protocol.planning import (
@@ -29,6 +40,12 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
         condition = " with a data directory" if is_durable else ""
         reason = f"a new cluster needs all {size} members{condition}; {len(candidates)} are present"
         return Blocked(reason, max(size - len(candidates), 0))
+    if absent := _find_absent_founders(reports):
+        return Blocked(
+            "the cluster's first start was interrupted, and needs all of its voters (missing: "
+            f"{', '.join(absent)}). If they are gone for good, start again with empty members",
+            len(absent),
+        )
     restored = {process: each for process, each in reports.items() if has_history(each)}
     donor = find_donor(restored or reports)
     if donor is None:
@@ -47,4 +64,18 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
         is_foreign(report, configuration) for report in reports.values()
     ):
         return Blocked("the members' data directories are clones, or hold different restores", 0)
-    return Plan(donor, reports, configuration, is_forced=True)
+    unanimous = replace(configuration, is_unanimous=True)
+    return Plan(donor, reports, configuration, is_forced=True, outgoing=(unanimous,))
+
+
+def _find_absent_founders(reports: Reports) -> list[str]:
+    """Return the names of the voters of earlier bootstraps whose places are not filled."""
+    founders = {
+        voter
+        for report in reports.values()
+        for configuration in report.configurations
+        for voter in configuration.voters
+    }
+    ids = {report.member for report in reports.values()}
+    names = {report.name for report in reports.values()}
+    return sorted({voter.name for voter in founders if voter.id not in ids} - names)

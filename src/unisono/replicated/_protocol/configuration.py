@@ -44,15 +44,22 @@ class Configuration(Struct, frozen=True, array_like=True):
     """The ID of the cluster from whose data this one was created, if any."""
     removed: tuple[str, ...] = ()
     """The names that an operator has removed, oldest first. They are not promoted automatically."""
+    is_unanimous: bool = False
+    """Whether a quorum takes all voters. This holds only until a bootstrap has committed."""
+
+    @property
+    def quorum_size(self) -> int:
+        """The number of voters that make a quorum."""
+        return len(self.voters) if self.is_unanimous else majority(len(self.voters))
 
     def has_majority(self, members: Collection[bytes]) -> bool:
-        """Return True if the given member IDs include a majority of the voters."""
-        return sum(voter.id in members for voter in self.voters) >= majority(len(self.voters))
+        """Return True if the given member IDs include a quorum of the voters."""
+        return sum(voter.id in members for voter in self.voters) >= self.quorum_size
 
     def majority_index(self, indexes: Mapping[bytes, int]) -> int:
-        """Return the highest log index that a majority of the voters has reached."""
+        """Return the highest log index that a quorum of the voters has reached."""
         reached = sorted([indexes.get(voter.id, 0) for voter in self.voters])
-        return reached[-majority(len(reached))]
+        return reached[-self.quorum_size]
 
 
 def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes]) -> bool:

@@ -84,8 +84,9 @@ class ViewRecord(Struct, frozen=True, array_like=True):
     is_forced: bool
     """Whether the configuration replaces its predecessors without a majority of their voters."""
     outgoing: tuple[Configuration, ...] = ()
-    """If a forced view interrupts a reconfiguration, the earlier configurations with their places
-    refilled. They stay in force until this record commits, or their voters could carry on alone."""
+    """The configurations that a forced view also needs until this record commits: the unanimous
+    one of a bootstrap, or the earlier ones of an interrupted reconfiguration with their places
+    refilled. Their voters could otherwise carry on alone."""
 
     def to_entry(self, previous: Position) -> Entry:
         """Return the log entry for this record."""

@@ -57,6 +57,11 @@ def has_history(report: DoViewChange) -> bool:
     return report.is_durable if report.is_damaged else report.commit > 0
 
 
+def is_provisional(report: DoViewChange) -> bool:
+    """Return True if the replica holds a bootstrap record that it does not know to be committed."""
+    return any(each.is_unanimous for each in report.configurations)
+
+
 def find_rejected(reports: Reports, configuration: Configuration) -> dict[ProcessId, str]:
     """Return the replicas that must not join a cluster, each with the reason."""
     rejected: dict[ProcessId, str] = {}
@@ -89,7 +94,9 @@ def find_rejected(reports: Reports, configuration: Configuration) -> dict[Proces
 
 def is_foreign(report: DoViewChange, configuration: Configuration) -> bool:
     """Return True if the replica holds data of a cluster other than `configuration`'s."""
-    if report.cluster:
-        return report.cluster != configuration.cluster and has_history(report)
+    if not has_history(report):
+        return False
+    if report.cluster and not is_provisional(report):
+        return report.cluster != configuration.cluster
     # Restored data belongs only to a cluster that was bootstrapped from the same source.
     return any(each.predecessor != configuration.predecessor for each in report.configurations)

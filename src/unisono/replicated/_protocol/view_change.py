@@ -17,7 +17,6 @@ from unisono.replicated._protocol.configuration import (
     ProcessId,
     Voter,
     is_quorum,
-    majority,
 )
 from unisono.replicated._protocol.log import Participant, ViewRecord
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
@@ -30,6 +29,7 @@ from unisono.replicated._protocol.planning import (
     find_donor,
     find_rejected,
     has_history,
+    is_provisional,
     rank,
 )
 from unisono.replicated._protocol.reconfiguration import can_vote, plan_configuration
@@ -136,6 +136,9 @@ def _plan_cluster(
     if donor is None:
         return NO_INTACT_LOG
     best = reports[donor]
+    if is_provisional(best):
+        # A replica that holds another bootstrap record may have helped to commit it.
+        members = {key: each for key, each in members.items() if each.cluster in (b"", cluster)}
     # A damaged replica counts only if the donor has everything that it lost.
     counted = {
         report.member
@@ -185,13 +188,15 @@ def _select_participants(members: Reports, best: DoViewChange, join_entries_max:
 def _explain_missing_quorum(
     configurations: tuple[Configuration, ...], counted: Collection[bytes]
 ) -> Blocked:
-    voters = next(
+    lacking = next(
         (each for each in configurations if not each.has_majority(counted)), configurations[-1]
-    ).voters
-    absent = [voter.name for voter in voters if voter.id not in counted]
-    present, needed = len(voters) - len(absent), majority(len(voters))
+    )
+    absent = [voter.name for voter in lacking.voters if voter.id not in counted]
+    size, needed = len(lacking.voters), lacking.quorum_size
+    present = size - len(absent)
+    problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
     return Blocked(
-        f"no majority: {present} of {len(voters)} voters are present with their data, and "
+        f"{problem}: {present} of {size} voters are present with their data, and "
         f"{needed} are needed (missing: {', '.join(absent)})",
         max(needed - present, 0),
     )

@@ -230,6 +230,8 @@ class Director:
         was_foreign = host in self.model.foreign
         was_stale = host in self.model.stale
         self._on_data_lost(host)
+        if action is Action.WIPE:
+            self.model.wiped.add(host)
         is_partial = action in (Action.FLIP_BIT, Action.TEAR)
         if action is Action.USE_STALE_COPY or (was_stale and is_partial):
             self.model.stale.add(host)

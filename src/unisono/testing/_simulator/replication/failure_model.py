@@ -19,6 +19,8 @@ class FailureModel:
         """The hosts that have lost data, or never had any, and have not served a request since."""
         self.stale: set[int] = set()
         """The impaired hosts that run on an old copy of their own store."""
+        self.wiped: set[int] = set()
+        """The hosts whose latest loss has left them with an empty store."""
         self.foreign: set[int] = set()
         self.proven: set[int] = set()
         """The hosts whose disks certainly hold committed entries."""
@@ -51,7 +53,7 @@ class FailureModel:
     def on_data_lost(self, host: int) -> None:
         """Record that a member has lost some or all of its data."""
         self.impaired.add(host)
-        for hosts in (self.stale, self.foreign, self.proven):
+        for hosts in (self.stale, self.wiped, self.foreign, self.proven):
             hosts.discard(host)
 
     def start_over(self) -> None:
@@ -93,16 +95,17 @@ class FailureModel:
             return all(
                 voters <= healthy or _is_majority(intact, voters) for voters in self.voter_sets
             )
-        if not self.is_bootstrapped:
-            return is_complete and intact == self.peers
-        if self._plan.is_mergeable:
-            return bool(intact & self.proven)
-        if all(_is_majority(intact, voters) for voters in self.voter_sets):
-            return True
-        return is_complete and all(
+        can_refill = is_complete and all(
             voters <= healthy and 2 * len(voters & intact) >= len(voters)
             for voters in self.voter_sets
         )
+        if not self.is_bootstrapped:
+            return (is_complete and intact == self.peers) or (
+                can_refill and healthy - intact <= self.wiped
+            )
+        if self._plan.is_mergeable:
+            return bool(intact & self.proven)
+        return can_refill or all(_is_majority(intact, voters) for voters in self.voter_sets)
 
 
 def _is_majority(members: set[int], voters: frozenset[int]) -> bool:
