@@ -1,6 +1,7 @@
 """Tests of upgrades, restarts, divergence and failed replicas on a simulated cluster."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,9 +11,12 @@ import pytest
 
 import unisono
 from unisono import CommitUnknown, ConnectionLost, UsageError
-from unisono.replicated import Counter, Dict, Diverged, Replicated, StorageError, command
+from unisono.replicated import Counter, Dict, Diverged, Queue, Replicated, StorageError, command
+from unisono.replicated._aio import auditor, session
 from unisono.replicated._aio.store import ThreadedStore
 from unisono.replicated._core import object_state
+from unisono.replicated._protocol import executor
+from unisono.replicated._storage import maintenance
 from unisono.testing import Cluster
 
 MISSING = object()
@@ -412,3 +416,198 @@ def test_unusable_data_dir_is_reported_on_opening(tmp_path: Path) -> None:
                 await unisono.connect(cluster.process(2), data_dir=tmp_path / "data").open()
 
     cluster.run(main())
+
+
+# -- regressions -----------------------------------------------------------------------------------
+
+
+def sharded(shard: int) -> type[Any]:
+    """Return a class that stands for one whose choice of container depends on `hash`."""
+
+    class Shards(Replicated):
+        def __init__(self) -> None:
+            self.shards: list[dict[str, int]] = [{}, {}]
+
+        @command
+        def set(self, key: str, value: int) -> None:
+            self.shards[shard][key] = value
+
+    return Shards
+
+
+def test_same_change_to_another_container_is_a_divergence(members: Members) -> None:
+    async def scenario() -> None:
+        odd, two, _ = await members.open(sharded(0), sharded(1), sharded(1))
+        await two.set("a", 1)
+        with pytest.raises(Diverged):
+            await odd.latest()
+
+    members.run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("chunk_bytes", [20, 100_000])
+def test_replicas_that_accept_different_replays_at_once_agree(
+    durable: Members, chunk_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "IMAGE_CHUNK_BYTES", chunk_bytes)
+
+    async def scenario() -> None:
+        (account,) = await durable.open(release())
+        await account.deposit(100)
+        await durable.crash_all()
+        replicas = await durable.open(release(fee=1), release(fee=2), verify_replay=False)
+        replicas.append(await durable.nodes[3].replicated("object", release()))
+        assert len({(await each.latest()).balance for each in replicas}) == 1
+
+    durable.run(scenario)
+
+
+def test_overlapping_publications_do_not_spoil_each_other(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "IMAGE_CHUNK_BYTES", 20)
+
+    async def scenario() -> None:
+        (account,) = await members.open(release())
+        await account.deposit(100)
+        auditor = account._driver._auditor
+        await asyncio.gather(auditor.publish(), auditor.publish())
+        await asyncio.sleep(1)
+        assert (await members.nodes[3]._member()).catalog.export("object") == {"balance": 100}
+
+    members.run(scenario)
+
+
+def test_rolling_rollback_disables_a_command_that_is_in_use(members: Members) -> None:
+    async def scenario() -> None:
+        (new,) = await members.open(release(can_withdraw=True))
+
+        async def withdraw_until_refused() -> None:
+            with pytest.raises(UsageError, match="not available in all replicas"):
+                while True:
+                    await new.withdraw(1)
+
+        await new.withdraw(1)
+        withdrawing = asyncio.create_task(withdraw_until_refused())
+        try:
+            old = await members.nodes[2].replicated("object", release())
+            await withdrawing
+        finally:
+            withdrawing.cancel()
+        assert (await old.latest()).balance == new.balance < 0
+
+    members.run(scenario)
+
+
+def test_history_stays_bounded_if_holders_never_stay_long(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_state, "HISTORY_BYTES_MIN", 4_000)
+    monkeypatch.setattr(auditor, "HISTORY_BYTES_MIN", -1)  # too large to publish on closing
+    monkeypatch.setattr(session, "IMAGE_CHUNK_BYTES", 10)
+
+    async def scenario() -> None:
+        for _ in range(15):
+            async with members.nodes[1].replicated("object", release()) as account:
+                await account.deposit(1)
+        history = (await members.nodes[3]._member()).catalog.objects[b"object"].history
+        assert history is not None
+        assert len(history.steps) < 20
+
+    members.run(scenario)
+
+
+def test_reservation_that_fails_on_a_full_disk_is_returned(
+    durable: Members, tmp_path: Path
+) -> None:
+    async def scenario() -> None:
+        one, _, three = await durable.open(Queue, Queue, Queue)
+        await one.put("job")
+        await asyncio.sleep(1)
+        async with full_disk(tmp_path / "3"):
+            with pytest.raises((CommitUnknown, StorageError)):
+                await three.reserve()
+        await asyncio.sleep(10)
+        assert list(one) == list(three) == ["job"]
+
+    durable.run(scenario)
+
+
+def tags(version: int) -> type[Any]:
+    return type("Tags", (Tags,), {}, version=version)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+@pytest.mark.parametrize("writes", [1, 20])
+def test_mergeable_object_is_upgraded_one_member_after_another(
+    durable: Members, order: tuple[int, int], writes: int
+) -> None:
+    async def scenario() -> None:
+        one, two = await durable.open(tags(1), tags(1), writes="always")
+        await one.add(1)
+        await durable.stop(1)
+        for _ in range(writes):
+            await two.add(2)
+        await durable.restart_all()
+        for number in order:
+            new = await durable.nodes[number].replicated("object", tags(2), writes="always")
+            await new.add(3)
+        assert sorted((await new.latest()).tags) == [1, 2, 3]
+
+    durable.run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lonely", [1, 3])
+def test_partition_merges_when_the_client_table_is_full(
+    members: Members, lonely: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executor, "SESSIONS_MAX", 4)
+
+    async def scenario() -> None:
+        other = await members.nodes[2].replicated("object", Dict, writes="always")
+        for number in range(5):
+            async with members.nodes[lonely].replicated("object", Dict, writes="always") as items:
+                await items.set("before", number)
+        members.cluster.partition([lonely], [2, 4 - lonely])
+        await asyncio.sleep(10)
+        items = await members.nodes[lonely].replicated("object", Dict, writes="always")
+        await items.set("lonely", 1)
+        for number in range(20):
+            await other.set("other", number)
+        members.cluster.heal()
+        await asyncio.sleep(10)
+        for each in (items, other):
+            assert sorted(await each.latest()) == ["before", "lonely", "other"]
+
+    members.run(scenario)
+
+
+@pytest.mark.long
+def test_tokens_increase_whenever_a_backup_is_restored(tmp_path: Path) -> None:
+    members = Members(1, tmp_path)
+
+    async def take_tokens() -> list[int]:
+        tokens = []
+        for _ in range(3):
+            async with members.nodes[1].lock("lock") as lock:
+                tokens.append(lock.token)
+        await members.stop(1)
+        return tokens
+
+    async def scenario() -> None:
+        tokens = await take_tokens()
+        maintenance.backup(tmp_path / "1", tmp_path / "backup")
+        for is_restored in (False, False, True, True, False):
+            if is_restored:
+                shutil.rmtree(tmp_path / "1")
+                maintenance.restore(tmp_path / "backup", tmp_path / "1")
+            else:
+                maintenance.force_new_cluster(tmp_path / "1")
+            await members.start(1)
+            tokens += await take_tokens()
+        assert tokens == sorted(set(tokens))
+
+    members.run(scenario)
