@@ -295,6 +295,14 @@ REPLICATION: Final = (
         "if False:",
     ),
     Mutant(
+        "donor-commit-ignored",
+        "A participant keeps configurations that the donor knows to be superseded.",
+        ReplicaCore,
+        "_synchronize",
+        "min(start.commit, start.position.index)",
+        "0",
+    ),
+    Mutant(
         "bootstrap-ignores-silent",
         "A cluster is bootstrapped while a member has not reported.",
         bootstrap,

@@ -81,6 +81,39 @@ class Harness:
         return self
 
 
+def store_bootstrap_record() -> Harness:
+    """Return a replica that has stored a bootstrap record and has received no acknowledgement."""
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    start = replica.start_message()
+    outgoing = (voters("abc", is_unanimous=True),)
+    replica.deliver(replace(start, record=replace(start.record, outgoing=outgoing)))
+    replica.store()
+    return replica
+
+
+def test_first_write_is_stored_together_with_the_commit_of_the_bootstrap() -> None:
+    """After a power cut, any majority therefore knows that it needs no further voters."""
+    replica = store_bootstrap_record()
+    replica.deliver(Request(VIEW, 1, b"write"))
+    transaction = replica.core.take_transaction()
+    assert transaction is not None
+    assert (transaction.metadata.head.index, transaction.metadata.commit) == (2, 1)
+
+
+def test_participant_learns_from_the_donor_that_the_bootstrap_has_committed() -> None:
+    replica = store_bootstrap_record()
+    replica.deliver(StartViewChange(VIEW, 6))
+    start = replica.start_message(replica.core.state.log.head)
+    without_c = replace(
+        start.record, number=6, participants=start.record.participants[:2], is_forced=False
+    )
+    replica.deliver(replace(start, record=without_c, commit=1))
+    replica.store()
+    replica.acknowledge("ab")
+    assert replica.core.is_synced
+
+
 def test_report_waits_until_the_promise_is_stored() -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5))

@@ -192,6 +192,11 @@ def test_member_of_two_bootstraps_counts_only_for_the_one_that_it_stored(seed: i
     assert (participants(view), view.rejected) == ("ade", ())
 
 
+def test_majority_suffices_once_one_voter_knows_that_the_bootstrap_has_committed() -> None:
+    view = start(founder("a"), report("b", THREE, length=1, commit=1))
+    assert (participants(view), view.commit) == ("ab", 1)
+
+
 def test_member_with_a_provisional_record_joins_a_cluster_that_has_committed() -> None:
     rival = voters("abd", cluster=b"rival")
     assert participants(start(report("a", THREE), report("b", THREE), founder("d", rival))) == "abd"

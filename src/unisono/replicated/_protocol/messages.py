@@ -89,6 +89,8 @@ class StartView(_Message, tag=_TAG + 4, frozen=True):
     """The replicas that can never join this cluster, each with the reason."""
     warning: str
     """A message for the operator if the view may lack committed entries, or else empty."""
+    commit: Number = 0
+    """The donor's commit index, which tells the participants which configurations are in force."""
 
 
 class GetState(_Message, tag=_TAG + 5, frozen=True):

@@ -352,6 +352,7 @@ class ReplicaCore:
         is_participant = self._takes_part(start)
         if is_participant and not state.is_damaged and state.log.contains(start.position):
             state.start_view(start.position, start.record)
+            state.advance_commit(min(start.commit, start.position.index))
             self.view = ActiveView(start, state.configurations)
             for sender, ack in self._early_acks.items():
                 self._on_prepare_ok(ack, sender)

@@ -71,7 +71,7 @@ class ViewChange:
             return plan
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration)
-        position = reports[plan.donor].head
+        position, commit = reports[plan.donor].head, reports[plan.donor].commit
         participants = tuple(
             Participant(
                 process,
@@ -88,7 +88,14 @@ class ViewChange:
         )
         is_safe = all(report.has_safe_delivery for report in plan.participants.values())
         return StartView(
-            self.id, record, position, plan.donor, is_safe, tuple(rejected.items()), plan.warning
+            self.id,
+            record,
+            position,
+            plan.donor,
+            is_safe,
+            tuple(rejected.items()),
+            plan.warning,
+            commit,
         )
 
 

@@ -39,6 +39,8 @@ class Director:
         self._lost_at = dict.fromkeys(HOSTS, 0)
         """For each host, the last request that was submitted before it lost data."""
         self._served = dict.fromkeys(HOSTS, 0)
+        self._resumed_at = 0
+        """The request with which the cluster resumed after it was last allowed to lose writes."""
         self._streams: dict[int, int] = {}
         """The number of writes that are to follow each request of a stream."""
 
@@ -122,6 +124,7 @@ class Director:
         if history.protected is not None and is_recent and not self.model.may_lose_writes:
             if len(ledger) < request.known_length:
                 history.rewind(ledger)
+            self._resumed_at = request.number
             history.protected = None
         if remaining := self._streams.pop(request.number, 0):
             self._submit(host, Action.WRITE, remaining - 1)
@@ -152,7 +155,8 @@ class Director:
         if self._sides[host] == _ALONE:
             return
         is_beyond_repair = host in model.foreign or (host in model.impaired and model.size == 1)
-        if not (is_beyond_repair or history.rewound_at or history.protected is not None):
+        may_predate_loss = history.protected is not None or self._served[host] < self._resumed_at
+        if not (is_beyond_repair or history.rewound_at or may_predate_loss):
             raise history.fail("refusal", f"member {host} exited: {reason}")
         self._refused.add(host)
         self._on_data_lost(host)

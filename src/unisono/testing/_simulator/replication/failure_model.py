@@ -27,6 +27,7 @@ class FailureModel:
         self.sizes = dict.fromkeys(HOSTS, 0)
         """The number of voters in the settings with which each member was last started."""
         self.is_bootstrapped = False
+        self._is_restored = False
         self._voters: list[tuple[int, frozenset[int]]] = []
 
     @property
@@ -60,7 +61,7 @@ class FailureModel:
         """Record that the operator has prepared all members for a new cluster."""
         self.impaired = {*HOSTS} - self.peers
         self.stale, self.foreign, self.proven = set(), set(), set()
-        self.is_bootstrapped = False
+        self.is_bootstrapped, self._is_restored = False, True
         self._voters.clear()
 
     @property
@@ -81,7 +82,7 @@ class FailureModel:
         if not self._plan.is_durable:
             return self.has_lost_majority
         if not self.is_bootstrapped:  # restored data is on one disk, which spares do not wait for
-            return bool(self.impaired & self.peers or self._plan.spares)
+            return bool(self.impaired & self.peers or (self._is_restored and self._plan.spares))
         looks_new = len(self.peers - self.proven) >= self.size
         return self.has_lost_majority and (looks_new or bool(self.stale))
 

@@ -106,7 +106,9 @@ class _Generator:
 
     def generate(self) -> tuple[Step, ...]:
         random = self._random
-        if random.random() < 0.8:
+        if self._plan.spares and random.random() < 0.7:
+            self._interrupt_bootstrap()
+        elif random.random() < 0.8:
             self._recover()
         else:
             self._away = {host: {Action.STOP} for host in self._peers}
@@ -119,6 +121,21 @@ class _Generator:
         return tuple(self._steps)
 
     # -- strategies --------------------------------------------------------------------------------
+
+    def _interrupt_bootstrap(self) -> None:
+        """Let one complete set of members after another begin a cluster, and cut each short."""
+        random = self._random
+        self._away = {host: {Action.STOP} for host in self._peers}
+        outage = Action.POWER_OFF if self._plan.is_durable else Action.PARTITION
+        for _ in range(random.randint(2, 4)):
+            founders = self._sample(self._peers, len(self._peers) - self._plan.spares)
+            for host in founders:
+                self._bring_back(host)
+            self._steps[-1] = self._steps[-1]._replace(pause=round(random.uniform(0, 0.02), 4))
+            for host in founders:
+                self._add(outage, [host], host, pause=0)
+                self._away[host] = {outage}
+        self._alternate()
 
     def _rotate(self) -> None:
         """Let a minority fall behind, then hand the cluster over to it."""
