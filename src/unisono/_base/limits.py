@@ -29,6 +29,8 @@ BLACKBOX_BYTES_MAX: Final = 64 * MIB
 # -- Service messages (Corosync's exec/cpg.c and exec/sync.c) --------------------------------------
 SYNC_SERVICE_LIST_MAX: Final = 128
 GROUP_NAME_BYTES_MAX: Final = 128
+REPLICA_GROUP_PREFIX: Final = b"unisono/"
+"""The start of the names of the groups that replicate objects and locks."""
 CPG_MEMBERS_MAX: Final = 128
 """Capacity of libcpg's member arrays, which libcpg fills without a bounds check."""
 CMAP_VALUE_BYTES_MAX: Final = 16 * KIB

@@ -107,6 +107,8 @@ CLIENT_STALL_SECONDS: Final = 30
 This is generous because the client library buffers up to 1 MiB, and an application that is working
 through that buffer does not read from the daemon.
 """
+REPLICA_STALL_SECONDS: Final = 1
+"""Stall timeout for a replica of objects and locks, which must not hold up a healthy majority."""
 CLIENT_PROGRESS_BYTES_MIN: Final = 64 * KIB
 """Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
 PACE_LEVELS: Final = 16

@@ -82,6 +82,9 @@ class Services:
         self.behind: list[frozenset[ClientId]] = []
         self.effects: list[Any] = []
 
+    def is_replica(self, client: ClientId) -> bool:
+        return False
+
     def describe(self, client: ClientId) -> str:
         return f"client {client}"
 

@@ -138,6 +138,9 @@ class Services(Protocol):
     def agreed(self) -> bool:
         """Whether sync has completed for the current configuration."""
 
+    def is_replica(self, client: ClientId) -> bool:
+        """Return True if `client` has joined a group that replicates objects and locks."""
+
     def describe(self, client: ClientId) -> str:
         """Return a description of `client` for the log."""
 
@@ -490,7 +493,7 @@ class NodeCore:
         self._polled_at = now
         readers, queues = self.readers, self._queues()
         level, lagging, stalled = readers.level, readers.lagging, readers.stalled
-        readers.update(queues, now)
+        readers.update(queues, now, self._services.is_replica)
         if readers.lagging != lagging:
             self.submit(ReadersBehind(readers.lagging), now)
         if readers.level != level:

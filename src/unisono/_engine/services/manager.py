@@ -25,6 +25,7 @@ from unisono._base.ipc_interface import (
     ReadersBehind,
     Reply,
 )
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -37,6 +38,7 @@ from unisono._base.wire.service import extension, header
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.cpg import Cpg
+from unisono._engine.services.cpg.member import LocalMember
 from unisono._engine.services.quorum import Quorum
 from unisono._engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
 from unisono._engine.services.stream import Stream
@@ -252,6 +254,11 @@ class ServiceManager:
     def quorate(self) -> bool:
         """Whether this partition is quorate. Always True without a quorum provider."""
         return self._context.is_quorate
+
+    def is_replica(self, client: ClientId) -> bool:
+        """Return True if a local client has joined a group that replicates objects and locks."""
+        member = self._connections.get(client)
+        return isinstance(member, LocalMember) and member.name.startswith(REPLICA_GROUP_PREFIX)
 
     def describe(self, client: ClientId) -> str:
         """Return a description of a local client, for log messages."""

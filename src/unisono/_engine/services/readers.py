@@ -2,13 +2,13 @@
 
 A *lagging* client is behind but still reading. Its group is held however slowly it reads, and the
 whole ring is throttled if that is not enough. A client that stops reading is *stalled* after
-CLIENT_STALL_SECONDS: its group is released and only its own queue grows. If the total size of all
-queues exceeds the limit, stalled clients are disconnected.
+CLIENT_STALL_SECONDS, or REPLICA_STALL_SECONDS for a replica: its group is released and only its own
+queue grows. If the total size of all queues exceeds the limit, stalled clients are disconnected.
 
 Corosync has no equivalent: it buffers whatever its clients do not read.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final, NamedTuple, Protocol
 
 from unisono._base.ids import SECOND, ClientId, Nanos
@@ -20,6 +20,7 @@ from unisono._engine.limits import (
     CLIENT_STALL_SECONDS,
     CLIENTS_OUTPUT_BYTES_MAX,
     PACE_LEVELS,
+    REPLICA_STALL_SECONDS,
 )
 
 
@@ -48,6 +49,7 @@ class Bounds(NamedTuple):
     all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
     progress_bytes: int = CLIENT_PROGRESS_BYTES_MIN
     stall_timeout_ns: int = CLIENT_STALL_SECONDS * SECOND
+    replica_stall_timeout_ns: int = REPLICA_STALL_SECONDS * SECOND
 
 
 class _Progress(NamedTuple):
@@ -81,7 +83,12 @@ class Readers:
         """Return True if the client was lagging or stalled at the last update."""
         return client in self._behind
 
-    def update(self, queues: Collection[Queue], now: Nanos) -> None:
+    def update(
+        self,
+        queues: Collection[Queue],
+        now: Nanos,
+        is_replica: Callable[[ClientId], bool] = lambda _: False,
+    ) -> None:
         """Reclassify the clients. Call this frequently while any client is behind."""
         bounds = self._bounds
         sizes = [queue.output_bytes for queue in queues]
@@ -103,7 +110,10 @@ class Readers:
             if progress is None or taken - progress.taken_bytes >= bounds.progress_bytes:
                 progress = _Progress(taken, now)
             behind[client] = progress
-            if now - progress.since >= bounds.stall_timeout_ns:
+            timeout_ns = (
+                bounds.replica_stall_timeout_ns if is_replica(client) else bounds.stall_timeout_ns
+            )
+            if now - progress.since >= timeout_ns:
                 stalled[client] = size
             else:
                 largest = max(largest, size)

@@ -65,6 +65,8 @@ class ReplicaDriver:
         self._loop = asyncio.get_running_loop()
         self._members: tuple[ProcessId, ...] = ()
         self._was_synced = False
+        self._is_in_doubt = False
+        """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
         self._is_closing = False
         self._may_send = asyncio.Event()
         self._may_write = asyncio.Event()
@@ -75,7 +77,7 @@ class ReplicaDriver:
     @property
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
-        return self.core.is_synced and not self.stopped.is_set()
+        return self.core.is_synced and not (self._is_in_doubt or self.stopped.is_set())
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Submit operations, and call `callback` right after the last one has been executed here.
@@ -106,12 +108,13 @@ class ReplicaDriver:
                 behind = tuple(
                     each.process for each in event.record.participants if each.was_behind
                 )
+                self._is_in_doubt = False
                 self._log_view(event)
                 self._watch(Synced(behind, event.received_bytes))
             else:
                 self._watch(Waiting(event.missing, event.reason))
-        if core.is_synced != self._was_synced:
-            self._was_synced = core.is_synced
+        if self.is_synced != self._was_synced:
+            self._was_synced = self.is_synced
             self.on_status()
         self._may_send.set()
         self._has_space.set()
@@ -223,8 +226,7 @@ class ReplicaDriver:
         match event:
             case View(members=members, quorate=quorate):
                 is_paused = quorate is False and self._needs_ring_quorum
-                self._members = () if is_paused else tuple(members)
-                self.core.on_members(self.me, self._members)
+                self._on_view(() if is_paused else tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.
                 self.core.on_members(self.me, self._members)
@@ -235,6 +237,19 @@ class ReplicaDriver:
                 return
         self._watch(event)
         self.poll()
+
+    def _on_view(self, members: tuple[ProcessId, ...], quorate: bool | None) -> None:
+        """Leave the view only at a point in the message order that all participants share.
+
+        A change of quorum alone is a local event. Messages that others have committed may still
+        follow it, and leaving now would discard them.
+        """
+        if members != self._members:
+            self._members = members
+            self.core.on_members(self.me, members)
+        elif quorate is False:
+            self._is_in_doubt = True
+            self.core.propose_view()
 
     async def _send(self, group: OrderedGroup) -> None:
         core = self.core

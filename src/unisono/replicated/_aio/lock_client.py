@@ -41,6 +41,10 @@ class LockClient:
         self._is_closed = False
         session.on_synced = self._on_synced
 
+    def on_started(self) -> None:
+        """Start the time in which to find the other members, now that the store has been loaded."""
+        self._started_at = self._loop.time()
+
     async def open(self) -> Coordinator:
         """Return the coordinator, waiting for a majority if the table is not open yet."""
         opening = self._start()

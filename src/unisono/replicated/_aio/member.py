@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.inline_calls import run_inline
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.lock_client import LockClient
@@ -22,7 +23,7 @@ _HASH_BYTES: Final = 16
 
 def log_name(namespace: str, mergeable_object: bytes | None = None) -> bytes:
     """Return the name of a namespace's group and log, or that of a `writes="always"` object."""
-    name = b"unisono/" + namespace.encode()
+    name = REPLICA_GROUP_PREFIX + namespace.encode()
     if mergeable_object is not None:
         name += b"/" + mergeable_object
     if len(name) <= GROUP_NAME_BYTES_MAX:
@@ -74,7 +75,7 @@ class Member:
         self.session = self._create_session(log, size, None)
         self.locks = LockClient(self.session, self._node._failure_detection_seconds)
         await self.session.start(self._node, log, self._create_admin_socket())
-        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
+        self.locks.on_started()
 
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets

@@ -55,6 +55,7 @@ class ActiveView:
         if index >= self.first_index:
             self._received[process] = index
             self._received_by_all = max(self._received_by_all, min(self._received.values()))
+            self._retire_configurations()
 
     def on_stored(self, process: ProcessId, index: int) -> None:
         """Record that a participant has stored this view's log up to `index`.
@@ -68,8 +69,12 @@ class ActiveView:
             self._stored_by_majority = min(
                 configuration.majority_index(self._stored) for configuration in self._configurations
             )
-            if self.commit_index:
-                self._configurations = self._configurations[-1:]
+            self._retire_configurations()
+
+    def _retire_configurations(self) -> None:
+        """Stop counting the earlier voters once the view record has committed."""
+        if self.commit_index:
+            self._configurations = self._configurations[-1:]
 
     def has_stored(self, member: bytes, index: int) -> bool:
         """Return True if a member has reported in this view that it has stored up to `index`."""

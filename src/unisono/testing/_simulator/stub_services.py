@@ -81,6 +81,11 @@ class StubServices:
         """Whether every member's hello has been delivered."""
         return self.accepting
 
+    def is_replica(self, client: ClientId) -> bool:
+        """Return False, because the stub has no groups."""
+        del client
+        return False
+
     def describe(self, client: ClientId) -> str:
         """Return the client ID as a string. The stub has no real clients."""
         return str(client)

@@ -1,0 +1,101 @@
+"""Faults that depend on how the daemon delivers events, which the protocol's simulator omits."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from tests.replicated.aio.workload import disable_safe_delivery
+from tests.support.hanging import HungNodes
+from unisono._base.limits import KIB
+from unisono.replicated import Dict
+from unisono.testing import Cluster
+
+
+async def open_everywhere(cluster: Cluster, stack: AsyncExitStack) -> list[Dict]:
+    nodes = [
+        await stack.enter_async_context(cluster.connect(node, reconnect=True))
+        for node in cluster.nodes
+    ]
+    return await asyncio.gather(*(node.replicated("carts", Dict) for node in nodes))
+
+
+def test_write_survives_if_the_others_lose_quorum_before_it_is_delivered() -> None:
+    """Only the writer learns that its message is safe. The others get it with their next ring."""
+    cluster = Cluster(3, seed=3)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            one, two, three = await open_everywhere(cluster, stack)
+            await one.set("a", 1)
+            await asyncio.sleep(0.001)
+            await one.set("a", 2)
+            cluster.cut(2, 3)
+            cluster.cut(3, 2)
+            await one.set("a", 3)
+            cluster.partition([1], [2], [3])
+            await asyncio.sleep(4.5)  # the token is lost, and no new ring has formed yet
+            assert 3 not in (two["a"], three["a"])
+            cluster.pause(2)
+            cluster.pause(3)
+            await asyncio.sleep(20)
+            cluster.heal()
+            cluster.partition([1], [2, 3])
+            cluster.resume(2)
+            cluster.resume(3)
+            await asyncio.sleep(0.01)
+            assert not two.is_synced
+            assert (await two.latest())["a"] == 3
+            assert two.is_synced
+
+    cluster.run(main(), hours=0.1)
+
+
+@pytest.mark.parametrize("is_safe", [True, False])
+def test_hung_replica_is_evicted_and_rejoins(
+    monkeypatch: pytest.MonkeyPatch, is_safe: bool
+) -> None:
+    if not is_safe:
+        disable_safe_delivery(monkeypatch)
+    cluster, hung = Cluster(3), HungNodes(monkeypatch)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            one, two, three = await open_everywhere(cluster, stack)
+            hung.add(3)
+            async with asyncio.timeout(0.1 if is_safe else 2):
+                await one.set("a", 1)
+            async with asyncio.timeout(2), cluster.connect(1) as newcomer:
+                assert (await newcomer.replicated("carts", Dict))["a"] == 1
+                members = (await newcomer.store.status()).members
+                assert [each.name for each in members if each.state != "present"] == ["node3"]
+            async with asyncio.timeout(0.5):  # the view changes no longer wait for it
+                await two.set("b", 2)
+            hung.add(2)
+            write = asyncio.ensure_future(one.set("c", 3))
+            await asyncio.sleep(10)
+            assert write.done() == is_safe  # its daemon holds the message for it
+            hung.clear()
+            await write
+            assert dict((await three.latest()).items()) == {"a": 1, "b": 2, "c": 3}
+
+    cluster.run(main(), hours=0.1)
+
+
+@pytest.mark.long
+def test_backlog_of_a_hung_replica_does_not_hold_up_the_majority(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster, hung = Cluster(3), HungNodes(monkeypatch)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            one, _, three = await open_everywhere(cluster, stack)
+            hung.add(3)
+            for number in range(24):
+                async with asyncio.timeout(2):
+                    await one.set("a", (number, bytes(512 * KIB)))
+            hung.clear()
+            assert (await three.latest())["a"][0] == 23
+
+    cluster.run(main(), hours=0.1)
