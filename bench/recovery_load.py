@@ -13,6 +13,7 @@ import os
 import signal
 import sys
 import time
+from pathlib import Path
 from typing import Any
 
 import unisono
@@ -73,7 +74,7 @@ async def main(number: int, directory: str) -> None:
     if "data_dir" in inspect.signature(unisono.embedded).parameters:
         node_options["data_dir"] = f"{directory}/{number}"
     else:
-        os.makedirs(f"{directory}/{number}", exist_ok=True)  # noqa: PTH103
+        Path(directory, str(number)).mkdir(exist_ok=True)
         object_options["file"] = f"{directory}/{number}/items.db"
     events: list[Any] = []
     async with unisono.embedded("bench", listen=peers[number], peers=peers, **node_options) as node:

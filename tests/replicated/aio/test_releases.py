@@ -483,10 +483,13 @@ def test_rolling_rollback_disables_a_command_that_is_in_use(members: Members) ->
     async def scenario() -> None:
         (new,) = await members.open(release(can_withdraw=True))
 
+        async def withdraw_forever() -> None:
+            while True:
+                await new.withdraw(1)
+
         async def withdraw_until_refused() -> None:
             with pytest.raises(UsageError, match="not available in all replicas"):
-                while True:
-                    await new.withdraw(1)
+                await withdraw_forever()
 
         await new.withdraw(1)
         withdrawing = asyncio.create_task(withdraw_until_refused())

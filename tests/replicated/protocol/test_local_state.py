@@ -1,6 +1,7 @@
 """Tests of the log, the client table, recovery from a store, and state transfer."""
 
 from random import Random
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -32,11 +33,11 @@ def executed(state: LocalState) -> list[bytes]:
     return list(state.executor.machine.snapshot())
 
 
-def reopen(state: LocalState, **findings: object) -> LocalState:
+def reopen(state: LocalState, **findings: Any) -> LocalState:
     transaction = state.take_transaction()
     assert transaction is not None
     entries = state.log.between(0, state.log.head.index)
-    contents = Contents(transaction.metadata, entries=entries)._replace(**findings)  # type: ignore[arg-type]
+    contents = Contents(transaction.metadata, entries=entries)._replace(**findings)
     reopened = LocalState(settings(), Operations(), Random(2).randbytes)
     for _ in reopened.load(contents):
         pass
