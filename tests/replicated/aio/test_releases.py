@@ -418,7 +418,7 @@ def test_unusable_data_dir_is_reported_on_opening(tmp_path: Path) -> None:
     cluster.run(main())
 
 
-# -- regressions -----------------------------------------------------------------------------------
+# -- edge cases ------------------------------------------------------------------------------------
 
 
 def sharded(shard: int) -> type[Any]:
@@ -483,19 +483,16 @@ def test_rolling_rollback_disables_a_command_that_is_in_use(members: Members) ->
     async def scenario() -> None:
         (new,) = await members.open(release(can_withdraw=True))
 
-        async def withdraw_forever() -> None:
+        async def keep_withdrawing() -> None:
             while True:
                 await new.withdraw(1)
 
-        async def withdraw_until_refused() -> None:
-            with pytest.raises(UsageError, match="not available in all replicas"):
-                await withdraw_forever()
-
         await new.withdraw(1)
-        withdrawing = asyncio.create_task(withdraw_until_refused())
+        withdrawing = asyncio.create_task(keep_withdrawing())
         try:
             old = await members.nodes[2].replicated("object", release())
-            await withdrawing
+            with pytest.raises(UsageError, match="not available in all replicas"):
+                await withdrawing
         finally:
             withdrawing.cancel()
         assert (await old.latest()).balance == new.balance < 0
@@ -543,17 +540,18 @@ def tags(version: int) -> type[Any]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-@pytest.mark.parametrize("writes", [1, 20])
+@pytest.mark.parametrize("has_crashed", [False, True])
 def test_mergeable_object_is_upgraded_one_member_after_another(
-    durable: Members, order: tuple[int, int], writes: int
+    durable: Members, order: tuple[int, int], has_crashed: bool
 ) -> None:
     async def scenario() -> None:
         one, two = await durable.open(tags(1), tags(1), writes="always")
+        durable.cluster.partition([1], [2, 3])
         await one.add(1)
-        await durable.stop(1)
-        for _ in range(writes):
-            await two.add(2)
-        await durable.restart_all()
+        await two.add(2)
+        await (durable.crash_all() if has_crashed else durable.restart_all())
+        durable.cluster.heal()
+        await asyncio.sleep(5)
         for number in order:
             new = await durable.nodes[number].replicated("object", tags(2), writes="always")
             await new.add(3)

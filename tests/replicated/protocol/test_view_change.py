@@ -308,7 +308,7 @@ def test_restored_data_seeds_a_new_cluster() -> None:
     seed = voters("", cluster=b"", predecessor=CLUSTER, token_base=5_000, declared_size=3)
     view = start(report("a"), report("b", seed, length=500), report("c"))
     configuration = view.record.configuration
-    assert (view.donor, configuration.token_base) == (process("b"), 5_000)
+    assert (view.donor, configuration.token_base) == (process("b"), 5_000 + 2**32)
     assert configuration.predecessor == CLUSTER
 
 

@@ -44,7 +44,7 @@ def assert_is_forced(contents: Contents, model: Model, entries: int | None = Non
     assert record.is_forced
     assert (configuration.cluster, configuration.voters) == (b"", ())
     assert configuration.predecessor == CONFIGURATION.cluster
-    assert configuration.token_base == CONFIGURATION.token_base + 2**32
+    assert configuration.token_base == CONFIGURATION.token_base
     assert metadata is not None
     assert (metadata.cluster, metadata.commit) == (b"", last.index)
     assert metadata.member != MEMBER

@@ -192,7 +192,7 @@ def test_restore_starts_a_new_cluster(
         new = await members.populate(b"new")
         assert members.states == dict.fromkeys((1, 2, 3), Words([*words, b"new"]))
         assert new.predecessor == old.cluster != new.cluster
-        assert new.token_base >= old.token_base + 2**32
+        assert new.token_base > old.token_base + len(words)
 
     members.run(main)
 

@@ -69,9 +69,13 @@ class Auditor:
 
     async def verify(self) -> None:
         """Wait for the verdict on all steps so far. Raises Diverged if it goes against us."""
-        self._awaited = position = self._target.state.position
+        target = self._target
+        self._awaited = position = target.state.position
         self.poll()
-        await self._wait_until(lambda: self._target.state.verified >= position)
+        # The state of another partition, if it replaces this one, may have fewer steps.
+        await self._wait_until(
+            lambda: target.state.verified >= min(position, target.state.position)
+        )
 
     def _vote(self) -> None:
         session, state, machine = self._session, self._target.state, self._target.machine
@@ -98,6 +102,12 @@ class Auditor:
         self.poll()
 
     # -- images ------------------------------------------------------------------------------------
+
+    async def wait_for_image(self) -> None:
+        """Wait until an image has been published, if one is due."""
+        self.poll()
+        if self._publisher is not None:
+            await asyncio.wait([self._publisher])
 
     async def _publish_when_due(self) -> None:
         target = self._target

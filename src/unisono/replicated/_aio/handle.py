@@ -18,8 +18,14 @@ from unisono.replicated._aio.session import CLOSED, LOG, Session
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_machine import CommandMachine
-from unisono.replicated._core.operations import Close, Open, RequestImage, encode_operation
-from unisono.replicated._core.program import describe_program
+from unisono.replicated._core.operations import (
+    Close,
+    Open,
+    Override,
+    RequestImage,
+    encode_operation,
+)
+from unisono.replicated._core.program import decode_program, describe_program
 from unisono.replicated._core.replicated_object import Change, Replicated, set_failure
 
 S = TypeVar("S", bound=Replicated)
@@ -63,24 +69,49 @@ class Handle(Generic[S]):
         """Create or join the object, and return it once it is up to date."""
         session = self.session
         session.subscribe(self)
-        was_forced = False
         if not is_builtin(self._cls):
-            # Replay first, so that a release that cannot do so does not upgrade the object.
             await session.commit(b"")
-            if self._name in session.catalog.objects:
-                self._raise_if_refused()
-                was_forced = await self._attach(verify_replay=verify_replay)
-        while not self._is_holder:
-            self._raise_if_refused()
-            self._has_registered = True
-            with suppress(CommitUnknown):  # opening is idempotent
-                await session.commit(self._encode_open())
-        if self._target is None:
-            was_forced = await self._attach(verify_replay=verify_replay)
-        opened = self._connect()
-        if was_forced and self._auditor is not None:
-            await self._auditor.publish()
+        while (target := await self._prepare(verify_replay=verify_replay)) is None:
+            pass
+        opened = self._connect(target)
+        if self._auditor is not None and not self._has_older_holders(target):
+            await self._auditor.wait_for_image()  # holders may never stay long enough otherwise
         return opened
+
+    async def _prepare(self, *, verify_replay: bool) -> CatalogObject | None:
+        """Take the next step of opening, and return the object if none is left.
+
+        Other processes act between the steps, which can undo an earlier one.
+        """
+        self._raise_if_refused()
+        target = self.session.catalog.objects.get(self._name)
+        if target is not None and target.observer is not self and self._may_replay(target):
+            await self._attach(target, verify_replay=verify_replay)
+        elif target is None or not self._is_holder:
+            self._has_registered = True
+            await self._commit_step(self._encode_open())
+        elif target.machine is None or not target.machine.forked_by:
+            return target
+        elif self._has_older_holders(target):
+            target.detach(self.session.client)  # their state prevails
+        else:
+            await self._commit_step(encode_operation(Override(self._name)))
+        return None
+
+    async def _commit_step(self, operation: bytes) -> None:
+        with suppress(CommitUnknown):  # `_prepare` repeats it if necessary
+            await self.session.commit(operation)
+
+    def _may_replay(self, target: CatalogObject) -> bool:
+        """Return False if this process has to become a holder first.
+
+        Replay normally comes first, so that a release that fails at it does not upgrade the object.
+        But other holders keep using the commands that this release lacks until it has registered.
+        """
+        if self._is_holder:
+            return True
+        unknown = {*(target.state.enabled or ())} - decode_program(self._program).commands.keys()
+        return not (unknown and self._has_older_holders(target))
 
     @property
     def _is_holder(self) -> bool:
@@ -107,9 +138,8 @@ class Handle(Generic[S]):
             image = tuple(machine.snapshot())
         return encode_operation(Open(self._name, self._program, is_builtin(self._cls), image))
 
-    async def _attach(self, *, verify_replay: bool) -> bool:
-        """Rebuild the object, from a later image if need be. Return True if that was forced."""
-        target = self.session.catalog.objects[self._name]
+    async def _attach(self, target: CatalogObject, *, verify_replay: bool) -> None:
+        """Rebuild the object, from a later image if need be."""
         for _ in range(IMAGE_REQUESTS_MAX):
             try:
                 await self._replay(target, None)
@@ -117,13 +147,13 @@ class Handle(Generic[S]):
                 if not await self._request_image(target):
                     break
             else:
-                return False
+                return
         mismatches: list[Diverged] = []
-        is_strict = verify_replay or self._has_other_holders(target)
+        is_strict = verify_replay or self._has_older_holders(target)
         await self._replay(target, None if is_strict else mismatches.append)
-        if mismatches:
+        if mismatches and target.machine is not None:
             LOG.warning("Opening %s although %s", self._label, mismatches[0])
-        return bool(mismatches)
+            target.machine.forked_by = self.session.client
 
     async def _replay(
         self, target: CatalogObject, on_mismatch: Callable[[Diverged], object] | None
@@ -133,8 +163,8 @@ class Handle(Generic[S]):
                 await asyncio.sleep(0)
         self._target = target
 
-    def _has_other_holders(self, target: CatalogObject) -> bool:
-        return self.session.catalog.has_other_holders(target, self.session.client)
+    def _has_older_holders(self, target: CatalogObject) -> bool:
+        return self.session.catalog.has_older_holders(target, self.session.client)
 
     async def _request_image(self, target: CatalogObject) -> bool:
         """Ask the other members for a later image. Return False if none of them answers."""
@@ -143,7 +173,7 @@ class Handle(Generic[S]):
         await self.session.commit(encode_operation(request))
         idle_polls, progress = 0, target.state.image_bytes
         while target.state.is_image_requested:
-            if self._has_other_holders(target) or progress != target.state.image_bytes:
+            if self._has_older_holders(target) or progress != target.state.image_bytes:
                 idle_polls, progress = 0, target.state.image_bytes
             elif idle_polls >= IMAGE_IDLE_POLLS_MAX:
                 return False
@@ -151,10 +181,7 @@ class Handle(Generic[S]):
             await asyncio.sleep(IMAGE_POLL_SECONDS)
         return True
 
-    def _connect(self) -> S:
-        self._raise_if_failed()
-        target = self._target
-        assert target is not None
+    def _connect(self, target: CatalogObject) -> S:
         assert target.machine is not None
         self._machine = machine = target.machine
         self._batcher = Batcher(self.session, self._name, machine)
@@ -219,7 +246,11 @@ class Handle(Generic[S]):
     # -- notifications -----------------------------------------------------------------------------
 
     def on_failed(self, error: Exception) -> None:
-        """Close the handle because the local replica of the object is unusable."""
+        """Close the handle because the object's machine has failed, unless it is still opening."""
+        if self._batcher is not None:
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
         LOG.error("Object %s has failed in this process: %s", self._label, error)
         self.end(error)
 
@@ -229,7 +260,7 @@ class Handle(Generic[S]):
             try:
                 self._watch(event)
             except Exception as error:  # noqa: BLE001  # the other objects are not affected
-                self.on_failed(error)
+                self._fail(error)
         self.on_applied()  # conditions may also depend on events
 
     def on_status(self) -> None:
@@ -240,6 +271,10 @@ class Handle(Generic[S]):
         if session.has_ended or (session.error is not None and batcher is None):
             self.end(session.error if session.has_failed else None)
         elif session.error is not None:
+            if self.error is None:
+                # The application never learns the outcome of its pending commands, so whatever
+                # they reserve has to be given up.
+                self._submit_registration(encode_operation(Close(self._name)))
             self._reject(session.error, blocks_reads=True)
         elif batcher is not None and self._machine is not None and session.is_synced:
             if self.error is not None:  # the disk has recovered, and the replica has caught up
@@ -255,10 +290,14 @@ class Handle(Generic[S]):
         try:
             self._raise_if_refused()
         except UsageError as error:
-            self.on_failed(error)
+            self._fail(error)
         else:
+            self._submit_registration(self._encode_open())
+
+    def _submit_registration(self, operation: bytes) -> None:
+        if not self.session.is_stopping:
             self._is_registering = True
-            self.session.submit((self._encode_open(),), self._on_registered)
+            self.session.submit((operation,), self._on_registered)
 
     def _on_registered(self, _unknown: CommitUnknown | None) -> None:
         self._is_registering = False

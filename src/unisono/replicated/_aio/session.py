@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from itertools import chain, count
@@ -64,6 +65,7 @@ class Session:
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
         self._offers: dict[bytes, asyncio.Task[None]] = {}
+        self._publishing: defaultdict[bytes, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._label = ""
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
@@ -115,8 +117,10 @@ class Session:
 
     async def publish(self, name: bytes, position: int, records: Iterator[bytes]) -> None:
         """Send an object's image through the log, one chunk at a time."""
-        for number, data in enumerate(chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])):
-            await self.commit(encode_operation(ImageChunk(name, position, number, data)))
+        chunks = chain(cut_into_chunks(records, IMAGE_CHUNK_BYTES), [b""])
+        async with self._publishing[name]:  # receivers collect one image per client at a time
+            for number, data in enumerate(chunks):
+                await self.commit(encode_operation(ImageChunk(name, position, number, data)))
 
     def _offer_image(self, name: bytes, history: History) -> None:
         async def offer() -> None:

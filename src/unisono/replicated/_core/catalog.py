@@ -1,7 +1,7 @@
 """The catalog: the state machine that holds all objects of a log."""
 
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, Struct, msgpack
@@ -17,7 +17,7 @@ from unisono.replicated._core.command_machine import (
     read_attributes,
 )
 from unisono.replicated._core.coordination import Coordination, may_have_lost_entries
-from unisono.replicated._core.history import Calls, History, decode_step
+from unisono.replicated._core.history import Calls, Fork, History, decode_step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
     Batch,
@@ -25,6 +25,7 @@ from unisono.replicated._core.operations import (
     ImageChunk,
     Open,
     Operation,
+    Override,
     RequestImage,
     Vote,
     decode_operation,
@@ -107,9 +108,10 @@ class Catalog:
         """The index and record of the last view that may have lost entries."""
         self._mergeable_class = mergeable_class
 
-    def has_other_holders(self, target: CatalogObject, client: bytes) -> bool:
-        """Return True if a participant other than `client` has the object open."""
-        return not (target.state.holders.keys() - {client}).isdisjoint(self.participants)
+    def has_older_holders(self, target: CatalogObject, client: bytes) -> bool:
+        """Return True if a participant has had the object open for longer than `client`."""
+        older = takewhile(client.__ne__, target.state.holders)
+        return any(each in self.participants for each in older)
 
     # -- execution ---------------------------------------------------------------------------------
 
@@ -160,9 +162,12 @@ class Catalog:
                 state.is_image_requested = True
                 history = target.history
                 # Holders answer with a current image. Otherwise, any later one may help.
-                is_held = self.has_other_holders(target, entry.client)
+                is_held = self.has_older_holders(target, entry.client)
                 if history is not None and history.position > operation.position and not is_held:
                     self.on_image_request(state.name, history)
+            case Override() if target.history is not None:
+                state.is_image_requested = True
+                target.execute(Fork(state.advance(), entry.client))
             case ImageChunk():
                 target.add_chunk(entry.client, operation)
             case _:

@@ -6,14 +6,16 @@ the machine, so a replica that has diverged remains a valid voter and donor.
 """
 
 from collections.abc import Callable, Collection, Iterator
-from copy import deepcopy
 from typing import Any, Final, Protocol
+
+from msgspec.structs import replace
 
 from unisono._base.errors import Diverged, UsageError, WireError
 from unisono.replicated._core.command_machine import CommandMachine
 from unisono.replicated._core.history import Calls, Departure, History, Step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import Batch, ImageChunk
+from unisono.replicated._core.program import describe_program
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._protocol.log import Entry
 from unisono.replicated._protocol.snapshot import RecordAssembler
@@ -153,6 +155,7 @@ class CatalogObject:
         """Stop the machine that `client` runs for a user class.
 
         Its state becomes the image if it is verified, or if no other holder could contradict it.
+        A state that contradicts the history needs a `Fork` first.
         """
         machine, state, self.observer = self.machine, self.state, None
         if machine is None:
@@ -160,9 +163,8 @@ class CatalogObject:
         machine.on_changes = None
         if self.history is not None:
             self.machine = None
-            if state.position == state.verified or (
-                [*state.holders] == [client] and not state.votes
-            ):
+            is_alone = [*state.holders] == [client] and not state.votes
+            if (is_alone or state.position == state.verified) and not machine.forked_by:
                 self.history = History(machine.position, machine.snapshot)
 
     def fail(self, error: Exception) -> None:
@@ -194,14 +196,11 @@ class CatalogObject:
 
     def merge(self, other: "CatalogObject", cls: type[Replicated]) -> None:
         """Absorb another partition's replica. Raises UsageError if its class is incompatible."""
-        state = deepcopy(self.state)
-        for client, fingerprint in other.state.holders.items():
-            if reason := state.find_refusal(fingerprint, is_builtin=other.state.is_builtin):
-                raise UsageError(f"cannot merge with another partition: {reason}")
-            state.add_holder(client, fingerprint)
-        state.writers = [*dict.fromkeys(state.writers + other.state.writers)]
-        state.position = state.verified = max(state.position, other.state.position) + 1
-        state.votes, state.step_bytes = {}, 0
+        state = self.state.merge(other.state)
+        unheld = replace(state, holders={})  # this process may be about to upgrade the object
+        program = describe_program(cls, is_merged=True)
+        if reason := unheld.find_refusal(program, is_builtin=state.is_builtin):
+            raise UsageError(f"cannot merge with another partition: {reason}")
         machine = self.machine or self._rebuild(cls)
         machine.merge(other.machine or other._rebuild(cls), state.position)
         self.state, self._uploads = state, {}

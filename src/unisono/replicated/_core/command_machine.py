@@ -11,7 +11,15 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from unisono._base.errors import Diverged, UsageError, WireError
 from unisono.replicated._core.command_batch import Run, check_runs, split_run, split_runs
-from unisono.replicated._core.history import DIGEST_BYTES, Calls, Departure, Enable, Step, Verdict
+from unisono.replicated._core.history import (
+    DIGEST_BYTES,
+    Calls,
+    Departure,
+    Enable,
+    Fork,
+    Step,
+    Verdict,
+)
 from unisono.replicated._core.plain_values import (
     ATOMS,
     copy_plain,
@@ -49,6 +57,8 @@ class CommandMachine(Generic[S]):
         self.results = Results()
         self.on_changes: Callable[[list[Change]], object] | None = None
         """Called with the successful commands of each batch."""
+        self.forked_by = b""
+        """The client that has accepted this replica's changed effects, until its `Fork` arrives."""
         self._is_verified = is_verified
         self._unverified: deque[tuple[int, bytes, Step | None]] = deque()
         """The positions and digests of the steps that await a verdict, and the steps if known."""
@@ -66,7 +76,8 @@ class CommandMachine(Generic[S]):
         """Execute the next step. After an exception, the machine is of no further use.
 
         Raises:
-            Diverged: If the step is a verdict that contradicts the effects seen here.
+            Diverged: If the step is a verdict that contradicts the effects seen here, or a fork
+                from another replica.
             UsageError: If the step has a command that the class lacks or declares differently.
         """
         if type(step) is Verdict:
@@ -84,6 +95,16 @@ class CommandMachine(Generic[S]):
         if self._is_verified:
             digest = digest_trace(trace).to_bytes(DIGEST_BYTES)
             self._unverified.append((step.position, digest, step))
+        if type(step) is Fork:
+            self._fork(step)
+
+    def _fork(self, step: Fork) -> None:
+        if step.client != self.forked_by:
+            raise Diverged(
+                f"this replica of {self.cls.__name__} diverged from one that was opened with "
+                "verify_replay=False: open the object again, with that argument if it fails"
+            )
+        self.forked_by = b""
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Pass a view record to the object."""
@@ -249,7 +270,7 @@ class CommandMachine(Generic[S]):
         attributes.update(vars(other.object))
         self._link.journal = other._link.journal
         self.position, self.results = other.position, other.results
-        self._unverified = other._unverified
+        self._unverified, self.forked_by = other._unverified, other.forked_by
         self._enable(other._enabled)
         self._report_replacement()
 
@@ -299,7 +320,7 @@ class Loader:
         for name in deleted:
             self._attributes.pop(name, None)
         for name, value in values.items():
-            self._attributes[name] = self._journal.adopt(value, None)
+            self._attributes[name] = self._journal.adopt(value, None, (name,))
         machine.position = position
         machine._unverified += ((int(step), bytes(digest), None) for step, digest in digests)
         machine.results.load(results, machine.cls.__module__)

@@ -54,7 +54,13 @@ class Verdict(_Step, frozen=True, tag=4):
     digests: bytes
 
 
-Step: TypeAlias = Calls | Departure | Enable | Verdict
+class Fork(_Step, frozen=True, tag=5):
+    """The state is now that of `client`, whose replay had other effects than were recorded."""
+
+    client: bytes
+
+
+Step: TypeAlias = Calls | Departure | Enable | Verdict | Fork
 
 decode_step: Final = msgpack.Decoder(Step).decode
 

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from unisono._base.errors import UsageError
 from unisono.replicated._core.history import DIGEST_BYTES, Enable, Verdict
 from unisono.replicated._core.operations import Vote
 from unisono.replicated._core.program import (
@@ -74,6 +75,24 @@ class ObjectState(Struct, array_like=True):
             self.enabled = None
         self.program = program
         self.holders[client] = fingerprint
+
+    def merge(self, other: "ObjectState") -> "ObjectState":
+        """Return the row that follows both partitions' rows. Raises UsageError if they conflict.
+
+        The later version prevails, since one side may not have seen an upgrade yet.
+        """
+        latest = max(self, other, key=lambda side: _rank(side.program))
+        merged = replace(latest, holders={}, votes={}, step_bytes=0, enabled=None)
+        for side in (self, other):
+            if side.program.version != latest.program.version:
+                continue
+            for client, fingerprint in side.holders.items():
+                if reason := merged.find_refusal(fingerprint, is_builtin=side.is_builtin):
+                    raise UsageError(f"cannot merge with another partition: {reason}")
+                merged.add_holder(client, fingerprint)
+        merged.writers = [*dict.fromkeys(self.writers + other.writers)]
+        merged.position = merged.verified = max(self.position, other.position) + 1
+        return merged
 
     def update_enabled(self) -> Enable | None:
         """Return a step if the commands that all holders have are no longer the same."""

@@ -61,7 +61,11 @@ class ImageChunk(_Operation, frozen=True, tag=6):
     """The next bytes of the image, or empty after the last of them."""
 
 
-Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk
+class Override(_Operation, frozen=True, tag=7):
+    """Make the client's replica the valid one, although it contradicts the history."""
+
+
+Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_operation: Final = msgpack.Decoder(Operation).decode

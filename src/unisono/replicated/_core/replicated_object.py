@@ -244,7 +244,7 @@ class Replicated:
         journal.undo.append((fields, name, fields.get(name, ABSENT)))
         new = value
         if type(value) not in ATOMS:
-            new = journal.adopt(value, None)
+            new = journal.adopt(value, None, (name,))
             value = copy_plain(new)
         journal.trace += (name, value)
         fields[name] = new

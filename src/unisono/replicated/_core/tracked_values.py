@@ -33,8 +33,10 @@ _VALUE_BYTES: Final = 32
 """Added to the length of each value, so that a record's size also bounds the time it takes."""
 _set_item: Final = dict.__setitem__
 
-Place: TypeAlias = "tuple[TrackedDict, Any] | None"
-"""The outermost dict around a container, and the key in that dict that leads to it."""
+Root: TypeAlias = "TrackedDict | TrackedList | None"
+"""The outermost container around a value, or None if the value is an attribute."""
+Path: TypeAlias = tuple[Any, ...]
+"""The name of an attribute, followed by the keys and indexes that lead to a value."""
 UndoRecord: TypeAlias = tuple[dict[Any, Any] | list[Any], Any, Any]
 """`(container, key, old value)`, `(dict, _MANY, (keys, old values))` or `(list, None, items)`."""
 
@@ -61,7 +63,7 @@ class Journal:
         self.undo: list[UndoRecord] = _CLOSED
         """The running command's changes, oldest first."""
         self.trace: list[Any] = []
-        """The changed keys and their new values. Replicas whose traces differ have diverged."""
+        """The path, key and value of each change. Replicas whose traces differ have diverged."""
         self.images: dict[int, list[dict[Any, Any]]] = {}
         """The original values that each image has preserved, by the `id` of the image's dict."""
         self._has_tuples = False
@@ -83,7 +85,9 @@ class Journal:
             else:
                 _restore_dict(container, zip(*old, strict=True) if key is _MANY else [(key, old)])
 
-    def adopt(self, value: Any, place: Place, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    def adopt(
+        self, value: Any, root: Root, path: Path = ("",), depth: int = PLAIN_DEPTH_MAX
+    ) -> Any:
         """Return a tracked copy of `value`. Raises UsageError if an object cannot hold it."""
         kind = type(value)
         if kind in ATOMS:
@@ -91,27 +95,41 @@ class Journal:
         if (kind is not dict and kind is not list) or depth <= 0:
             check_container(value, depth)
         if isinstance(value, dict):
-            return self._adopt_dict(value, place, depth - 1)
+            return self._adopt_dict(value, root, path, depth - 1)
         if kind is tuple:
             if not _is_immutable(copy_plain(value, depth)):
                 raise UsageError("a replicated tuple cannot contain a list or dict: use a list")
             self._has_tuples = True
             return value
-        if not are_atom_types(map(type, value)):
-            value = [self.adopt(each, place, depth - 1) for each in value]
+        return self._adopt_list(value, root, path, depth - 1)
+
+    def _adopt_list(self, value: list[Any], root: Root, path: Path, depth: int) -> "TrackedList":
         adopted = TrackedList(value)
-        adopted.journal, adopted.place, adopted.depth = self, place, depth - 1
+        adopted.journal, adopted.root, adopted.path, adopted.depth = self, root, path, depth
+        if not are_atom_types(map(type, value)):
+            items = [self.adopt_item(adopted, index, each) for index, each in enumerate(value)]
+            list.__setitem__(adopted, slice(None), items)
         return adopted
 
-    def _adopt_dict(self, value: dict[Any, Any], place: Place, depth: int) -> "TrackedDict":
+    def _adopt_dict(
+        self, value: dict[Any, Any], root: Root, path: Path, depth: int
+    ) -> "TrackedDict":
         adopted = TrackedDict(value)
-        adopted.journal, adopted.place, adopted.depth = self, place, depth
+        adopted.journal, adopted.root, adopted.path, adopted.depth = self, root, path, depth
         for key, each in value.items():
             if type(key) not in ATOMS:
                 _check_key(key, depth)
             if type(each) not in ATOMS:
-                _set_item(adopted, key, self.adopt(each, place or (adopted, key), depth))
+                _set_item(adopted, key, self.adopt_item(adopted, key, each))
         return adopted
+
+    def adopt_item(self, container: "TrackedDict | TrackedList", key: Any, value: Any) -> Any:
+        """Return a tracked copy of a value that is about to be stored at `container[key]`."""
+        if type(value) in ATOMS:
+            return value
+        root = container if container.root is None else container.root
+        path = (*container.path, key if type(key) is str else _normalize(key))
+        return self.adopt(value, root, path, container.depth)
 
     def pack(self, adopted: Any) -> Any:
         """Prepare adopted values for an immediate `encode`, without a copy if possible."""
@@ -123,7 +141,9 @@ class Journal:
 
     def preserve(self, container: "TrackedDict | TrackedList", key: Any) -> None:
         """Let the open images save the value that is about to change."""
-        outermost, key = container.place or (container, key)
+        outermost = container
+        if container.root is not None:
+            outermost, key = container.root, container.path[1]
         for originals in self.images.get(id(outermost), ()):
             if key not in originals:
                 assert isinstance(outermost, dict)
@@ -155,6 +175,13 @@ def _check_key(key: Any, depth: int) -> None:
         raise UsageError("keys must be None, bool, int, float, str, bytes or tuples of these")
 
 
+def _normalize(key: Any) -> Any:
+    """Return the same value for all equal keys, since a dict keeps only the first of them."""
+    if type(key) is tuple:
+        return tuple(map(_normalize, key))
+    return int(key) if type(key) is bool or (type(key) is float and key.is_integer()) else key
+
+
 def _is_immutable(value: Any) -> bool:
     return type(value) in ATOMS or (type(value) is tuple and all(map(_is_immutable, value)))
 
@@ -162,23 +189,24 @@ def _is_immutable(value: Any) -> bool:
 class TrackedDict(PlainDict):
     """A dict that records its changes in a journal. `Journal.adopt` creates it."""
 
-    __slots__ = ("depth", "journal", "place")
+    __slots__ = ("depth", "journal", "path", "root")
     depth: int
     """The number of levels of containers that may be nested inside this one."""
     journal: Journal
-    place: Place
+    path: Path
+    root: Root
 
     def __setitem__(self, key: Any, value: Any) -> None:
         journal, new = self.journal, value
         if type(key) not in ATOMS:
             _check_key(key, self.depth)
         if type(value) not in ATOMS:
-            new = journal.adopt(value, self.place or (self, key), self.depth)
+            new = journal.adopt_item(self, key, value)
             value = journal.freeze(new)
         if journal.images:
             journal.preserve(self, key)
         journal.undo.append((self, key, self.get(key, ABSENT)))
-        journal.trace.extend((key, value))
+        journal.trace.extend((self.path, key, value))
         _set_item(self, key, new)
 
     def __delitem__(self, key: Any) -> None:
@@ -189,7 +217,7 @@ class TrackedDict(PlainDict):
         if journal.images:
             journal.preserve(self, key)
         journal.undo.append((self, key, old))
-        journal.trace.append(key)
+        journal.trace += (self.path, key)
         dict.__delitem__(self, key)
 
     def set_many(self, keys: list[Any], values: list[Any]) -> None:
@@ -203,6 +231,7 @@ class TrackedDict(PlainDict):
             for key in keys:
                 journal.preserve(self, key)
         journal.undo.append((self, _MANY, (keys, [*map(self.get, keys, repeat(ABSENT))])))
+        journal.trace.append(self.path)
         journal.trace += keys
         journal.trace += values
         dict.update(self, zip(keys, values, strict=True))
@@ -218,8 +247,7 @@ class TrackedDict(PlainDict):
                 for key in keys:
                     _check_key(key, self.depth)
             if not are_atom_types(map(type, values)):
-                places = zip(repeat(self), keys)
-                values = map(self.journal.adopt, values, places, repeat(self.depth))
+                values = map(self.journal.adopt_item, repeat(self), keys, values)
             dict.update(self, zip(keys, values, strict=True))
         except (UsageError, TypeError, ValueError) as error:
             raise WireError(f"malformed snapshot record: {error}") from error
@@ -263,28 +291,26 @@ class TrackedList(PlainList):
     change copies the list.
     """
 
-    __slots__ = ("depth", "journal", "place")
+    __slots__ = ("depth", "journal", "path", "root")
     depth: int
     journal: Journal
-    place: Place
-
-    def _adopt(self, value: Any) -> Any:
-        return self.journal.adopt(value, self.place, self.depth)
+    path: Path
+    root: Root
 
     def _record(self, key: int | None, old: Any, new: Any) -> None:
         journal = self.journal
         if journal.images:
             journal.preserve(self, key)
         journal.undo.append((self, key, old))
-        journal.trace += (key, journal.freeze(new))
+        journal.trace += (self.path, key, journal.freeze(new))
 
     def _replace(self, items: Iterable[Any]) -> None:
-        new = [self._adopt(each) for each in items]
+        new = [self.journal.adopt_item(self, index, each) for index, each in enumerate(items)]
         self._record(None, [*self], new)
         list.__setitem__(self, slice(None), new)
 
     def append(self, value: Any) -> None:
-        new = self._adopt(value)
+        new = self.journal.adopt_item(self, len(self), value)
         self._record(len(self), ABSENT, new)
         list.append(self, new)
 
@@ -307,7 +333,7 @@ class TrackedList(PlainList):
             self._replace(items)
             return
         index = range(len(self))[key]
-        new = self._adopt(value)
+        new = self.journal.adopt_item(self, index, value)
         self._record(index, self[index], new)
         list.__setitem__(self, index, new)
 

@@ -50,15 +50,19 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
     donor = find_donor(restored or reports)
     if donor is None:
         return NO_INTACT_LOG
-    source = reports[donor].configurations[-1] if restored else None
+    token_base, predecessor = proposal.wall_time_us, b""
+    if restored:
+        source = reports[donor].configurations[-1]
+        token_base = source.next_token_base(reports[donor].head.index, proposal.wall_time_us)
+        predecessor = source.predecessor
     configuration = Configuration(
         proposal.cluster,
         tuple(candidates[name] for name in sorted(candidates)[:size]),
         size,
         size,
         is_durable,
-        max(source.token_base if source else 0, proposal.wall_time_us),
-        source.predecessor if source else b"",
+        token_base,
+        predecessor,
     )
     if len({voter.id for voter in configuration.voters}) < size or any(
         is_foreign(report, configuration) for report in reports.values()

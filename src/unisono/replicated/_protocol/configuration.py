@@ -52,6 +52,15 @@ class Configuration(Struct, frozen=True, array_like=True):
         """The number of voters that make a quorum."""
         return len(self.voters) if self.is_unanimous else majority(len(self.voters))
 
+    def next_token_base(self, last_index: int, wall_time_us: int) -> int:
+        """Return a `token_base` above the tokens of any lost entries that follow `last_index`.
+
+        The clock comes first, because only it tells two recoveries from the same log apart.
+        """
+        if wall_time_us > self.token_base + last_index:
+            return wall_time_us
+        return self.token_base + TOKEN_GAP
+
     def has_majority(self, members: Collection[bytes]) -> bool:
         """Return True if the given member IDs include a quorum of the voters."""
         return sum(voter.id in members for voter in self.voters) >= self.quorum_size

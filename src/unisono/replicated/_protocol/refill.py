@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from unisono.replicated._protocol.configuration import TOKEN_GAP, Configuration, ProcessId, Voter
+from unisono.replicated._protocol.configuration import Configuration, ProcessId, Voter
 from unisono.replicated._protocol.messages import DoViewChange
 from unisono.replicated._protocol.planning import Plan, Reports
 from unisono.replicated._protocol.reconfiguration import can_vote
@@ -40,9 +40,7 @@ def plan_refill(
         return None
     if _may_have_grown(current, members.values(), counted):
         return None
-    token_base = wall_time_us
-    if token_base <= current.token_base + best.head.index:  # the wall clock is behind
-        token_base = current.token_base + TOKEN_GAP
+    token_base = current.next_token_base(best.head.index, wall_time_us)
     planned = replace(refilled.pop(), token_base=token_base)
     is_lossless = all(
         2 * sum(voter.id in counted for voter in each.voters) >= len(each.voters)

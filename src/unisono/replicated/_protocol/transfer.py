@@ -213,7 +213,8 @@ class Fetch:
         state = self._state
         state.execute_all()
         self._header, self.has_snapshot = header, True
-        if self._is_mergeable and not (state.is_damaged or state.executor.is_covered_by(header)):
+        is_covered = state.is_damaged or state.executor.is_covered_by(header, needs_proof=True)
+        if self._is_mergeable and not is_covered:
             return
         self._receiver = state.executor.machine.begin_restore()
         state.writes.begin_receiving()

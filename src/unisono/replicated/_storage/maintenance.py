@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._linux.entropy import random_bytes
-from unisono.replicated._protocol.configuration import TOKEN_GAP, Configuration
+from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
 from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
@@ -248,7 +248,6 @@ def _force(contents: Contents) -> Contents:
         cluster=b"",
         voters=(),
         is_durable=True,
-        token_base=old.token_base + TOKEN_GAP,
         predecessor=old.cluster or old.predecessor,
     )
     record = ViewRecord(number + 1, configuration, (), (), is_forced=True)
