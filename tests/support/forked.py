@@ -5,6 +5,7 @@ Tests of start-up behaviour, such as which modules get imported, need a new inte
 
 import gc
 import io
+import logging
 import os
 import runpy
 import signal
@@ -16,6 +17,8 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, NoReturn
 
 DESCRIPTORS_MAX = 1 << 16
+_INHERITED: list[object] = []
+"""Objects that a child keeps alive, because their finalizers would close reused descriptors."""
 
 
 def start(
@@ -27,6 +30,7 @@ def start(
     def run() -> NoReturn:
         # Popen calls this just before exec, which never happens because we do not return. Closing
         # the inherited descriptors also closes the error pipe that Popen is waiting on.
+        _detach_log_handlers()
         os.closerange(3, DESCRIPTORS_MAX)
         if env is not None:
             os.environ.clear()
@@ -50,6 +54,15 @@ def run(
         finally:
             process.kill()
     return subprocess.CompletedProcess(list(command), process.returncode, output, errors)
+
+
+def _detach_log_handlers() -> None:
+    """Drop pytest's handlers, which would write to whatever file reuses their descriptors."""
+    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+        if isinstance(logger, logging.Logger):
+            _INHERITED.extend(logger.handlers)
+            logger.handlers = []
+    logging.root.setLevel(logging.WARNING)
 
 
 def _run(arguments: list[str]) -> int:
