@@ -74,7 +74,6 @@ async def main(number: int, directory: str) -> None:
     if "data_dir" in inspect.signature(unisono.embedded).parameters:
         node_options["data_dir"] = f"{directory}/{number}"
     else:
-        Path(directory, str(number)).mkdir(exist_ok=True)
         object_options["file"] = f"{directory}/{number}/items.db"
     events: list[Any] = []
     async with unisono.embedded("bench", listen=peers[number], peers=peers, **node_options) as node:
@@ -87,4 +86,5 @@ async def main(number: int, directory: str) -> None:
 
 if __name__ == "__main__":
     signal.alarm(SECONDS_MAX)
+    Path(sys.argv[2], sys.argv[1]).mkdir(mode=0o700, exist_ok=True)
     asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
