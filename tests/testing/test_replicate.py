@@ -47,7 +47,7 @@ def test_large_state_transfer_completes_during_writes() -> None:
         async with (
             unisono.connect(instance) as node,
             unisono.replicate(
-                node, "words", states[instance.node], nodes=1, watch=watch
+                node, "words", states[instance.node], voters=1, watch=watch
             ) as replica,
         ):
             if instance.node == 1:

@@ -129,6 +129,7 @@ def test_invalid_changes_are_refused(tmp_path: Path) -> None:
         before = await admin.status()
         for call, message in [
             (lambda: admin.add_member("node9"), r"no member named node9 .*: node4\)"),
+            (lambda: admin.add_member("node9", timeout=2), "no member named node9"),
             (lambda: admin.add_member("node4"), "restart it with a data_dir"),
             (lambda: admin.add_member("node4", timeout=0), "timeout must be positive"),
             (lambda: admin.remove_member("node9"), "node9 is not a member; the members are node1"),

@@ -609,7 +609,7 @@ def test_waiting_for_missing_nodes_is_logged(
 
     cluster.run(main(), hours=0.1)
     texts = {record.getMessage() for record in caplog.records}
-    reason = "a new cluster needs all 3 members; 2 are present"
+    reason = "a new cluster needs all 3 members, but has only node1, node2: start the others"
     assert texts == {f"Waiting for the replicas of unisono/default: {reason}"}
 
 

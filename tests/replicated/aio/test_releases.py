@@ -395,6 +395,83 @@ def test_reads_raise_while_the_disk_is_full_and_recover(durable: Members, tmp_pa
     durable.run(scenario)
 
 
+def test_clock_that_is_ahead_does_not_make_an_old_log_win(durable: Members) -> None:
+    """Only member 1 keeps the view that it started under the wrong clock as its latest."""
+
+    async def scenario() -> None:
+        await durable.open(Dict, Dict, Dict)
+        await durable.stop(1, 2, 3)
+        durable.cluster.set_clock(1, 300)
+        await durable.start(1, 2)
+        await (await durable.open(Dict))[0].set("old", 1)
+        await durable.stop(1, 2)
+        durable.cluster.set_clock(1, 0)
+        await durable.start(2, 3)
+        async with durable.nodes[2].replicated("object", Dict) as items:
+            await items.set("new", 2)
+        await durable.start(1)
+        for each in await durable.open(Dict, Dict, Dict):
+            assert dict((await each.latest()).items()) == {"old": 1, "new": 2}
+
+    durable.run(scenario)
+
+
+def test_no_read_shows_a_write_before_a_majority_has_stored_it(
+    durable: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = ThreadedStore.write
+    may_write = asyncio.Event()
+
+    async def delay(store: ThreadedStore, transaction: Any) -> None:
+        if store.location != str(tmp_path / "1"):
+            await may_write.wait()
+        await write(store, transaction)
+
+    async def scenario() -> None:
+        replicas = await durable.open(Dict, Dict, Dict)
+        await replicas[0].set("key", "stored")
+        monkeypatch.setattr(ThreadedStore, "write", delay)
+        calls = [asyncio.ensure_future(replicas[0].set("key", "pending"))]
+        await asyncio.sleep(0.1)
+        calls += [asyncio.ensure_future(each.latest()) for each in replicas]
+        await asyncio.sleep(3)
+        seen = [each["key"] for each in replicas], [call.done() for call in calls]
+        may_write.set()
+        assert seen == (["stored"] * 3, [False] * 4)
+        await asyncio.gather(*calls)
+        assert [(await each.latest())["key"] for each in replicas] == ["pending"] * 3
+
+    durable.run(scenario)
+
+
+def test_voter_restarted_without_its_data_dir_is_warned(
+    durable: Members, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        await durable.open(Dict, Dict, Dict)
+        async with durable.cluster.connect(3) as script:
+            await script.replicated("object", Dict)
+            assert not caplog.text
+            await durable.stop(3)
+            await asyncio.sleep(1)
+        assert caplog.text.count("node3 is absent, and this process cannot take its place") == 1
+
+    durable.run(scenario)
+
+
+def test_wait_for_a_lost_daemon_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        async with unisono.connect(cluster.process(1), reconnect=True) as node:
+            await node.replicated("object", Dict)
+            cluster.crash(1)
+            await asyncio.sleep(10)
+
+    cluster.run(main())
+    assert "this member has lost its daemon" in caplog.text
+
+
 def test_reads_raise_after_the_daemon_is_lost(members: Members) -> None:
     async def scenario() -> None:
         (items,) = await members.open(Dict)

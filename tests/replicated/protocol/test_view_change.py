@@ -117,11 +117,24 @@ def test_damaged_members_alone_start_nothing() -> None:
 
 def test_bootstrap_needs_every_member() -> None:
     assert decide(report("a"), report("b")) == Blocked(
-        "a new cluster needs all 3 members with a data directory; 2 are present", 1
+        "a new cluster needs all 3 members, but has only a, b: start the others", 1
     )
     view = start(report("a"), report("b"), report("c"))
     assert (voter_ids(view), view.record.configuration.cluster) == ("abc", b"new cluster")
     assert view.record.configuration.token_base == 1_000
+
+
+def test_blocked_view_says_what_to_do() -> None:
+    def reason(*reports: DoViewChange) -> str:
+        decision = decide(*reports)
+        assert isinstance(decision, Blocked)
+        return decision.reason
+
+    mixed = reason(report("a"), report("b", is_durable=False), report("c", is_durable=False))
+    assert mixed.endswith("has only a: pass `data_dir` to b, c as well, or to no member")
+    survivor, wiped = report("a", THREE), report("b", member=b"B")
+    assert reason(survivor, wiped).endswith("intact data: b; start the other voters")
+    assert "force-new-cluster" in reason(survivor, wiped, report("c", member=b"C"))
 
 
 def test_bootstrap_uses_the_largest_configured_size() -> None:

@@ -113,9 +113,9 @@ def _verify(options: Namespace) -> _Outcome:
         "last_index": report.status.last_index,
     }
     if report.problems:
-        return _Outcome(
-            summary, [f"{options.path}: {each}" for each in report.problems], EXIT_FAILED
-        )
+        lines = [f"{options.path}: {each}" for each in report.problems]
+        lines.append("Restart the member to repair it from its peers, or else restore a backup.")
+        return _Outcome(summary, lines, EXIT_FAILED)
     details = f"objects: {len(report.objects)}, last index: {report.status.last_index}"
     return _Outcome(summary, [f"{options.path} is intact ({details})"])
 

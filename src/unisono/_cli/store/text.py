@@ -25,10 +25,10 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
 
 def format_members(status: StoreStatus) -> list[str]:
     """Return a table of the members."""
-    rows = [
-        (each.name, each.role, each.state, each.id, "this member" * (each.id == status.member))
-        for each in status.members
-    ]
+    rows = []
+    for each in status.members:
+        notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
+        rows.append((each.name, each.role, each.state, each.id, ", ".join(notes)))
     return _format_table([("NAME", "ROLE", "STATE", "ID", ""), *rows])
 
 

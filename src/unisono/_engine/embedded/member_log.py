@@ -52,6 +52,11 @@ EMBEDDED_TEMPLATES: Final = {
     LogEvent.SYNC_FINISHED: Template(_DEBUG, "All members are synchronised"),
     LogEvent.MEMBERS_AGREED: Template(_INFO, "Members: {members}"),
     LogEvent.QUORUM_CHANGED: Template(_INFO, "{majority}"),
+    LogEvent.SETTINGS_DIFFER: Template(
+        _WARNING,
+        "Members have different `peers` or `size`. This is expected while you change them; "
+        "afterwards, use the same values on all members",
+    ),
     LogEvent.NODE_ID_TWICE: Template(logging.ERROR, "Two processes are running as {peer}"),
 }
 """Replacements for daemon messages that would be misleading in an application."""

@@ -1,7 +1,7 @@
 """Operations on the files of a data directory or a backup. They need no node and no majority."""
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -63,12 +63,12 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
         except StorageError as error:
             problems.append(str(error))
     objects.sort(key=lambda each: each.name)
-    return StoreReport(_describe(logs.values()), tuple(objects), tuple(problems))
+    return StoreReport(_describe(logs), tuple(objects), tuple(problems))
 
 
 def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
     """Return the `status` of `inspect_store`, without replaying the logs."""
-    return _describe(maintenance.read_logs(Path(path), progress).values())
+    return _describe(maintenance.read_logs(Path(path), progress))
 
 
 def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -> Any:
@@ -166,12 +166,12 @@ def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catal
     return catalog
 
 
-def _describe(logs: Iterable[Contents]) -> StoreStatus:
-    main = next(iter(logs))
+def _describe(logs: Mapping[bytes, Contents]) -> StoreStatus:
+    name, main = next(iter(logs.items()))
     metadata = main.metadata
     _, configuration = maintenance.find_last_view(main)
     reason = "the status was read from files"
-    if problems := maintenance.list_problems({b"main": main}):
+    if problems := maintenance.list_problems({name: main}):
         reason += f", in which {problems[0]}"
     return StoreStatus(
         cluster=metadata.cluster.hex() if metadata else "",

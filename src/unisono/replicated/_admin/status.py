@@ -88,30 +88,10 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         last_index=state.log.head.index,
         size=configuration.size if configuration and configuration.cluster else core.settings.size,
         is_available=driver.is_synced,
-        reason=explain_unavailability(driver),
+        reason=driver.explain_unavailability(),
         members=_list_members(core, configuration, expected_index),
         removed=configuration.removed if configuration else (),
     )
-
-
-def explain_unavailability(driver: ReplicaDriver) -> str:
-    """Return why a replica cannot commit operations, or an empty string if it can."""
-    core = driver.core
-    if driver.is_synced:
-        return ""
-    if driver.stopped.is_set():
-        return "this member has stopped"
-    if driver.storage_error is not None:
-        return str(driver.storage_error)
-    if core.is_suspended:
-        return "this member is waiting for its disk"
-    if core.blocked is not None:
-        return core.blocked.reason
-    if core.state.is_damaged:
-        return "this member's data is damaged, and it is waiting for a snapshot from a peer"
-    if not core.peers:
-        return "this member has not joined the others yet"
-    return "a view change is in progress, or this member is still catching up"
 
 
 def _list_members(

@@ -6,6 +6,7 @@ that to the operator, so it does not matter if the cluster changes right after t
 
 import asyncio
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 from unisono._base.errors import UsageError
@@ -35,7 +36,7 @@ async def change_voters(
             "takes its old place automatically, even with an empty data directory"
         )
     async with time_limit(driver, timeout, "change the voters"):
-        await _wait_for_start(driver, request.add)
+        await _wait_for_start(driver, request.add, timeout)
         while True:
             await catch_up(driver)
             status = await observe(driver)
@@ -49,12 +50,16 @@ async def change_voters(
                 await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
 
 
-async def _wait_for_start(driver: ReplicaDriver, names: tuple[str, ...]) -> None:
+async def _wait_for_start(
+    driver: ReplicaDriver, names: tuple[str, ...], timeout: float | None
+) -> None:
+    """Give members a moment to join, but leave enough time to report an unknown name."""
+
     def have_joined() -> bool:
         return {*names} <= {each.name for each in describe_cluster(driver).members}
 
     with suppress(TimeoutError):
-        async with asyncio.timeout(START_SECONDS_MAX):
+        async with asyncio.timeout(min(START_SECONDS_MAX, (timeout or inf) / 2)):
             await wait_until(driver, have_joined)
 
 

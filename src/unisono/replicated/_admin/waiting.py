@@ -9,7 +9,6 @@ from unisono._base.errors import ClusterTimeout, UsageError
 from unisono.replicated._admin.status import (
     StoreStatus,
     describe_cluster,
-    explain_unavailability,
     find_slow_disks,
 )
 from unisono.replicated._aio.driver import ReplicaDriver
@@ -62,5 +61,5 @@ async def time_limit(
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
-        reason = explain_unavailability(driver) or "another member is lagging or unresponsive"
+        reason = driver.explain_unavailability() or "another member is lagging or unresponsive"
         raise ClusterTimeout(f"could not {action} within {seconds:g} s: {reason}") from None

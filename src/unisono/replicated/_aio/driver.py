@@ -18,6 +18,7 @@ from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Stor
 from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.executor import StateMachine
+from unisono.replicated._protocol.log import ViewRecord
 from unisono.replicated._protocol.replica import Established, ReplicaCore
 from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._protocol.storage import Contents, Transaction
@@ -68,6 +69,8 @@ class ReplicaDriver:
         self._is_in_doubt = False
         """Whether the daemon has lost its quorum, and perhaps its ring, since the view started."""
         self._is_closing = False
+        self._is_disconnected = False
+        self._has_warned_of_no_store = False
         self._may_send = asyncio.Event()
         self._may_write = asyncio.Event()
         self._has_space = asyncio.Event()
@@ -78,6 +81,23 @@ class ReplicaDriver:
     def is_synced(self) -> bool:
         """Whether the replica takes part in an established view."""
         return self.core.is_synced and not (self._is_in_doubt or self.stopped.is_set())
+
+    def explain_unavailability(self) -> str:
+        """Return why the replica cannot commit operations, or an empty string if it can."""
+        core = self.core
+        if self.is_synced:
+            return ""
+        causes = (
+            (self.stopped.is_set(), "this member has stopped"),
+            (self.storage_error, str(self.storage_error)),
+            (core.is_suspended, "this member is waiting for its disk"),
+            (self._is_disconnected, "this member has lost its daemon: check that it is running"),
+            (core.blocked, core.blocked.reason if core.blocked else ""),
+            (core.state.is_damaged, "this member is waiting for a peer to repair its damaged data"),
+            (not core.peers, "this member has not joined the others yet"),
+        )
+        default = "a view change is in progress, or this member is still catching up"
+        return next((reason for applies, reason in causes if applies), default)
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Submit operations, and call `callback` right after the last one has been executed here.
@@ -127,6 +147,21 @@ class ReplicaDriver:
         LOG.debug("Joined view %d; voters: %s", record.number, voters)
         if event.warning:
             LOG.warning("%s", event.warning)
+        if self._store is None and record.configuration.is_durable:
+            self._warn_of_unused_vote(record)
+
+    def _warn_of_unused_vote(self, record: ViewRecord) -> None:
+        """Warn once if this replica, which has no store, runs in place of an absent voter."""
+        name = self.core.settings.name
+        present = {each.member for each in record.participants}
+        absent = {each.name for each in record.configuration.voters if each.id not in present}
+        if name in absent and not self._has_warned_of_no_store:
+            self._has_warned_of_no_store = True
+            LOG.warning(
+                "The voter %s is absent, and this process cannot take its place in a durable "
+                "cluster because it has no `data_dir`",
+                name,
+            )
 
     def on_daemon_lost(self) -> None:
         """Leave the view now, because the group's `Gap` arrives only after it has reconnected."""
@@ -225,12 +260,14 @@ class ReplicaDriver:
     def _handle(self, event: BatchEvent) -> None:
         match event:
             case View(members=members, quorate=quorate):
+                self._is_disconnected = False
                 is_paused = quorate is False and self._needs_ring_quorum
                 self._on_view(() if is_paused else tuple(members), quorate)
             case Ring():
                 # Members may have delivered different messages even if none has left the group.
                 self.core.on_members(self.me, self._members)
             case Gap():
+                self._is_disconnected = True
                 self._members = ()
                 self.core.on_gap()
             case _:

@@ -40,7 +40,7 @@ async def replicate(
     state: State,
     *,
     merge: Merge | None = None,
-    nodes: int | None = None,
+    voters: int | None = None,
     watch: Watch | None = None,
 ) -> AsyncGenerator[Replica, None]:
     """Replicate a state machine among all processes that use the same name.
@@ -60,7 +60,7 @@ async def replicate(
         merge: If given, every partition to which the daemon grants quorum accepts operations, even
             without a majority of the replicas. When partitions meet, this function is called with
             the other's snapshot. It must be idempotent. Either all replicas pass it or none does.
-        nodes: The number of nodes that hold a replica. Defaults to all configured nodes.
+        voters: The number of nodes that hold a replica. Defaults to all configured nodes.
         watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
 
     Yields:
@@ -70,7 +70,7 @@ async def replicate(
         ConnectionLost: If the connection to the daemon is lost and not restored.
         StorageError: If the local state belongs to another cluster than that of the other replicas.
     """
-    settings = await settings_for(node, nodes, is_mergeable=merge is not None)
+    settings = await settings_for(node, voters, is_mergeable=merge is not None)
     machine = _Adapter(state, merge)
     driver = ReplicaDriver(settings, machine, watch=watch, needs_ring_quorum=merge is not None)
     async with driver.run(node, name):

@@ -232,8 +232,7 @@ class Session:
 
     def _warn(self) -> None:
         self._warning_timer = None
-        blocked = self.driver.core.blocked
-        reason = blocked.reason if blocked else "a view change or a state transfer is in progress"
+        reason = self.driver.explain_unavailability()
         if self._subscribers and reason != self._last_warning:
             self._last_warning = reason
             LOG.warning("Waiting for the replicas of %s: %s", self._label, reason)

@@ -29,7 +29,7 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
     """Return the first view of a new cluster, or the reason why it cannot start."""
     is_durable = any(report.is_durable for report in reports.values())
     if is_durable and any(report.is_damaged for report in reports.values()):
-        return Blocked("a member's store is damaged, and no member with intact data is present", 1)
+        return NO_INTACT_LOG
     size = max((report.size for report in reports.values()), default=1)
     candidates = {
         report.name: Voter(report.member, report.name)
@@ -37,8 +37,7 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
         if can_vote(report, is_durable=is_durable)
     }
     if len(candidates) < size or not is_complete:
-        condition = " with a data directory" if is_durable else ""
-        reason = f"a new cluster needs all {size} members{condition}; {len(candidates)} are present"
+        reason = _explain_missing_members(reports, size, is_durable=is_durable)
         return Blocked(reason, max(size - len(candidates), 0))
     if absent := _find_absent_founders(reports):
         return Blocked(
@@ -83,3 +82,14 @@ def _find_absent_founders(reports: Reports) -> list[str]:
     ids = {report.member for report in reports.values()}
     names = {report.name for report in reports.values()}
     return sorted({voter.name for voter in founders if voter.id not in ids} - names)
+
+
+def _explain_missing_members(reports: Reports, size: int, *, is_durable: bool) -> str:
+    names = {report.name for report in reports.values()}
+    eligible = {each.name for each in reports.values() if can_vote(each, is_durable=is_durable)}
+    if len(eligible) >= size:
+        return "a new cluster needs an answer from every process in its group, and one is silent"
+    reason = f"a new cluster needs all {size} members, but has only {', '.join(sorted(eligible))}"
+    if in_memory := ", ".join(sorted(names - eligible)):
+        return f"{reason}: pass `data_dir` to {in_memory} as well, or to no member"
+    return f"{reason}: start the others"

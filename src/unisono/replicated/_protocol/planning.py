@@ -38,7 +38,9 @@ class Blocked(NamedTuple):
     """The number of additional members that are needed, or 0 if that is not the obstacle."""
 
 
-NO_INTACT_LOG: Final = Blocked("no replica that is present has an intact log", 1)
+NO_INTACT_LOG: Final = Blocked(
+    "no member that is present has intact data: start one that has, or restore a backup", 1
+)
 
 
 def rank(report: DoViewChange) -> tuple[int, int]:

@@ -159,7 +159,7 @@ def _plan_cluster(
         )
         return Plan(donor, participants, planned, is_forced=False)
     refill = plan_refill(members, donor, counted, proposal.wall_time_us) if is_complete else None
-    return refill or _explain_missing_quorum(best.configurations, counted)
+    return refill or _explain_missing_quorum(best.configurations, counted, members)
 
 
 def _plan_older_log(
@@ -193,7 +193,7 @@ def _select_participants(members: Reports, best: DoViewChange, join_entries_max:
 
 
 def _explain_missing_quorum(
-    configurations: tuple[Configuration, ...], counted: Collection[bytes]
+    configurations: tuple[Configuration, ...], counted: Collection[bytes], members: Reports
 ) -> Blocked:
     lacking = next(
         (each for each in configurations if not each.has_majority(counted)), configurations[-1]
@@ -202,11 +202,17 @@ def _explain_missing_quorum(
     size, needed = len(lacking.voters), lacking.quorum_size
     present = size - len(absent)
     problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
-    return Blocked(
+    reason = (
         f"{problem}: {present} of {size} voters are present with their data, and "
-        f"{needed} are needed (missing: {', '.join(absent)})",
-        max(needed - present, 0),
+        f"{needed} are needed (missing: {', '.join(absent)})"
     )
+    if restarted := sorted({report.name for report in members.values()}.intersection(absent)):
+        reason += f"; running without their own intact data: {', '.join(restarted)}"
+        if len(restarted) < len(absent):
+            reason += "; start the other voters"
+        elif lacking.is_durable:
+            reason += "; if it is lost, restore a backup or use `unisono store force-new-cluster`"
+    return Blocked(reason, max(needed - present, 0))
 
 
 def _plan_merge(reports: Reports) -> Plan | Blocked:
@@ -217,7 +223,8 @@ def _plan_merge(reports: Reports) -> Plan | Blocked:
     size = min(report.size for report in reports.values())
     missing = size - len({report.name for report in reports.values()})
     if not reports[donor].head.index and missing > 0:
-        reason = f"a new cluster needs all {size} members; {size - missing} are present"
+        names = ", ".join(sorted({report.name for report in reports.values()}))
+        reason = f"a new cluster needs all {size} members, but has only {names}: start the others"
         return Blocked(reason, missing)
     is_durable = any(report.is_durable for report in reports.values())
     voters = tuple(

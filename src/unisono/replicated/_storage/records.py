@@ -140,5 +140,5 @@ def storage_errors(action: str, path: Path) -> Iterator[None]:
         yield
     except (OSError, sqlite3.Error) as error:
         code = getattr(error, "sqlite_errorname", "")
-        detail = f"{error} ({code})" if code else error
+        detail = f"{error} ({code})" if code else getattr(error, "strerror", None) or error
         raise StorageError(f"cannot {action} {path}: {detail}") from error
