@@ -14,7 +14,10 @@ PROTOCOL_TESTS = Path(__file__).parents[1] / "replicated" / "protocol"
 def run_protocol_tests() -> int:
     """Run the tests in a fork, which inherits any mutant that is applied."""
     options = "-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "--noconftest"
-    return forked.run("-m", "pytest", *options, PROTOCOL_TESTS, timeout=300).returncode
+    without_model = f"--ignore={PROTOCOL_TESTS / 'test_model.py'}"
+    return forked.run(
+        "-m", "pytest", *options, without_model, PROTOCOL_TESTS, timeout=300
+    ).returncode
 
 
 @pytest.mark.long

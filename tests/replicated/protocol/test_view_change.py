@@ -115,6 +115,11 @@ def test_damaged_members_alone_start_nothing() -> None:
     assert is_blocked(report("a", is_damaged=True), report("b"), report("c"))
 
 
+def test_restored_data_does_not_overwrite_a_damaged_store() -> None:
+    seed = voters("", cluster=b"", predecessor=CLUSTER, declared_size=3)
+    assert is_blocked(report("a", is_damaged=True), report("b", seed), report("c"))
+
+
 def test_bootstrap_needs_every_member() -> None:
     assert decide(report("a"), report("b")) == Blocked(
         "a new cluster needs all 3 members, but has only a, b: start the others", 1
