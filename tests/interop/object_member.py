@@ -1,4 +1,4 @@
-"""Increments a replicated counter and prints its value once all members have finished.
+"""Increments a replicated counter, and prints its final value and the default lease of locks.
 
 Usage: object_member.py MEMBERS ADDITIONS
 """
@@ -17,7 +17,8 @@ async def main(members: int, additions: int) -> None:
         async with node.lock("one at a time") as lock:
             await counter.add(lock.token * 0)
         await counter.until(lambda: counter.value == members * additions)
-        print(node.protocol, (await counter.latest()).value, flush=True)
+        lease = (await (await node._member()).locks.open()).lease
+        print(node.protocol, (await counter.latest()).value, f"{lease:.1f}", flush=True)
         await node.barrier("done", members).wait()
 
 

@@ -11,6 +11,8 @@ from tests.interop.lab import Lab
 
 MEMBER = str(Path(__file__).with_name("object_member.py"))
 ADDITIONS = 200
+LEASE = 6.4
+"""Twice the lab's token and consensus timeouts, plus 2 seconds."""
 
 
 @pytest.mark.parametrize(
@@ -37,4 +39,6 @@ def test_counter_converges_on_corosync_and_mixed_rings(
         for member in members:
             member.kill()
     total = len(kinds) * ADDITIONS
-    assert [out for out, _ in ends] == [f"{protocol} {total}\n" for protocol in protocols], ends
+    assert [out for out, _ in ends] == [
+        f"{protocol} {total} {LEASE}\n" for protocol in protocols
+    ], ends
