@@ -112,8 +112,11 @@ def test_nothing_is_overwritten(tmp_path: Path) -> None:
     source, file = tmp_path / "source", tmp_path / "backup"
     model = create(source)
     backup(source, file)
-    with pytest.raises(StorageError, match="exists and is not a backup"):
+    with pytest.raises(StorageError, match="outside the data directory"):
         backup(source, source / "main.db")
+    (other := tmp_path / "notes").write_text("not a backup")
+    with pytest.raises(StorageError, match="exists and is not a backup"):
+        backup(source, other)
     with pytest.raises(StorageError, match="not empty"):
         restore(file, source)
     assert load(source) == model.contents
@@ -149,7 +152,7 @@ def test_member_without_data_is_neither_backed_up_nor_forced(tmp_path: Path) -> 
     with opened(tmp_path) as store:
         store.write(Model().take())
     with pytest.raises(StorageError, match="nothing to back up"):
-        backup(tmp_path, tmp_path / "backup")
+        backup(tmp_path, tmp_path.with_suffix(".backup"))
     with pytest.raises(StorageError, match="no usable data"):
         force_new_cluster(tmp_path, salvage=True)
 
@@ -171,7 +174,7 @@ def test_damaged_log_is_salvaged_only_on_request(tmp_path: Path, was_started: bo
     before = read_files(tmp_path)
     assert verify(tmp_path) == ["log 'log' is damaged (main.db: entry 8 fails its checksum)"]
     with pytest.raises(StorageError, match="is damaged"):
-        backup(tmp_path, tmp_path / "backup")
+        backup(tmp_path, tmp_path.with_suffix(".backup"))
     with pytest.raises(StorageError, match="salvage"):
         force_new_cluster(tmp_path)
     assert read_files(tmp_path) == before
