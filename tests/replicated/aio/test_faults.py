@@ -2,13 +2,18 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from pathlib import Path
+from random import Random
 
 import pytest
 
+import unisono
 from tests.replicated.aio.workload import disable_safe_delivery
 from tests.support.hanging import HungNodes
 from unisono._base.limits import KIB
 from unisono.replicated import Dict
+from unisono.replicated._aio.store import ThreadedStore
+from unisono.replicated._protocol.storage import Transaction
 from unisono.testing import Cluster
 
 
@@ -97,5 +102,65 @@ def test_backlog_of_a_hung_replica_does_not_hold_up_the_majority(
                     await one.set("a", (number, bytes(512 * KIB)))
             hung.clear()
             assert (await three.latest())["a"][0] == 23
+
+    cluster.run(main(), hours=0.1)
+
+
+def test_process_that_echoes_and_garbles_messages_is_ignored() -> None:
+    cluster, random = Cluster(3), Random(1)
+
+    async def echo(group: unisono.Group) -> None:
+        async for event in group:
+            if isinstance(event, unisono.Message) and event.sender != group.me:
+                garbled = bytearray(event.data)
+                garbled[random.randrange(len(garbled))] ^= 1 << random.randrange(8)
+                await group.send_many([event.data, bytes(garbled), b"", random.randbytes(20)])
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            stranger = await stack.enter_async_context(cluster.connect(1))
+            replicas = await open_everywhere(cluster, stack)
+            async with stranger.group("unisono/default") as group:
+                task = asyncio.create_task(echo(group))
+                async with asyncio.timeout(2):
+                    for number, replica in enumerate(replicas):
+                        await replica.set(number, number)
+                task.cancel()
+            assert [len(await each.latest()) for each in replicas] == [3, 3, 3]
+
+    cluster.run(main(), hours=0.1)
+
+
+def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    cluster, write = Cluster(3), ThreadedStore.write
+
+    async def hang(store: ThreadedStore, transaction: Transaction) -> None:
+        if store.location == str(tmp_path / "3"):
+            await asyncio.Event().wait()
+        await write(store, transaction)
+
+    async def main() -> None:
+        nodes = [
+            unisono.connect(cluster.process(node), data_dir=tmp_path / str(node))
+            for node in cluster.nodes
+        ]
+        async with nodes[0], nodes[1]:
+            async with asyncio.timeout(60), nodes[2]:
+                one, _, three = await asyncio.gather(
+                    *(each.replicated("d", Dict) for each in nodes)
+                )
+                monkeypatch.setattr(ThreadedStore, "write", hang)
+                async with cluster.connect(1) as newcomer:
+                    await newcomer.replicated("d", Dict)
+                await asyncio.sleep(4)
+                core = (await nodes[0]._member()).driver.core
+                view = core.state.view
+                await asyncio.sleep(10)
+                await one.set("a", 1)
+                assert core.state.view == view
+                assert not three.is_synced
+            await one.set("a", 2)
 
     cluster.run(main(), hours=0.1)

@@ -18,7 +18,9 @@ from tests.replicated.protocol.builders import (
     voters,
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
+from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._protocol.client import Client
+from unisono.replicated._protocol.executor import Executor
 from unisono.replicated._protocol.local_state import LocalState
 from unisono.replicated._protocol.log import Position, make_entry
 from unisono.replicated._protocol.messages import GetState, NewState, Part
@@ -223,3 +225,14 @@ def test_forgotten_client_does_not_retry_what_it_has_sent() -> None:
     sender.start_view(Session(0, 900))
     assert [type(each) for each in outcomes] == [CommitUnknown]
     assert [(each.number, each.data) for each in sender.take_requests(b"new")] == [(1, b"unsent")]
+
+
+def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:
+    stale, current = Executor(Operations()), Executor(Operations())
+    stale.sessions = {b"returned": Session(50, 1)}
+    current.sessions = {b"%d" % number: Session(1, 2) for number in range(SESSIONS_MAX)}
+    current.sessions[b"returned"] = Session(3, 9_000)
+    assert stale.is_covered_by(current.snapshot()[0])
+    assert not stale.is_covered_by(current.snapshot()[0], needs_proof=True)
+    current.sessions[b"returned"] = Session(3, 1)
+    assert not stale.is_covered_by(current.snapshot()[0])

@@ -30,7 +30,7 @@ from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._aio.store import open_store
 from unisono.replicated._protocol.storage import Transaction
-from unisono.replicated._storage import records, writer
+from unisono.replicated._storage import log_store, records, writer
 from unisono.replicated._storage.layout import LogFiles
 from unisono.replicated._storage.log_store import LogStore
 from unisono.replicated._storage.maintenance import read_logs
@@ -138,6 +138,19 @@ def test_unreadable_file_is_an_error_and_not_damage(tmp_path: Path, name: str) -
     (tmp_path / name).rename(tmp_path / "obstacle")
     (tmp_path / "saved").rename(tmp_path / name)
     assert load(tmp_path) == model.contents
+
+
+@pytest.mark.parametrize("name", ["main.db", "main.witness"])
+def test_deleted_file_is_not_written_to(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(log_store, "FILE_CHECK_SECONDS", 0)
+    with opened(tmp_path) as store:
+        model = fill(store)
+        (tmp_path / name).unlink()
+        model.append(b"lost")
+        with pytest.raises(StorageError, match="has been deleted"):
+            store.write(model.take())
 
 
 def test_full_disk_is_an_error_until_there_is_room(tmp_path: Path) -> None:

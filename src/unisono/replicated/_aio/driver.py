@@ -13,6 +13,7 @@ from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
+from unisono.replicated._aio.envelope import unwrap, wrap
 from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replicated._protocol.client import CommitCallback
@@ -29,6 +30,8 @@ LOAD_STEPS_PER_ITERATION: Final = 16
 """The number of chunks or entries that are loaded before the event loop gets control again."""
 FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
 """The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
+CLOSE_SECONDS_MAX: Final = 30.0
+"""How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
 
 
 class ReplicaDriver:
@@ -175,12 +178,12 @@ class ReplicaDriver:
 
         If the replica fails, the block is cancelled and the error is raised.
         """
+        deadline = None
         try:
             if self._store is not None:
                 await self._load(self._store)
             async with asyncio.TaskGroup() as tasks:
-                if self._store is not None:
-                    tasks.create_task(self._write(self._store))
+                writer = self._store and tasks.create_task(self._write(self._store))
                 async with node.group(name, rings=True) as group:
                     self.me = group.me
                     group._on_lost = self.on_daemon_lost
@@ -195,12 +198,25 @@ class ReplicaDriver:
                             task.cancel()
                 self._is_closing = True
                 self._may_write.set()
+                if writer:
+                    deadline = self._loop.time() + CLOSE_SECONDS_MAX
+                    await asyncio.wait([writer], timeout=CLOSE_SECONDS_MAX)
+                    writer.cancel()
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
             self._stop()
             if self._store is not None:
-                await self._store.close()
+                await self._close(self._store, deadline or self._loop.time() + CLOSE_SECONDS_MAX)
+
+    async def _close(self, store: Store, deadline: float) -> None:
+        try:
+            async with asyncio.timeout_at(deadline):
+                await store.close()
+        except TimeoutError:
+            LOG.error(
+                "The disk of %s is not responding; it stays locked until it does", store.location
+            )
 
     def _stop(self) -> None:
         if self._timer is not None:
@@ -250,7 +266,10 @@ class ReplicaDriver:
         async for event in group.batches():
             if type(event) is Batch:
                 for data in event.payloads:
-                    receive(data, event.sender, is_safe=not event.transitional)
+                    if (message := unwrap(data, event.sender)) is None:
+                        self.core.counters["malformed_messages"] += 1
+                    else:
+                        receive(message, event.sender, is_safe=not event.transitional)
                 self.poll()
             else:
                 self.me = group.me
@@ -301,10 +320,10 @@ class ReplicaDriver:
                 self.poll()
                 await asyncio.sleep(0)
             if messages := core.take_messages():
-                await group.send_many(messages)
+                await group.send_many([wrap(each, self.me) for each in messages])
             requests, is_safe = core.take_requests()
             if requests:
-                await group.send_many(requests, safe=is_safe)
+                await group.send_many([wrap(each, self.me) for each in requests], safe=is_safe)
             if self._timer is None and core.needs_tick:
                 self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
             await self._may_send.wait()

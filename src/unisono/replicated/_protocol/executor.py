@@ -86,13 +86,14 @@ class Executor:
     def is_covered_by(self, header: SnapshotHeader, *, needs_proof: bool = False) -> bool:
         """Return True if a snapshot includes every operation that has been executed here.
 
-        The client tables act as version vectors. A client that a full table lacks may have been
-        evicted from it, or may be unknown there. It counts as covered unless `needs_proof` is set.
+        The client tables act as version vectors. A client that a full table lacks, or has
+        registered again, may have been evicted from it or may be unknown there. It counts as
+        covered unless `needs_proof` is set.
         """
         may_have_evicted = len(header.sessions) >= SESSIONS_MAX and not needs_proof
         for client, session in self.sessions.items():
             other = header.sessions.get(client)
-            if other is None and may_have_evicted:
+            if may_have_evicted and (other is None or other.registered > session.registered):
                 continue
             if session.number > (other.number if other else 0):
                 return False

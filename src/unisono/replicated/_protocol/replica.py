@@ -474,6 +474,8 @@ class ReplicaCore:
             self._tick_view(self.view)
         elif self._view_change is not None:
             self._tick_view_change(self._view_change)
+        elif not self.state.is_promise_stored:
+            pass  # a view change would pause the others to wait for this disk again
         elif self._catch_up.wait_ticks:
             self._catch_up.wait_ticks -= 1
             if not self._catch_up.wait_ticks:

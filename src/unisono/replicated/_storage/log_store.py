@@ -2,6 +2,8 @@
 
 import sqlite3
 from contextlib import ExitStack, closing, suppress
+from time import monotonic
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -35,6 +37,9 @@ from unisono.replicated._storage.verification import StoredLog
 from unisono.replicated._storage.witness import WitnessWriter, create_witness, read_witness
 from unisono.replicated._storage.writer import Writer
 
+FILE_CHECK_SECONDS: Final = 1.0
+"""The minimum interval between checks that the files still exist. Each one releases the GIL."""
+
 
 class LogStore:
     """One log, open for writing. Use it from one thread at a time."""
@@ -48,6 +53,8 @@ class LogStore:
         self._witness: WitnessWriter | None = None
         self._database: sqlite3.Connection | None = None
         self._writer: Writer | None = None
+        self._inodes: list[int] = []
+        self._next_check = 0.0
 
     def open(self) -> Contents:
         """Lock and verify the log, creating it if necessary. Raises StorageError."""
@@ -60,6 +67,7 @@ class LogStore:
                 contents = stored.to_contents()
                 self._writer = self._recover(stored, connection, resources)
                 resources.push(connection.pop_all())
+            self._inodes = self._identify_files()
             self._resources = resources.pop_all()
         return contents
 
@@ -123,7 +131,23 @@ class LogStore:
         if self._writer is None:
             raise StorageError(f"cannot write to {self._files.database}: it is not open")
         with storage_errors("write to", self._files.database):
+            self._check_files()
             self._writer.write(transaction)
+
+    def _check_files(self) -> None:
+        """Refuse to write to deleted files, which would accept data that no restart could find."""
+        if (now := monotonic()) < self._next_check:
+            return
+        if self._identify_files() != self._inodes:
+            raise StorageError(
+                f"{self._files.database} or its witness has been deleted, moved or replaced: "
+                "restart the member"
+            )
+        self._next_check = now + FILE_CHECK_SECONDS
+
+    def _identify_files(self) -> list[int]:
+        paths = self._files.database, self._files.witness
+        return [path.stat().st_ino for path in paths if path.exists()]
 
     def checkpoint_if_due(self) -> None:
         """Recycle the WAL if it is large. Call this after reporting the result of each write."""
