@@ -44,7 +44,7 @@ def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
     assert "EXTRA" not in edited.read_text()
 
 
-LOOP_THREAD_METHODS = {"barrier", "leader", "lock", "replicated"}
+LOOP_THREAD_METHODS = {"barrier", "leader", "lock", "replicated", "store"}
 """The methods that the hand-written subclass adds to the generated Node."""
 
 

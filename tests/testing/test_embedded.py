@@ -108,4 +108,4 @@ def test_mismatched_embedded_member_raises_usage_error(cluster: MakeCluster) -> 
 
     with_daemons, without = cluster(3), cluster(3, daemons=False)
     with_daemons.run(main(with_daemons, "already has a ring member", PEERS))
-    without.run(main(without, "of 2 nodes, but .* has 3", PEERS[:2]))
+    without.run(main(without, "of 4 nodes, but .* has 3", [*PEERS, "10.0.0.4:7000"]))

@@ -70,10 +70,15 @@ class Program:
         self.process.kill()
         return self.process.communicate()[1].decode()
 
-    def finish(self) -> str:
-        """Close standard input, assert a clean exit and return the remaining output."""
+    def finish(self, warning: str = "") -> str:
+        """Close standard input, assert a clean exit and return the remaining output.
+
+        Standard error must be empty, or else one line that contains `warning`.
+        """
         out, err = self.process.communicate(timeout=SECONDS_MAX)
-        assert (self.process.returncode, err) == (0, b""), err.decode()
+        errors = err.decode()
+        assert (self.process.returncode, len(errors.splitlines())) == (0, bool(warning)), errors
+        assert warning in errors
         return (self._buffer + out).decode()
 
     def kill(self) -> None:

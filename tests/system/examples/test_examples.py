@@ -83,7 +83,7 @@ def test_kv_store_resumes_after_daemon_restart(tmp_path: Path) -> None:
         one.send("get colour", "set colour red", "get colour")
         one.expect("colour = blue")
         one.expect("colour = red")
-        one.finish()
+        one.finish(warning="lost their data or their daemon")
 
 
 def test_kv_store_prints_usage_for_unknown_command(instance: str) -> None:

@@ -14,8 +14,8 @@ from unisono.replicated._protocol.planning import Plan, Reports
 from unisono.replicated._protocol.reconfiguration import can_vote
 
 MAJORITY_LOST: Final = (
-    "Most voters have restarted without their data, or from copies of it. Continuing with the most "
-    "recent data that is left, from {}; the latest writes may be missing"
+    "Most voters have lost their data or their daemon, or were started from copies. Continuing "
+    "with the most recent data that is left, from {}; the latest writes may be missing"
 )
 
 
