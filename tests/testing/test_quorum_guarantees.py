@@ -114,3 +114,21 @@ def test_commit_waits_for_paused_daemon(cluster: MakeCluster) -> None:
             await group.commit(b"again")
 
     c.run(main())
+
+
+def test_commit_that_is_pending_during_a_leave_needs_quorum() -> None:
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        async with cluster.connect(1, timeout=60) as node:
+            async with node.group("orders") as group:
+                await group.next()
+                cluster.partition([1], [2, 3])
+                await asyncio.sleep(0.3)
+                commit = asyncio.create_task(group.commit(b"order"))
+                await asyncio.sleep(0.1)
+            with pytest.raises(CommitUnknown):
+                await commit
+            await asyncio.sleep(20)
+
+    cluster.run(main())

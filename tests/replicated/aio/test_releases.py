@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -689,3 +690,31 @@ def test_tokens_increase_whenever_a_backup_is_restored(tmp_path: Path) -> None:
         assert tokens == sorted(set(tokens))
 
     members.run(scenario)
+
+
+def offset_tags(offset: int) -> type[Any]:
+    def add(self: Tags, tag: int) -> None:
+        self.tags[tag + offset] = None
+
+    return type("Tags", (Tags,), {"add": command(add)})
+
+
+@pytest.mark.long
+def test_changed_effects_can_be_accepted_in_partitions_that_merge(durable: Members) -> None:
+    async def scenario() -> None:
+        one, two = await durable.open(offset_tags(0), offset_tags(0), writes="always")
+        durable.cluster.partition([1], [2, 3])
+        await asyncio.gather(one.add(1), two.add(2))
+        await durable.crash_all()
+        durable.cluster.heal()
+        await asyncio.sleep(5)
+        new = offset_tags(10)
+        replicas = await durable.open(new, new, writes="always", verify_replay=False)
+        assert [sorted((await each.latest()).tags) for each in replicas] == [[11, 12]] * 2
+
+    durable.run(scenario)
+
+
+def test_cached_property_is_rejected() -> None:
+    with pytest.raises(UsageError, match=r"Stock\.total .* use @property"):
+        type("Stock", (Replicated,), {"total": cached_property(lambda self: 0)})

@@ -12,7 +12,7 @@ from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.lock_client import LockClient
-from unisono.replicated._aio.session import Service, Session
+from unisono.replicated._aio.session import LOG, Service, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._protocol.settings import ReplicaSettings
@@ -85,10 +85,14 @@ class Member:
 
         return AdminServer(self.data_dir, partial(execute_request, self)).run()
 
-    async def open_mergeable(self, name: bytes, cls: type[Replicated]) -> Session:
+    async def open_mergeable(
+        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
+    ) -> Session:
         """Start the replica of a `writes="always"` object. The caller must close it."""
         log = log_name(self.namespace, name)
         session = self._create_session(log, 1, cls)
+        if not verify_replay:
+            session.catalog.on_merge_mismatch = partial(LOG.warning, "Merging %r although %s", name)
         await session.start(self._node, log)
         running = {key: each for key, each in self.mergeable_sessions.items() if not each.has_ended}
         self.mergeable_sessions = running | {log: session}

@@ -139,7 +139,7 @@ class ReplicatedContextManager(Generic[S]):
         member = await self._node._member()
         if not self._is_mergeable:
             return member.session
-        return await member.open_mergeable(self.name, self._cls)
+        return await member.open_mergeable(self.name, self._cls, verify_replay=self._verify_replay)
 
     async def _run(self, opening: asyncio.Task[S], ready: asyncio.Future[S]) -> None:
         """Report the outcome of opening, and clean up when the handle has ended."""

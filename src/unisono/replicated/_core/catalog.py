@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, Struct, msgpack
 
-from unisono._base.errors import StorageError, UsageError, WireError
+from unisono._base.errors import Diverged, StorageError, UsageError, WireError
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
 from unisono.replicated._core.command_batch import split_runs
@@ -101,6 +101,8 @@ class Catalog:
         self.malformed_operations = 0
         self.on_image_request: Callable[[bytes, History], object] = lambda name, history: None
         """Called if another member needs the stored image of an object that has no holder."""
+        self.on_merge_mismatch: Callable[[Diverged], object] | None = None
+        """If set, it is called instead of raising Diverged when a merge replays a history."""
         self._clients: dict[bytes, ProcessId] = {}
         """The participants, and the former ones whose processes are still in the group."""
         self._token_base = 0
@@ -237,7 +239,7 @@ class Catalog:
                     f"{target.state.program.name}: choose another name"
                 )
             if target is not other:
-                target.merge(other, self._mergeable_class)
+                target.merge(other, self._mergeable_class, self.on_merge_mismatch)
         self._notify_all()
 
     # -- inspection --------------------------------------------------------------------------------

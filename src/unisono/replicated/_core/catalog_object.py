@@ -194,15 +194,20 @@ class CatalogObject:
             except Exception as error:  # noqa: BLE001  # the other objects are not affected
                 self.fail(error)
 
-    def merge(self, other: "CatalogObject", cls: type[Replicated]) -> None:
-        """Absorb another partition's replica. Raises UsageError if its class is incompatible."""
+    def merge(
+        self,
+        other: "CatalogObject",
+        cls: type[Replicated],
+        on_mismatch: Callable[[Diverged], object] | None,
+    ) -> None:
+        """Absorb another partition's replica. The arguments and errors are those of `attach`."""
         state = self.state.merge(other.state)
         unheld = replace(state, holders={})  # this process may be about to upgrade the object
         program = describe_program(cls, is_merged=True)
         if reason := unheld.find_refusal(program, is_builtin=state.is_builtin):
             raise UsageError(f"cannot merge with another partition: {reason}")
-        machine = self.machine or self._rebuild(cls)
-        machine.merge(other.machine or other._rebuild(cls), state.position)
+        machine = self.machine or self._rebuild(cls, on_mismatch)
+        machine.merge(other.machine or other._rebuild(cls, on_mismatch), state.position)
         self.state, self._uploads = state, {}
         self.replacements += 1
         if self.history is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import cache, wraps
+from functools import cache, cached_property, wraps
 from itertools import islice
 from random import Random
 from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast
@@ -226,6 +226,12 @@ class Replicated:
     def __init_subclass__(cls, *, version: int | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls._version = version
+        for name in dir(cls):
+            if isinstance(inspect.getattr_static(cls, name, None), cached_property):
+                raise UsageError(
+                    f"{cls.__name__}.{name} would change the object outside a command: use "
+                    "@property instead of @cached_property"
+                )
 
     def __new__(cls, *_arguments: Any, **_kwargs: Any) -> Self:
         """Create the object with an open journal, so that `__init__` can set attributes."""

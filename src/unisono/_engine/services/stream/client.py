@@ -58,7 +58,9 @@ class StreamClient(LocalMember):
         changes, self._deferred = self._deferred, []
         group = self.group
         quorum_changed = quorate is not None and quorate is not self._sent_quorate
-        if quorum_changed and group is not None and self.state is MemberState.JOINED:
+        # A client that is leaving still receives its own messages, and settles commits with them.
+        is_member = self.state in (MemberState.JOINED, MemberState.LEAVE_STARTED)
+        if quorum_changed and group is not None and is_member:
             if not any(isinstance(change, GroupChange) for change in changes):
                 changes.insert(0, GroupChange(group, (), ()))
         for change in changes:
