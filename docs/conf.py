@@ -69,6 +69,16 @@ def _qualify_types(_app: Any, _what: str, name: str, *details: Any) -> tuple[str
     return parameters, _RETURN_TYPES.get(name, return_type)
 
 
+def _qualify_store_type(_app: Any, doctree: Any) -> None:
+    """Resolve the type of `Node.store`, because properties bypass `_qualify_types`."""
+    for reference in doctree.findall(lambda node: node.tagname == "pending_xref"):
+        if reference["reftarget"] == "StoreAdmin":
+            is_blocking = reference.get("py:module") == "unisono.blocking"
+            package = "blocking" if is_blocking else "replicated"
+            reference["reftarget"] = f"unisono.{package}.StoreAdmin"
+
+
 def setup(app: Any) -> None:
     """Register the hooks above with Sphinx."""
+    app.connect("doctree-read", _qualify_store_type)
     app.connect("autodoc-process-signature", _qualify_types)

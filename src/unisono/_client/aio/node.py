@@ -248,7 +248,7 @@ class Node:
 
     @property
     def store(self) -> StoreAdmin:
-        """The administration interface for this node's replicated data: members and backups."""
+        """The interface for managing the members and backups of the replicated data."""
         from unisono.replicated._admin.live import StoreAdmin
 
         return StoreAdmin(self._member)

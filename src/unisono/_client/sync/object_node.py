@@ -257,7 +257,7 @@ class Node(node.Node):
 
     @property
     def store(self) -> StoreAdmin:
-        """The administration interface for this node's replicated data: members and backups.
+        """The interface for managing the members and backups of the replicated data.
 
         Raises `UsageError` if the node is not open.
         """
