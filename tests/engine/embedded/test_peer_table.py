@@ -115,3 +115,15 @@ def test_name_with_several_addresses_requires_a_size() -> None:
         PeerTable((one, two), one, None).locate(
             {one: ("127.0.0.1",), two: ("10.0.0.1", "10.0.0.2")}
         )
+
+
+def test_member_is_not_named_after_a_host_name_that_others_may_share() -> None:
+    name = Peer("shop.test", 7000)
+    for peers, hosts, expected in [
+        ((name,), (OWN.host,), OWN),
+        ((SEED,), (OWN.host, SEED.host), OWN),
+        ((SEED,), (OWN.host,), name),
+    ]:
+        table = PeerTable(peers, name, 3)
+        table.locate({name: hosts, SEED: (SEED.host,)})
+        assert table.local_name == str(expected)

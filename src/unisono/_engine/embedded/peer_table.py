@@ -67,8 +67,8 @@ class PeerTable:
         """Determine the local address, name and node ID. Raises UsageError if that fails."""
         local = self._local = find_local_address(self._peers, self._listen, addresses)
         self.node_id = node_id_of(local)
-        self.local_name = str(self._listen or local)
         if not self._is_complete_list:
+            self.local_name = str(self._find_unique_name(addresses) or local)
             return
         listed = [peer for peer in self._peers if local in self._resolve(peer, addresses)]
         if not listed:
@@ -83,6 +83,13 @@ class PeerTable:
                     f"{peer.host} resolves to {count} addresses: set `size` to the number of "
                     "members, or use a separate name for each member"
                 )
+
+    def _find_unique_name(self, addresses: Addresses) -> Peer | None:
+        """Return `listen`, unless it may stand for several members, now or once they are running."""
+        listen = self._listen
+        if listen is None or (listen in self._peers and len(self._peers) < self.count):
+            return None
+        return listen if len(self._resolve(listen, addresses)) == 1 else None
 
     def _resolve(self, peer: Peer, addresses: Addresses) -> list[Peer]:
         """Return the addresses of `peer` that are in the same family as the local one."""
