@@ -85,7 +85,7 @@ class PeerTable:
                 )
 
     def _find_unique_name(self, addresses: Addresses) -> Peer | None:
-        """Return `listen`, unless it may stand for several members, now or once they are running."""
+        """Return `listen`, unless it may stand for several members, now or later."""
         listen = self._listen
         if listen is None or (listen in self._peers and len(self._peers) < self.count):
             return None
