@@ -718,3 +718,21 @@ def test_changed_effects_can_be_accepted_in_partitions_that_merge(durable: Membe
 def test_cached_property_is_rejected() -> None:
     with pytest.raises(UsageError, match=r"Stock\.total .* use @property"):
         type("Stock", (Replicated,), {"total": cached_property(lambda self: 0)})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [1, 3])
+def test_large_object_is_upgraded_after_a_clean_stop(
+    durable: Members, number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auditor, "HISTORY_BYTES_MIN", -1)  # too large to publish on closing
+
+    async def scenario() -> None:
+        (account,) = await durable.open(release(version=1))
+        await account.deposit(100)
+        await durable.restart_all()
+        await asyncio.sleep(5)
+        new = await durable.nodes[number].replicated("object", release(version=2, has_memo=True))
+        assert new.balance == 100
+
+    durable.run(scenario)
