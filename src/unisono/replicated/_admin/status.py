@@ -26,7 +26,7 @@ class StoreMember:
     id: str
     """The member's random ID, in hexadecimal. A member that may have lost data takes a new one."""
     name: str
-    """The name by which operators refer to the member, such as "10.0.0.1:7000" or "node1"."""
+    """The name that operators use, which is an address, or `node` followed by the node ID."""
     role: Role
     """Only a "voter" counts towards a majority. A "spare" also holds the data, and replaces an
     absent voter automatically. A "removed" member is a spare that is never promoted that way."""
