@@ -157,6 +157,22 @@ def test_snapshot_does_not_truncate_a_log_that_continues_it() -> None:
     assert recipient.log.head.index == 4
 
 
+@pytest.mark.parametrize(("is_busy", "pauses"), [(True, 3), (False, 0)])
+def test_snapshot_transfer_takes_turns_with_writers(is_busy: bool, pauses: int) -> None:
+    donor, recipient = local_state(bytes(100), commit=2), local_state()
+    donor.log.trim(0, 2)
+    request = request_state(recipient)
+    fetch, credits_sent = Fetch(request, recipient, settings()), []
+    for message in respond(donor, request, chunk_bytes=10)[:5]:
+        fetch.receive(message)
+        if is_busy:
+            fetch.on_request()
+        fetch.tick()
+        credits_sent.append(fetch.take_credit())
+    assert credits_sent.count(None) == pauses
+    assert credits_sent[-1] is not None
+
+
 def test_conflicting_uncommitted_entries_are_replaced() -> None:
     donor, recipient = local_state(b"1", b"2", commit=3), local_state(b"1", b"x", b"y", commit=2)
     transfer(donor, recipient)

@@ -207,6 +207,8 @@ class ReplicaCore:
 
     def _on_request(self, request: Request, sender: ProcessId, *, is_safe: bool) -> None:
         view, state = self.view, self.state
+        if self._catch_up.fetch is not None:
+            self._catch_up.fetch.on_request()
         if view is None or request.view_id != view.id or sender not in view.participants:
             return
         client = view.participants[sender].client
@@ -484,6 +486,7 @@ class ReplicaCore:
             self._retry_if_stalled()
 
     def _tick_fetch(self, fetch: Fetch) -> None:
+        fetch.tick()
         fetch.idle_ticks += not self._is_disk_behind
         if fetch.idle_ticks > self._retry_ticks:
             self._catch_up.end_fetch()

@@ -22,9 +22,13 @@ class Tuning:
     retry_ticks: int = 30
     """How long a stalled step waits before a new view is proposed. It doubles with each attempt."""
     backoff_ticks_max: int = 300
-    chunk_bytes: int = 256 * KIB
+    chunk_bytes: int = 512 * KIB
     transfer_window: int = 2
     """The number of chunks of a state transfer that may be in flight."""
+    transfer_ticks: int = 2
+    """How long a snapshot is transferred at a time while others are writing."""
+    transfer_pause_ticks: int = 3
+    """How long the writers then have the ring to themselves, so that they keep half their rate."""
     round_bytes: int = 4 * MIB
     """The size of the entries that a replica fetches per request while it catches up."""
     join_entries_max: int = 64

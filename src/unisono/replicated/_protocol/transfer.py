@@ -174,10 +174,31 @@ class Fetch:
         self._records_to_merge: list[bytes] = []
         self._entries: list[Entry] = []
         self._received = self._reported = self._chunks = 0
+        self._tuning = settings.tuning
+        self._busy_ticks = 0
+        """The number of consecutive ticks in which other replicas have sent requests."""
+        self._has_seen_request = False
+
+    def on_request(self) -> None:
+        """Record that another replica is writing."""
+        self._has_seen_request = True
+
+    def tick(self) -> None:
+        """Advance the schedule on which the transfer and the writers take turns."""
+        self._busy_ticks = self._busy_ticks + 1 if self._has_seen_request else 0
+        self._has_seen_request = False
+
+    @property
+    def _is_paused(self) -> bool:
+        # Taking turns costs less than smaller chunks, each of which needs a token rotation. Entries
+        # are never held back, because the recipient has to gain on the writers.
+        tuning = self._tuning
+        phase = self._busy_ticks % (tuning.transfer_ticks + tuning.transfer_pause_ticks)
+        return self.has_snapshot and self.until is None and phase >= tuning.transfer_ticks
 
     def take_credit(self) -> MoreState | None:
         """Return a message that asks for more chunks, if any have been consumed."""
-        if self._reported == self._received:
+        if self._reported == self._received or self._is_paused:
             return None
         self._reported = self._received
         return MoreState(self.id, self._received)
