@@ -3,6 +3,7 @@
 import select
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -103,7 +104,7 @@ def test_handles_and_callbacks_survive_daemon_restart(
         assert select.select([descriptor], [], [], 60)[0]
         while len(calls) < 2:
             assert sa.saCkptDispatch(ckpt, DISPATCH_ALL) == Error.OK
-        assert sorted(calls) == sorted([(17, Error.TIMEOUT), (numbers, ())])
+        assert Counter(calls) == Counter([(17, Error.TIMEOUT), (numbers, ())])
         other = start("Ckpt", tmp_path / "n2")
         error, same = sa.saCkptCheckpointOpen(other, "numbers", None, 2, END)
         assert sa.saCkptSectionCreate(same, (b"one", END), b"1")[0] == Error.OK
