@@ -67,8 +67,9 @@ def test_large_state_transfer_completes_during_writes() -> None:
     c.run(main())
     assert states[1].words == states[2].words
     assert len(states[1].words) == 9 + 2 * 2 * 20
-    assert max(each.received_bytes for each in synced) > 8 * MEGABYTE
-    assert synced[-1].copied_to
+    transfers = [each for each in synced if each.received_bytes > 8 * MEGABYTE]
+    assert len(transfers) == 2  # on joining, and after discarding the state
+    assert all(each.copied_to for each in transfers)
 
 
 def test_exception_in_apply_propagates_to_caller() -> None:
