@@ -21,7 +21,7 @@ COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
 BATCH_BYTES: Final = 64 * KIB
 """Argument size above which a batch accepts no more commands."""
-BATCHES_UNCERTAIN_MAX: Final = 4
+BATCHES_IN_FLIGHT_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
 """Maximum number of queued commands per replica. Further commands are rejected."""

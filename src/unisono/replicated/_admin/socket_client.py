@@ -18,7 +18,7 @@ from unisono.replicated._admin.socket_protocol import (
     socket_address,
 )
 
-GRACE_SECONDS: Final = 5.0
+RESPONSE_MARGIN_SECONDS: Final = 5.0
 """How much longer than the request's own timeout the client waits for the response."""
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ def send_request(data_dir: Path, request: Request, result_type: type[T]) -> T:
         NotRunning: If there is no such member, or `data_dir` is not a directory.
         RequestFailed: If the request failed. The message gives the reason.
     """
-    seconds = request.timeout + GRACE_SECONDS
+    seconds = request.timeout + RESPONSE_MARGIN_SECONDS
     peer = f"the member in {data_dir}"
     response_type: Any = Response[result_type]  # type: ignore[valid-type]  # chosen at run time
     try:

@@ -23,7 +23,7 @@ from unisono.replicated._core.operations import Batch, encode_operation
 from unisono.replicated._core.plain_values import ATOMS, copy_plain, encode
 from unisono.replicated._core.results import Failure
 from unisono.replicated._limits import (
-    BATCHES_UNCERTAIN_MAX,
+    BATCHES_IN_FLIGHT_MAX,
     COMMANDS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
 )
@@ -150,7 +150,7 @@ class Batcher:
     def _flush(self) -> None:
         """Send queued batches up to the in-flight limit. One is sent even if the log is busy."""
         self._is_flush_scheduled = False
-        while (self._batches or self._barriers) and len(self._in_flight) < BATCHES_UNCERTAIN_MAX:
+        while (self._batches or self._barriers) and len(self._in_flight) < BATCHES_IN_FLIGHT_MAX:
             if self._session.is_stopping or (self._in_flight and self._session.is_full):
                 return
             barriers, self._barriers = self._barriers, []

@@ -13,8 +13,9 @@ from unisono._base.values import Gap, Ring, View
 from unisono.replicated._aio.auditor import Auditor
 from unisono.replicated._aio.batcher import Batcher, fail_all, raise_in
 from unisono.replicated._aio.change_stream import ChangeStream
+from unisono.replicated._aio.driver import LOG
 from unisono.replicated._aio.events import Synced, Waiting, Watch
-from unisono.replicated._aio.session import CLOSED, LOG, Session
+from unisono.replicated._aio.session import CLOSED, Session
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_machine import CommandMachine

@@ -131,7 +131,7 @@ class Request:
         self.lose(f"held for longer than its ttl of {self._ttl} seconds")
 
     def lose(self, reason: str) -> None:
-        """Tell the owner to stop, and release the lock after the grace period at the latest."""
+        """Notify the owner of the loss, and release the lock within the grace period."""
         if self.end_reason:
             return
         self.end_reason = reason
@@ -410,13 +410,13 @@ class Coordinator(Observer):
     # -- changes of the table ----------------------------------------------------------------------
 
     def on_request(self, name: str, ticket: str) -> None:
-        """Look at the request soon, if it concerns this member."""
+        """Schedule a poll of a changed request, if it concerns this member."""
         if ticket in self._requests or name in self._followers:
             self._changes.append((name, ticket))
         self._schedule_poll()
 
     def on_renewal(self) -> None:
-        """Restart the session's countdown soon."""
+        """Schedule a poll, which restarts the renewed session's countdown."""
         self._schedule_poll()
 
     def _schedule_poll(self) -> None:
@@ -425,7 +425,7 @@ class Coordinator(Observer):
             self._loop.call_soon(self._poll)
 
     def on_view(self) -> None:
-        """Look at every request soon."""
+        """Schedule a poll of every request."""
         self._changes += [(request.name, ticket) for ticket, request in self._requests.items()]
         self._changes += [(name, "") for name in self._followers]
         self._schedule_poll()

@@ -8,16 +8,15 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.inline_calls import run_inline
-from unisono._base.limits import REPLICA_GROUP_PREFIX
-from unisono.replicated._aio.driver import ReplicaDriver
+from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
+from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.lock_client import LockClient
-from unisono.replicated._aio.session import LOG, Service, Session
+from unisono.replicated._aio.session import Service, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._protocol.settings import ReplicaSettings
 
-GROUP_NAME_BYTES_MAX: Final = 128
 _HASH_BYTES: Final = 16
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
@@ -14,7 +13,7 @@ from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
 from unisono._linux import forks
-from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.events import Synced, Waiting
 from unisono.replicated._aio.interfaces import GroupProvider, Store
 from unisono.replicated._core.catalog import Catalog
@@ -23,7 +22,6 @@ from unisono.replicated._core.operations import ImageChunk, encode_operation
 from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.snapshot import cut_into_chunks
 
-LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
 """How long open objects wait for a view before the reason is logged."""
 IMAGE_CHUNK_BYTES: Final = 256 * KIB
@@ -191,7 +189,7 @@ class Session:
     # -- events ------------------------------------------------------------------------------------
 
     def subscribe(self, subscriber: Subscriber) -> None:
-        """Pass events to `subscriber`, starting with those that describe the present."""
+        """Pass events to `subscriber`, starting with the current view and replica status."""
         self._subscribers[subscriber] = None
         for event in (self._view, self._progress):
             if event is not None:

@@ -127,7 +127,7 @@ class ExclusiveLock:
             ) from None
 
     def close(self) -> None:
-        """Release the lock, even if a new child has not closed its descriptor yet."""
+        """Release the lock, even if a forked child still has the descriptor open."""
         if self.descriptor >= 0:
             fcntl.flock(self.descriptor, fcntl.LOCK_UN)
         self.disown()
