@@ -96,9 +96,10 @@ int main(int argc, char **argv) {
     exchange(WELCOME);
     begin(REQUEST, 1), put(OPEN_CHECKPOINT, 2);
     put(strlen(argv[2]), 4), put(READ_WRITE_CREATE, 8), put(NEVER, 8); /* name, flags, timeout */
+    put(0, 4);                                                         /* no incarnation */
     put_text(argv[2]), put(1, 4);                                      /* attributes follow */
     put(ALL_REPLICAS, 8), put(SIZE, 8), put(NEVER, 8), put(1, 8), put(SIZE, 8), put(0, 8);
-    put(0, 4), put(0, 4); /* default policy; accept any owner */
+    put(0, 4), put(0, 4); /* by default, the checkpoint is private and must be ours */
     uint64_t handle = get(call(), 8);
 
     begin(REQUEST, 2), put(OVERWRITE, 2); /* the only section has an empty ID */

@@ -23,12 +23,13 @@ if TYPE_CHECKING:
     from unisono.ais._client.aio.session import Session, connect
     from unisono.ais._client.aio.timers import Timer
     from unisono.ais._client.core import Refusal
-    from unisono.ais._client.values import EVERYBODY, QUEUE, table
+    from unisono.ais._client.values import QUEUE, table
     from unisono.ais._wire.ckpt import CheckpointAttributes, Part, Range
     from unisono.ais._wire.clm import Change, ClusterNode, ClusterView
     from unisono.ais._wire.evt import Event, Filter, FilterKind
     from unisono.ais._wire.identity import (
         ALL_RIGHTS,
+        EVERYBODY,
         EVERYBODY_RECEIVES,
         EVERYBODY_SENDS,
         SAME_CREDENTIALS,
@@ -61,12 +62,13 @@ else:
             "unisono.ais.blocking": (),
             "unisono.ais._client.core": ("Refusal",),
             "unisono.ais.sa": (),
-            "unisono.ais._client.values": ("EVERYBODY", "QUEUE", "table"),
+            "unisono.ais._client.values": ("QUEUE", "table"),
             "unisono.ais._wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
             "unisono.ais._wire.clm": ("Change", "ClusterNode", "ClusterView"),
             "unisono.ais._wire.evt": ("Event", "Filter", "FilterKind"),
             "unisono.ais._wire.identity": (
                 "ALL_RIGHTS",
+                "EVERYBODY",
                 "EVERYBODY_RECEIVES",
                 "EVERYBODY_SENDS",
                 "SAME_CREDENTIALS",

@@ -9,7 +9,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
-from unisono.ais._services.policy import decide, may_create, satisfies
+from unisono.ais._services.policy import decide, may_create
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
 from unisono.ais._wire.identity import (
@@ -129,13 +129,6 @@ def test_longest_namespace_prefix_decides_creation(
         Namespace(b"team/open/", (Entry(0, everybody=True),)),
     )
     assert may_create(principal, name, spaces).is_allowed is expected
-
-
-def test_expected_owner_is_checked() -> None:
-    assert satisfies(ANN, (Entry(0, uid=1001),), BOB)
-    assert not satisfies(ANN, (Entry(0, uid=1002),), BOB)
-    assert not satisfies(ANN, (Entry(0, is_same=True),), BOB)
-    assert satisfies(ANN, (), BOB)
 
 
 def opened(name: bytes = b"x", **more: Any) -> OpenCheckpoint:

@@ -1,8 +1,8 @@
 """The handles, subscriptions and locks of a session, tracked across reconnections.
 
-The application's handles stay stable: after a reconnection, objects are reopened and their handles
-are translated to the new daemon's. Locks are not reacquired. Until the application has released its
-lost locks, `check` fails all other requests.
+The application's handles stay stable: after a reconnection, each is reattached to the incarnation
+of the object that it had open, or else fails. Locks are not reacquired. Until the application has
+released its lost locks, `check` fails all other requests.
 """
 
 from itertools import count
@@ -45,7 +45,7 @@ class HandleTable:
 
     def __init__(self) -> None:
         self.open_requests: dict[int, Any] = {}
-        """The request that opened each object, by handle."""
+        """The request that reattaches each handle to its object."""
         self.subscriptions: dict[Key, Any] = {}
         """The request that started each notification stream, by inbox key."""
         self.locks: dict[int, int] = {}
@@ -72,16 +72,16 @@ class HandleTable:
     def on_response(self, request: Any, result: Any) -> Any:
         """Record the effect of a successful request, and return its result with translated IDs."""
         match result:
-            case objects.Opened(handle):
+            case objects.Opened(handle, incarnation):
                 number = self._assign_id(handle)
                 if isinstance(request, msg.OpenQueue):  # reopening must not discard messages
                     request = request._replace(flags=request.flags & ~msg.QueueFlag.EMPTY)
-                self.open_requests[number] = request
-                return objects.Opened(number)
+                self.open_requests[number] = request._replace(incarnation=incarnation)
+                return objects.Opened(number, incarnation)
             case msg.GroupMembers(handle) if handle:
                 number = self._assign_id(handle)
                 self.open_requests[number] = request._replace(
-                    flags=request.flags | clm.Track.CURRENT
+                    flags=request.flags | clm.Track.CURRENT, incarnation=result.incarnation
                 )
                 return result._replace(handle=number)
             case lck.Locked(lock, status) if lock:
@@ -137,11 +137,15 @@ class HandleTable:
 
     def to_daemon(self, request: Any) -> Any:
         """Return `request` with its IDs translated for the current daemon."""
+        if self._close_reasons and (
+            reason := self._close_reasons.get(getattr(request, "handle", 0))
+        ):
+            raise ClusterError(CsError.BAD_HANDLE, reason)
         if self._has_reconnected:
             for field in _ID_FIELDS:
                 if number := getattr(request, field, 0):
                     if number not in self._daemon_ids:
-                        raise ClusterError(CsError.BAD_HANDLE, self._close_reasons.get(number, ""))
+                        raise ClusterError(CsError.BAD_HANDLE)
                     return request._replace(**{field: self._daemon_ids[number]})
         return request
 

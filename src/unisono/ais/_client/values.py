@@ -6,14 +6,11 @@ from unisono._base.ids import SECOND
 from unisono._base.limits import KIB, MIB
 from unisono._linux.wall_clock import wall_time
 from unisono.ais._wire.ckpt import CheckpointAttributes, CreationFlag
-from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.msg import PRIORITIES, QueueAttributes
 from unisono.ais._wire.objects import END
 
 Name: TypeAlias = str | bytes
 """An object name or key. Strings are encoded as UTF-8."""
-EVERYBODY: Final = (Entry(0, everybody=True),)
-"""A value for `senders` or `expect` that matches any client."""
 QUEUE: Final = QueueAttributes((256 * KIB,) * PRIORITIES)
 """The default attributes, for a queue of 256 KiB per priority that is deleted when closed."""
 

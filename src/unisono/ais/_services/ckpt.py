@@ -67,7 +67,7 @@ class Checkpoints(Collection[Checkpoint]):
 
     def open_checkpoint(self, connection: ConnectionId, request: wire.OpenCheckpoint) -> Opened:
         """Open or create a checkpoint. Any attributes must match those of an existing one."""
-        name, flags, attributes, policy, expect, timeout = request
+        name, flags, attributes, policy, _, timeout, _ = request
         if not flags or flags & ~7:
             raise RequestError(
                 CsError.BAD_FLAGS,
@@ -80,13 +80,11 @@ class Checkpoints(Collection[Checkpoint]):
             )
         if attributes is not None:
             check_attributes(attributes)
-        checkpoint = self.find(name)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
-        self.check_open(connection)
         rights = Right.OPEN | (flags & 3) << 1  # maps the READ and WRITE flags to their rights
+        checkpoint = self.find_to_open(connection, request, rights, creates=attributes is not None)
         if checkpoint is not None:
-            self.check(connection, checkpoint, rights, expect, creating=attributes is not None)
             if attributes and attributes._replace(retention=0) != checkpoint.attributes._replace(
                 retention=0
             ):
@@ -94,9 +92,8 @@ class Checkpoints(Collection[Checkpoint]):
                     CsError.EXIST, "checkpoint already exists with different attributes"
                 )
             self.context.begin_mutation()
-        elif attributes is None:
-            raise self.not_found(name)
         else:
+            assert attributes is not None
             self.check_create(connection, name, policy, bytes_max(attributes))
             self.context.begin_mutation()
             sections = {b"": Section(b"", END, 0)} if attributes.sections_max == 1 else {}
@@ -106,7 +103,7 @@ class Checkpoints(Collection[Checkpoint]):
             )
         checkpoint.kept_until = END
         self._set_deadline(checkpoint)
-        return self.open(connection, checkpoint, flags, rights)
+        return self.open(connection, checkpoint, flags, rights, policy)
 
     def set_retention(self, connection: ConnectionId, request: wire.SetRetention) -> Done:
         """Set the retention time. Callers other than the owner need MANAGE."""

@@ -1,13 +1,15 @@
 """The base class for named objects of one kind, with access control and handles.
 
-A client reaches an object either by name, which requires a permission, or through a handle of its
-own connection. Another connection's handle is indistinguishable from an invalid one. Unlinking
+A client reaches an object either by name or through a handle of its own connection. Access by name
+is checked in both directions: the object's policy must admit the caller, and the caller must accept
+the object's owner. Another connection's handle is indistinguishable from an invalid one. Unlinking
 frees the name immediately, but the object exists until its last handle is closed.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from hashlib import sha256
 from heapq import nsmallest
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
@@ -18,7 +20,15 @@ from unisono.ais._limits import (
     AIS_SECTION_BYTES_MAX,
 )
 from unisono.ais._services.context import Context, RequestError
-from unisono.ais._services.policy import Decision, decide, may_create, rule_for, satisfies
+from unisono.ais._services.policy import (
+    Decision,
+    accepts_owner,
+    admits,
+    decide,
+    is_same,
+    may_create,
+    rule_for,
+)
 from unisono.ais._wire.identity import (
     SAME_CREDENTIALS,
     ConnectionId,
@@ -54,6 +64,8 @@ class Handle:
     """The service-specific open flags."""
     rights: int
     """The required permissions. The handle is closed if the policy stops granting them."""
+    requires_policy: bool
+    """Whether the client stated the policy. The handle is closed if another user replaces it."""
 
 
 @event
@@ -67,6 +79,29 @@ class Object:
     created: int
     is_unlinked: bool
     handles: dict[int, Handle]
+    incarnation: bytes
+    policy_author: Principal
+    """The client that last set the policy."""
+
+
+class OpenRequest(Protocol):
+    """The fields that the requests to open or create an object have in common."""
+
+    @property
+    def name(self) -> bytes:
+        """The object's name."""
+
+    @property
+    def policy(self) -> Policy:
+        """The policy that the object must have, or an empty tuple for any."""
+
+    @property
+    def expect(self) -> Policy:
+        """The accepted owners, or an empty tuple for the default."""
+
+    @property
+    def incarnation(self) -> bytes:
+        """The incarnation to reattach to, or an empty string."""
 
 
 O = TypeVar("O", bound=Object)  # noqa: E741  one letter, as usual
@@ -116,54 +151,123 @@ class Collection(Generic[O]):
         return self.names.get(name)
 
     def get(
-        self, connection: ConnectionId, name: bytes, right: int, *, as_admin: bool = False
+        self,
+        connection: ConnectionId,
+        name: bytes,
+        right: int,
+        expect: Policy,
+        *,
+        as_admin: bool = False,
     ) -> O:
-        """Return the named object after checking that the caller has `right` on it."""
+        """Return the named object, if the caller has `right` on it and accepts its owner."""
         obj = self.find(name)
         if obj is None:
             raise self.not_found(name)
         self.check(connection, obj, right, as_admin=as_admin)
+        if expect or not (as_admin and self._is_admin(connection, obj)):
+            self.check_owner(connection, obj, expect)
         return obj
+
+    def find_to_open(
+        self, connection: ConnectionId, request: OpenRequest, rights: int, *, creates: bool
+    ) -> O | None:
+        """Return the object that the caller may open, or None if it is to be created."""
+        self.check_open(connection)
+        self.check_incarnation(request.name, request.incarnation)
+        obj, caller = self.find(request.name), self.principal_of(connection)
+        if obj is None:
+            if not creates:
+                raise self.not_found(request.name)
+            if request.expect and not admits(request.expect, caller, caller):
+                raise RequestError(
+                    CsError.NOT_EXIST,
+                    f"{self._describe(request.name)} does not exist, and was not created because "
+                    "the caller is not one of the expected owners",
+                )
+            return None
+        self.check(connection, obj, rights, creating=creates)
+        self.check_owner(connection, obj, request.expect)
+        is_own_change = request.incarnation and is_same(caller, obj.policy_author)
+        if request.policy and request.policy != obj.policy and not is_own_change:
+            raise RequestError(
+                CsError.EXIST,
+                f"{self._describe(obj.name)} already exists with a different policy: replace it "
+                "with set_policy, or open the object without a policy",
+            )
+        return obj
+
+    def check_incarnation(self, name: bytes, incarnation: bytes) -> None:
+        """Raise `RequestError` unless `incarnation` is empty or is that of the named object."""
+        obj = self.find(name)
+        if incarnation and (obj is None or obj.incarnation != incarnation):
+            raise RequestError(
+                CsError.BAD_HANDLE,
+                f"the {self._describe(name)} that was opened no longer exists: it was unlinked, "
+                "has expired or was lost with the cluster's state",
+            )
+
+    def _describe(self, name: bytes) -> str:
+        return f"{self.kind.name.lower()} {name.decode(errors='backslashreplace')!r}"
 
     def not_found(self, name: bytes) -> RequestError:
         """Return the NOT_EXIST error, which is identical for hidden and missing objects."""
-        text = name.decode(errors="backslashreplace")
-        return RequestError(CsError.NOT_EXIST, f"{self.kind.name.lower()} {text!r} does not exist")
+        return RequestError(CsError.NOT_EXIST, f"{self._describe(name)} does not exist")
 
     def check(
         self,
         connection: ConnectionId,
         obj: O,
         rights: int,
-        expect: Policy = (),
         *,
         as_admin: bool = False,
         creating: bool = False,
     ) -> None:
-        """Raise `RequestError` unless the caller has `rights` and accepts the object's owner."""
+        """Raise `RequestError` unless the caller has `rights` on the object."""
         principal, context = self.principal_of(connection), self.context
-        is_root = not (principal.uid or principal.flags) and principal.realm == obj.owner.realm
-        if as_admin and is_root and not rights & ~(Right.STATUS | Right.MANAGE):
+        may_override = as_admin and not rights & ~(Right.STATUS | Right.MANAGE)
+        if may_override and self._is_admin(connection, obj):
             context.audit(principal, self.kind, "as admin", obj.name, obj.ident)
             return
         decision = decide(principal, rights, obj.owner, obj.policy)
         if not decision.is_allowed:
-            context.audit(
-                principal,
-                self.kind,
-                "access",
-                obj.name,
-                obj.ident,
-                denied=True,
-                reason=decision.reason,
-                own=principal.account == obj.owner.account,
-            )
+            self._audit_denial(principal, obj, decision.reason)
             if not context.settings.is_permissive:
                 raise self._denial(principal, obj, decision.reason, creating=creating)
-        if not satisfies(obj.owner, expect, principal):
-            raise RequestError(
-                CsError.ACCESS, "the object's owner does not match the expected principals"
-            )
+
+    def accepts(self, caller: Principal, obj: O, expect: Policy) -> bool:
+        """Return True if `caller` accepts the object's owner."""
+        return accepts_owner(caller, expect, obj.name, obj.owner, self.context.settings.namespaces)
+
+    def check_owner(self, connection: ConnectionId, obj: O, expect: Policy) -> None:
+        """Raise `RequestError` unless the caller accepts the object's owner."""
+        caller = self.principal_of(connection)
+        if self.accepts(caller, obj, expect):
+            return
+        self._audit_denial(caller, obj, "the caller does not accept the object's owner")
+        if self.context.settings.is_permissive and not expect:
+            return
+        owner = "another user or group"
+        if decide(caller, Right.STATUS, obj.owner, obj.policy).is_allowed:
+            owner = f"uid {obj.owner.uid}, gid {obj.owner.gid} in realm {obj.owner.realm}"
+        advice = (
+            "which is not one of the expected owners"
+            if expect
+            else "so it is not used by default: list its owner in `expect`, or reserve the name "
+            "for that owner with a namespace in unisono-aisd.conf"
+        )
+        raise RequestError(
+            CsError.ACCESS, f"{self._describe(obj.name)} belongs to {owner}, {advice}"
+        )
+
+    def _is_admin(self, connection: ConnectionId, obj: O) -> bool:
+        principal = self.principal_of(connection)
+        return not (principal.uid or principal.flags) and principal.realm == obj.owner.realm
+
+    def _audit_denial(self, caller: Principal, obj: O, reason: str) -> None:
+        own = caller.account == obj.owner.account
+        self.context.audit(
+            caller, self.kind, "access", obj.name, obj.ident, denied=True, reason=reason, own=own
+        )
 
     def _denial(self, principal: Principal, obj: O, reason: str, *, creating: bool) -> RequestError:
         """Return the error for denied access, without revealing that a hidden name is in use."""
@@ -175,11 +279,12 @@ class Collection(Generic[O]):
             reason = reason if creation.is_allowed else creation.reason
         return RequestError(CsError.ACCESS, reason)
 
-    def is_visible(self, connection: ConnectionId, obj: O) -> bool:
-        """Return True if the caller may know that the object exists."""
-        is_hidden = rule_for(obj.name, self.context.settings.namespaces).is_hidden
-        principal = self.principal_of(connection)
-        return not is_hidden or decide(principal, Right.STATUS, obj.owner, obj.policy).is_allowed
+    def is_hidden_from(self, connection: ConnectionId, obj: O, right: Right) -> bool:
+        """Return True if the caller lacks `right` and must not learn that the object exists."""
+        settings = self.context.settings
+        if settings.is_permissive or not rule_for(obj.name, settings.namespaces).is_hidden:
+            return False
+        return not decide(self.principal_of(connection), right, obj.owner, obj.policy).is_allowed
 
     def check_any(self, connection: ConnectionId, obj: O, *rights: Right) -> None:
         """Raise `RequestError` unless the caller has at least one of `rights`."""
@@ -206,8 +311,10 @@ class Collection(Generic[O]):
         """Create an object, passing `fields` as the kind-specific fields of its record."""
         context, principal = self.context, self.principal_of(connection)
         policy = policy or rule_for(name, context.settings.namespaces).policy or SAME_CREDENTIALS
+        ident = context.new_id()
+        incarnation = _incarnation(ident, context.now, connection, principal)
         created: O = self.record(
-            context.new_id(), name, principal, policy, context.now, False, {}, *fields
+            ident, name, principal, policy, context.now, False, {}, incarnation, principal, *fields
         )
         self.index(created)
         context.audit(principal, self.kind, "create", name, created.ident)
@@ -223,14 +330,16 @@ class Collection(Generic[O]):
             )
         self.context.check_quota(self.principal_of(connection), Quota.HANDLES)
 
-    def open(self, connection: ConnectionId, obj: O, flags: int, rights: int) -> Opened:
-        """Create a handle to the object."""
+    def open(
+        self, connection: ConnectionId, obj: O, flags: int, rights: int, policy: Policy = ()
+    ) -> Opened:
+        """Create a handle to the object. `policy` is the one that the caller stated, if any."""
         handle = self.context.new_id()
-        obj.handles[handle] = Handle(connection, flags, rights)
+        obj.handles[handle] = Handle(connection, flags, rights, bool(policy))
         self.by_handle[handle] = obj
         self.context.connections[connection].handles[handle] = True
         self.context.use(self.principal_of(connection), Quota.HANDLES)
-        return Opened(handle)
+        return Opened(handle, obj.incarnation)
 
     def resolve_handle(self, connection: ConnectionId, handle: int) -> tuple[O, Handle]:
         """Resolve one of the caller's handles, or raise `RequestError` with BAD_HANDLE."""
@@ -267,7 +376,7 @@ class Collection(Generic[O]):
     def redact(self, principal: Principal, recipient: Principal, obj: O) -> Principal:
         """Return `principal` without the details that `recipient` may not see."""
         sees_pid = decide(recipient, Right.SEE_PID, obj.owner, obj.policy).is_allowed
-        return principal._replace(groups=(), group_names=(), pid=principal.pid if sees_pid else 0)
+        return principal if sees_pid else principal._replace(pid=0)
 
     def close_denied_handles(self, obj: O) -> None:
         """Close the handles that the object's policy no longer permits."""
@@ -282,15 +391,20 @@ class Collection(Generic[O]):
             if key not in decisions:
                 decisions[key] = decide(*key, obj.owner, obj.policy)
             if not decisions[key].is_allowed:
-                reason = decisions[key].reason.encode()
-                self.context.notify(open_handle.connection, Closed(handle, reason))
-                self.close(handle)
+                self.revoke(obj, handle, decisions[key].reason)
+
+    def revoke(self, obj: O, handle: int, reason: str) -> None:
+        """Close a handle and notify its client."""
+        self.context.notify(obj.handles[handle].connection, Closed(handle, reason.encode()))
+        self.close(handle)
 
     # -- Requests for any kind of object -----------------------------------------------------------
 
     def unlink(self, connection: ConnectionId, request: Unlink) -> Done:
         """Free the name, and delete the object unless it is open."""
-        obj = self.get(connection, request.name, Right.MANAGE, as_admin=request.as_admin)
+        obj = self.get(
+            connection, request.name, Right.MANAGE, request.expect, as_admin=request.as_admin
+        )
         self.context.begin_mutation()
         self.context.audit(self.principal_of(connection), self.kind, "unlink", obj.name, obj.ident)
         obj.is_unlinked = True
@@ -301,16 +415,28 @@ class Collection(Generic[O]):
 
     def set_policy(self, connection: ConnectionId, request: SetPolicy) -> Done:
         """Replace the policy and close the handles that it no longer permits."""
-        obj = self.get(connection, request.name, Right.MANAGE, as_admin=request.as_admin)
+        obj = self.get(
+            connection, request.name, Right.MANAGE, request.expect, as_admin=request.as_admin
+        )
         if not request.policy:
             raise RequestError(CsError.INVALID_PARAM, "a policy must have at least one entry")
         self.context.begin_mutation()
         self.context.audit(
             self.principal_of(connection), self.kind, "set policy", obj.name, obj.ident
         )
-        obj.policy = request.policy
-        self.close_denied_handles(obj)
+        if request.policy != obj.policy:
+            obj.policy, obj.policy_author = request.policy, self.principal_of(connection)
+            self.close_denied_handles(obj)
+            self._close_handles_of_old_policy(obj)
         return DONE
+
+    def _close_handles_of_old_policy(self, obj: O) -> None:
+        """Close the handles of other users that were opened on condition of the previous policy."""
+        for handle, open_handle in list(obj.handles.items()):
+            holder = self.principal_of(open_handle.connection)
+            if open_handle.requires_policy and not is_same(holder, obj.policy_author):
+                reason = f"another user has replaced the policy of {self._describe(obj.name)}"
+                self.revoke(obj, handle, reason)
 
     def list_objects(self, connection: ConnectionId, request: ListObjects) -> Objects:
         """Return one page of objects, ordered by ID so that the cursor reveals no name."""
@@ -327,7 +453,7 @@ class Collection(Generic[O]):
             obj = self.objects[ident]
             is_visible = decide(principal, Right.STATUS, obj.owner, obj.policy).is_allowed
             if is_visible or (is_admin and principal.realm == obj.owner.realm):
-                owner = self.redact(obj.owner, principal, obj)
+                owner = self.redact(obj.owner, principal, obj)._replace(groups=(), group_names=())
                 listed.append(ObjectInfo(obj.name, owner, obj.policy, len(obj.handles)))
                 size += len(encode(ObjectInfo, listed[-1]))
                 if size > AIS_SECTION_BYTES_MAX:  # policies can be long
@@ -389,3 +515,13 @@ class Collection(Generic[O]):
     def restore(self, record: bytes) -> None:
         """Add an object from another node's snapshot."""
         self.index(decode(self.record, record))
+
+
+def _incarnation(ident: int, now: int, connection: ConnectionId, creator: Principal) -> bytes:
+    """Return a value that identifies a new object for ever.
+
+    IDs start again if the state is lost, but the time and the daemon's incarnation do not. The
+    creator is included so that not even a faulty clock lets another user's object match.
+    """
+    origin = encode(tuple[int, ...], (ident, now, *connection)) + encode(Principal, creator)
+    return sha256(origin).digest()[:16]

@@ -71,30 +71,25 @@ class Channels(Collection[Channel]):
 
     def open_channel(self, connection: ConnectionId, request: wire.OpenChannel) -> Opened:
         """Open or create a channel, provided that the caller has every requested permission."""
-        name, flags, policy, expect, timeout = request
+        name, flags, policy, _, timeout, _ = request
         if not flags or flags & ~7:
             raise RequestError(
                 CsError.BAD_FLAGS,
                 f"invalid open flags {flags:#x}: expected a combination of PUBLISHER, "
                 "SUBSCRIBER and CREATE",
             )
-        channel = self.find(name)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
-        self.check_open(connection)
         rights: int = Right.OPEN
         for flag, right in _RIGHTS.items():
             rights |= right if flags & flag else 0
         creates = bool(flags & ChannelFlag.CREATE)
-        if channel is not None:
-            self.check(connection, channel, rights, expect, creating=creates)
-        elif not creates:
-            raise self.not_found(name)
-        else:
+        channel = self.find_to_open(connection, request, rights, creates=creates)
+        if channel is None:
             self.check_create(connection, name, policy)
         self.context.begin_mutation()
         channel = channel or self.add(connection, name, policy, {}, {})
-        return self.open(connection, channel, flags, rights)
+        return self.open(connection, channel, flags, rights, policy)
 
     # -- Publishing --------------------------------------------------------------------------------
 

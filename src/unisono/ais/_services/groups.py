@@ -1,8 +1,9 @@
 """Queue groups, which distribute messages among several queues under one name.
 
 A deleted queue leaves its groups in the same operation. The queue that last received a message
-moves to the end of the member list, so round robin needs no separate cursor. Only queues that admit
-the sender are selected, and a full queue only if all are full.
+moves to the end of the member list, so round robin needs no separate cursor. A sender must be
+admitted by the group and accept its owner. The same applies to each queue that is selected, and a
+full queue is selected only if all are full.
 """
 
 from unisono._base.errors import CsError
@@ -16,7 +17,7 @@ from unisono.ais._wire import msg as wire
 from unisono.ais._wire.identity import ConnectionId, Right
 from unisono.ais._wire.messages import DONE
 from unisono.ais._wire.msg import GroupChange, GroupMember, GroupPolicy, GroupTrack
-from unisono.ais._wire.objects import Closed, Done, Kind
+from unisono.ais._wire.objects import Done, Kind
 
 
 @event
@@ -61,13 +62,14 @@ class Groups(Collection[Group]):
 
     def insert(self, connection: ConnectionId, request: wire.InsertQueue) -> Done:
         """Add a queue to a group. The caller needs RECEIVE or MANAGE on the queue."""
-        group = self.get(connection, request.group, Right.MANAGE)
+        group = self.get(connection, request.group, Right.MANAGE, request.expect)
         queue = self._queues.find(request.queue)
         if queue is None:
             raise self._queues.not_found(request.queue)
         if queue.ident in group.members:
             raise RequestError(CsError.EXIST, "queue is already a member of the group")
         self._queues.check_any(connection, queue, Right.RECEIVE, Right.MANAGE)
+        self._queues.check_owner(connection, queue, request.expect)
         if len(group.members) >= AIS_QUEUES_PER_GROUP_MAX:
             raise RequestError(
                 CsError.NO_RESOURCES,
@@ -81,7 +83,7 @@ class Groups(Collection[Group]):
 
     def remove_queue(self, connection: ConnectionId, request: wire.RemoveQueue) -> Done:
         """Remove a queue from a group without deleting the queue."""
-        group = self.get(connection, request.group, Right.MANAGE)
+        group = self.get(connection, request.group, Right.MANAGE, request.expect)
         queue = self._queues.find(request.queue)
         if queue is None or queue.ident not in group.members:
             raise RequestError(CsError.NOT_EXIST, "queue is not a member of the group")
@@ -99,24 +101,27 @@ class Groups(Collection[Group]):
                 f"invalid tracking flags {request.flags:#x}: expected CURRENT, one of CHANGES "
                 "and CHANGES_ONLY, or both",
             )
-        group = self.get(connection, request.name, Right.STATUS)
+        self.check_incarnation(request.name, request.incarnation)
+        group = self.get(connection, request.name, Right.STATUS, request.expect)
         self.check_open(connection)
         members = self._members(group) if request.flags & GroupTrack.CURRENT else ()
         if not changes:
             return wire.GroupMembers(0, members, len(group.members))
         self.context.begin_mutation()
         handle = self.open(connection, group, request.flags, Right.STATUS).handle
-        return wire.GroupMembers(handle, members, len(group.members))
+        return wire.GroupMembers(handle, members, len(group.members), group.incarnation)
 
     # -- Interface for `Queues` --------------------------------------------------------------------
 
     def choose(self, connection: ConnectionId, request: wire.Send) -> list[Queue]:
         """Return the queues that receive a message, or raise `RequestError` if there are none."""
         group = self.find(request.destination)
-        queues = [self._queues.objects[ident] for ident in group.members] if group else []
-        queues = [queue for queue in queues if self._queues.admits(connection, queue, request)]
-        if group is None or not (queues or self.is_visible(connection, group)):
+        if group is None or self.is_hidden_from(connection, group, Right.SEND):
             raise self._queues.not_found(request.destination)  # same as for a hidden queue
+        self.check(connection, group, Right.SEND)
+        self.check_owner(connection, group, request.expect)
+        queues = [self._queues.objects[ident] for ident in group.members]
+        queues = [queue for queue in queues if self._queues.admits(connection, queue, request)]
         if group.selection == GroupPolicy.BROADCAST and request.reply_bytes_max != wire.NO_REPLY:
             raise RequestError(
                 CsError.INVALID_PARAM, "cannot request a reply from a broadcast group"
@@ -125,7 +130,8 @@ class Groups(Collection[Group]):
             raise RequestError(CsError.QUEUE_NOT_AVAILABLE, "queue group is empty")
         if not queues:
             raise RequestError(
-                CsError.ACCESS, "no queue in the group accepts messages from the caller"
+                CsError.ACCESS,
+                "no queue in the group admits the caller and has an accepted owner",
             )
         if group.selection == GroupPolicy.BROADCAST:
             return queues
@@ -148,11 +154,8 @@ class Groups(Collection[Group]):
 
     def on_unlink(self, group: Group) -> None:
         """Close the handles of all clients that track the group."""
-        for handle, open_handle in list(group.handles.items()):
-            self.context.notify(
-                open_handle.connection, Closed(handle, b"the queue group was deleted")
-            )
-            self.close(handle)
+        for handle in list(group.handles):
+            self.revoke(group, handle, "the queue group was deleted")
 
     def _remove_member(self, group: Group, queue: Queue) -> None:
         group.members.remove(queue.ident)

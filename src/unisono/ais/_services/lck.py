@@ -75,20 +75,15 @@ class Resources(Collection[Resource]):
 
     def open_resource(self, connection: ConnectionId, request: wire.OpenResource) -> Opened:
         """Open or create a resource. Opening requires the LOCK permission as well."""
-        name, creates, policy, expect, timeout = request
-        resource = self.find(name)
+        name, creates, policy, _, timeout, _ = request
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
-        self.check_open(connection)
-        if resource is not None:
-            self.check(connection, resource, _RIGHTS, expect, creating=creates)
-        elif not creates:
-            raise self.not_found(name)
-        else:
+        resource = self.find_to_open(connection, request, _RIGHTS, creates=creates)
+        if resource is None:
             self.check_create(connection, name, policy)
         self.context.begin_mutation()
         resource = resource or self.add(connection, name, policy, {}, {})
-        return self.open(connection, resource, 0, _RIGHTS)
+        return self.open(connection, resource, 0, _RIGHTS, policy)
 
     def lock(self, connection: ConnectionId, request: wire.Lock) -> object:
         """Grant, refuse or enqueue a lock request."""

@@ -23,9 +23,9 @@ from unisono.ais._services.message_queue import (
     buffer_too_small_error,
     check_attributes,
 )
-from unisono.ais._services.policy import decide, satisfies
+from unisono.ais._services.policy import admits, decide, is_same
 from unisono.ais._wire import msg as wire
-from unisono.ais._wire.identity import ConnectionId, Right
+from unisono.ais._wire.identity import ConnectionId, Policy, Principal, Right
 from unisono.ais._wire.messages import DONE
 from unisono.ais._wire.msg import PRIORITIES, QueueFlag, Received
 from unisono.ais._wire.objects import END, Done, Kind, Notification, Opened, Quota, add_duration
@@ -67,7 +67,7 @@ class Queues(Collection[Queue]):
 
     def open_queue(self, connection: ConnectionId, request: wire.OpenQueue) -> Opened:
         """Open or create a queue. Existing messages are kept unless EMPTY is set."""
-        name, flags, attributes, policy, expect, timeout = request
+        name, flags, attributes, policy, _, timeout, _ = request
         if flags & ~7:
             raise RequestError(
                 CsError.BAD_FLAGS,
@@ -82,19 +82,16 @@ class Queues(Collection[Queue]):
             )
         if attributes is not None:
             check_attributes(attributes)
-        queue = self.find(name)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
-        self.check_open(connection)
+        queue = self.find_to_open(connection, request, _RIGHTS, creates=creates)
         if queue is not None:
-            self.check(connection, queue, _RIGHTS, expect, creating=creates)
             if attributes and attributes._replace(retention=0) != queue.attributes:
                 raise RequestError(CsError.EXIST, "queue already exists with different attributes")
             if queue.handles:
                 raise RequestError(CsError.BUSY, "queue is already open for reading")
-        elif attributes is None:
-            raise self.not_found(name)
         else:
+            assert attributes is not None
             self.check_create(connection, name, policy, sum(attributes.sizes))
             if name in self.context.collections[Kind.GROUP].names:
                 raise RequestError(CsError.EXIST, "a queue group with this name already exists")
@@ -107,21 +104,26 @@ class Queues(Collection[Queue]):
             queue = self.add(connection, name, policy, *new)
         elif flags & QueueFlag.EMPTY:
             self._empty(queue)
-        return self._begin_reading(connection, queue, flags)
+        return self._begin_reading(connection, queue, request)
 
-    def _begin_reading(self, connection: ConnectionId, queue: Queue, flags: int) -> Opened:
-        principal = self.principal_of(connection)
+    def _begin_reading(
+        self, connection: ConnectionId, queue: Queue, request: wire.OpenQueue
+    ) -> Opened:
+        principal, flags = self.principal_of(connection), request.flags
         self.context.audit(principal, self.kind, "read", queue.name, queue.ident)
         queue.kept_until, queue.closed = END, 0
         self._set_deadline(queue)
-        opened = self.open(connection, queue, flags, _RIGHTS)
+        opened = self.open(connection, queue, flags, _RIGHTS, request.policy)
         if flags & QueueFlag.RECEIVE_CALLBACK and any(area.messages for area in queue.areas):
             self.context.notify(connection, wire.MessageArrived(opened.handle))
         return opened
 
     def status(self, connection: ConnectionId, request: wire.GetQueueStatus) -> wire.QueueStatus:
         """Return the status of a queue, which need not be open."""
-        queue = self.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
+        self.check_incarnation(request.name, request.incarnation)
+        queue = self.get(
+            connection, request.name, Right.STATUS, request.expect, as_admin=request.as_admin
+        )
         areas = (
             wire.AreaStatus(area.size, area.used, len(area.messages), area.full, area.free)
             for area in queue.areas
@@ -130,8 +132,10 @@ class Queues(Collection[Queue]):
         return wire.QueueStatus(persistent, queue.retention, queue.closed, tuple(areas))
 
     def set_retention(self, connection: ConnectionId, request: wire.SetQueueRetention) -> Done:
-        """Set how long the queue is kept after it is closed."""
+        """Set how long the queue is kept after it is closed. Other users need MANAGE."""
         queue, _ = self.resolve_handle(connection, request.handle)
+        if not is_same(self.principal_of(connection), queue.owner):
+            self.check(connection, queue, Right.MANAGE)
         if request.duration < 0:
             raise RequestError(
                 CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
@@ -191,7 +195,8 @@ class Queues(Collection[Queue]):
         if request.timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         if queue is not None:
-            self.check(connection, queue, Right.SEND, request.expect)
+            self.check(connection, queue, Right.SEND)
+            self.check_owner(connection, queue, request.expect)
             self._check_readers(connection, queue, request)
             targets = [queue]
         else:
@@ -221,13 +226,21 @@ class Queues(Collection[Queue]):
         """Return True if the caller may send to the queue and accepts its owner and reader."""
         principal = self.principal_of(connection)
         is_allowed = decide(principal, Right.SEND, queue.owner, queue.policy).is_allowed
-        readers = (self.principal_of(handle.connection) for handle in queue.handles.values())
-        return (is_allowed or self.context.settings.is_permissive) and all(
-            satisfies(item, request.expect, principal) for item in (queue.owner, *readers)
+        if self.context.settings.is_permissive and not request.expect:
+            return True
+        return (
+            (is_allowed or self.context.settings.is_permissive)
+            and self.accepts(principal, queue, request.expect)
+            and self._has_expected_reader(principal, queue, request.expect)
         )
 
+    def _has_expected_reader(self, sender: Principal, queue: Queue, expect: Policy) -> bool:
+        """Check the reader against `expect`. Without it, the owner's policy decides who reads."""
+        readers = (self.principal_of(handle.connection) for handle in queue.handles.values())
+        return not expect or all(admits(expect, reader, sender) for reader in readers)
+
     def _check_readers(self, connection: ConnectionId, queue: Queue, request: wire.Send) -> None:
-        if not self.admits(connection, queue, request):
+        if not self._has_expected_reader(self.principal_of(connection), queue, request.expect):
             raise RequestError(
                 CsError.ACCESS, "the queue's reader does not match the expected principals"
             )
@@ -239,7 +252,9 @@ class Queues(Collection[Queue]):
             self.principal_of(connection),
             queue.areas[priority],
         )
-        ident, expects_reply = context.new_id(), reply_bytes_max != wire.NO_REPLY
+        # IDs start again if the state is lost. Adding the time keeps a late reply to an old message
+        # from reaching the sender of a new one.
+        ident, expects_reply = context.now + context.new_id(), reply_bytes_max != wire.NO_REPLY
         if expects_reply:
             sequence, deadline = (
                 context.connections[connection].last,

@@ -9,11 +9,13 @@ from typing import Any, Final, NamedTuple
 from unisono._base.errors import CsError
 from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.context import RequestError
+from unisono.ais._services.nodes import find_rule
 from unisono.ais._wire.identity import (
     ALL_RIGHTS,
     ANY,
     CredentialFlag,
     Entry,
+    NodeRule,
     Policy,
     Principal,
     Right,
@@ -39,11 +41,15 @@ class Decision(NamedTuple):
     reason: str
 
 
+def _is_personal(entry: Entry) -> bool:
+    return entry.uid != ANY or entry.gid != ANY or bool(entry.user or entry.group)
+
+
 def entry_matches(entry: Entry, principal: Principal, owner: Principal) -> bool:
     """Return True if an entry in the policy of `owner` applies to `principal`."""
     if principal.flags & CredentialFlag.UNMAPPED:
         return False
-    is_personal = entry.uid != ANY or entry.gid != ANY or bool(entry.user or entry.group)
+    is_personal = _is_personal(entry)
     realm = owner.realm if entry.realm == ANY and is_personal else entry.realm
     if principal.flags & CredentialFlag.SQUASHED:  # only the node's identity is trusted
         needs_identity = is_personal or entry.is_owner or entry.is_same or bool(entry.label)
@@ -85,7 +91,11 @@ def entry_matches(entry: Entry, principal: Principal, owner: Principal) -> bool:
 
 def is_same(principal: Principal, owner: Principal) -> bool:
     """Return True if both principals have the same effective user and group."""
-    return entry_matches(Entry(0, is_same=True), principal, owner)
+    return (
+        not principal.flags & (CredentialFlag.UNMAPPED | CredentialFlag.SQUASHED)
+        and principal.account == owner.account
+        and principal.primary_group == owner.primary_group
+    )
 
 
 def check_entries(request: Any) -> None:
@@ -102,6 +112,28 @@ def check_entries(request: Any) -> None:
                     f"names in an entry of {name} are too long (maximum "
                     f"{AIS_ENTRY_NAMES_BYTES_MAX} bytes in total)",
                 )
+
+
+def check_effective(policy: Policy, rules: tuple[NodeRule, ...]) -> None:
+    """Raise `RequestError` if an entry of `policy` could never grant or deny anything."""
+    for number, entry in enumerate(policy, 1):
+        if reason := _why_ineffective(entry, rules):
+            raise RequestError(
+                CsError.INVALID_PARAM, f"entry {number} of the policy has no effect: {reason}"
+            )
+
+
+def _why_ineffective(entry: Entry, rules: tuple[NodeRule, ...]) -> str:
+    if not entry.rights or entry.rights & ~ALL_RIGHTS:
+        return f"its permissions are {entry.rights:#x}, expected a combination of Right values"
+    if entry[1:-1] == _EMPTY_ENTRY[1:-1]:
+        return "it has no condition; set `everybody` to match all clients"
+    has_names = [rule.has_names for rule in (find_rule(0, rules), *rules)]
+    if (entry.user or entry.group) and not any(has_names):
+        return "this cluster compares numeric IDs; use uid and gid instead of user and group"
+    if (entry.uid, entry.gid) != (ANY, ANY) and not entry.denies and all(has_names):
+        return "this cluster compares names; use user and group instead of uid and gid"
+    return ""
 
 
 def decide(principal: Principal, rights: int, owner: Principal, policy: Policy) -> Decision:
@@ -131,9 +163,35 @@ def admits(entries: Policy, principal: Principal, owner: Principal) -> bool:
     return False
 
 
-def satisfies(owner: Principal, expected: Policy, caller: Principal) -> bool:
-    """Return True if the caller accepts the object's owner. An empty list accepts any owner."""
-    return not expected or admits(expected, owner, caller)
+def accepts_owner(
+    caller: Principal,
+    expect: Policy,
+    name: bytes,
+    owner: Principal,
+    namespaces: tuple[Namespace, ...],
+) -> bool:
+    """Return True if `caller` is willing to use an object with this name and owner.
+
+    Any user may be the first to create a name, so a name alone does not identify an object.
+    """
+    if expect:
+        return admits(expect, owner, caller)
+    return is_same(owner, caller) or _is_reserved_for(owner, name, namespaces)
+
+
+def _is_reserved_for(owner: Principal, name: bytes, namespaces: tuple[Namespace, ...]) -> bool:
+    """Return True if only certain users may create `name`, and `owner` is one of them.
+
+    The current rules apply, so a rule does not legitimise an object that was created before it.
+    """
+    if not may_create(owner, name, namespaces).is_allowed:
+        return False
+    first, _, rest = name.partition(b"/")
+    if rest and first in (b"system", b"user"):
+        return True
+    creators = rule_for(name, namespaces).creators
+    entry = next(entry for entry in creators if entry_matches(entry, owner, owner))
+    return _is_personal(entry) or bool(entry.label)
 
 
 def rule_for(name: bytes, namespaces: tuple[Namespace, ...]) -> Namespace:

@@ -37,8 +37,16 @@ from unisono.ais._services.groups import Groups
 from unisono.ais._services.lck import Resources
 from unisono.ais._services.msg import Queues
 from unisono.ais._services.nodes import anonymous_principal, apply_node_rule, find_rule
-from unisono.ais._services.policy import check_entries, decide
-from unisono.ais._wire.identity import ANY, ConnectionId, NodeRule, Principal, Right, Trust
+from unisono.ais._services.policy import check_effective, check_entries, decide
+from unisono.ais._wire.identity import (
+    ANY,
+    EVERYBODY,
+    ConnectionId,
+    NodeRule,
+    Principal,
+    Right,
+    Trust,
+)
 from unisono.ais._wire.messages import (
     DONE,
     VERSION,
@@ -411,6 +419,8 @@ class State:
         except WireError as reason:
             raise RequestError(CsError.INVALID_PARAM, str(reason))
         check_entries(request)
+        if policy := getattr(request, "policy", ()):
+            check_effective(policy, self._rules)
         if type(request) not in self._handlers:
             raise RequestError(
                 CsError.INVALID_PARAM, f"message type {type(request).__name__} is not a request"
@@ -449,7 +459,10 @@ class State:
 
     def _check_access(self, connection: ConnectionId, request: CheckAccess) -> AccessDecision:
         collection = self.collections[request.kind]
-        obj = collection.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
+        # Like a listing, this inspects the object without relying on it, so any owner will do.
+        obj = collection.get(
+            connection, request.name, Right.STATUS, EVERYBODY, as_admin=request.as_admin
+        )
         principal = request.principal
         if len(principal.groups) + len(principal.group_names) > 2 * AIS_GROUPS_MAX:
             raise RequestError(

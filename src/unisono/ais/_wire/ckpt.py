@@ -77,8 +77,8 @@ class OpenCheckpoint(NamedTuple):
     """The creation attributes. Required with the CREATE flag and forbidden without it."""
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
-    """The owners that the caller accepts. If empty, any owner is accepted."""
     timeout: int = END
+    incarnation: bytes = b""
 
 
 class SetRetention(NamedTuple):

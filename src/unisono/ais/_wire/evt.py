@@ -64,6 +64,7 @@ class OpenChannel(NamedTuple):
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
     timeout: int = END
+    incarnation: bytes = b""
 
 
 class Publish(NamedTuple):

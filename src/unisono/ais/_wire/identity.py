@@ -172,6 +172,8 @@ class Entry(NamedTuple):
 
 
 Policy: TypeAlias = tuple[Entry, ...]
+EVERYBODY: Final[Policy] = (Entry(0, everybody=True),)
+"""A value for `senders` or `expect` that matches any client."""
 SAME_CREDENTIALS: Final[Policy] = (Entry(ALL_RIGHTS, is_same=True),)
 EVERYBODY_RECEIVES: Final[Policy] = (
     Entry(ALL_RIGHTS, is_owner=True),

@@ -57,6 +57,7 @@ class OpenResource(NamedTuple):
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
     timeout: int = END
+    incarnation: bytes = b""
 
 
 class Lock(NamedTuple):

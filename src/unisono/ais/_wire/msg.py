@@ -93,6 +93,7 @@ class OpenQueue(NamedTuple):
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
     timeout: int = END
+    incarnation: bytes = b""
 
 
 class GetQueueStatus(NamedTuple):
@@ -100,6 +101,8 @@ class GetQueueStatus(NamedTuple):
 
     name: bytes
     as_admin: bool = False
+    expect: tuple[Entry, ...] = ()
+    incarnation: bytes = b""
 
 
 class SetQueueRetention(NamedTuple):
@@ -153,7 +156,7 @@ class Send(NamedTuple):
     """The name that the sender claims. It is not verified."""
     reply_bytes_max: int = NO_REPLY
     expect: tuple[Entry, ...] = ()
-    """The principals that the sender accepts as the queue's owner and reader. If empty, any."""
+    """The accepted owners of the group and its queues. Unless empty, it covers readers too."""
     timeout: int = END
 
 
@@ -181,6 +184,7 @@ class InsertQueue(NamedTuple):
 
     group: bytes
     queue: bytes
+    expect: tuple[Entry, ...] = ()
 
 
 class RemoveQueue(NamedTuple):
@@ -188,6 +192,7 @@ class RemoveQueue(NamedTuple):
 
     group: bytes
     queue: bytes
+    expect: tuple[Entry, ...] = ()
 
 
 class TrackGroup(NamedTuple):
@@ -199,6 +204,8 @@ class TrackGroup(NamedTuple):
 
     name: bytes
     flags: int
+    expect: tuple[Entry, ...] = ()
+    incarnation: bytes = b""
 
 
 # -- Results and notifications ---------------------------------------------------------------------
@@ -304,6 +311,8 @@ class GroupMembers(NamedTuple):
     members: tuple[GroupMember, ...]
     size: int
     """The current number of queues in the group."""
+    incarnation: bytes = b""
+    """The group's incarnation, in a response that opens a handle. Otherwise it is empty."""
 
 
 MESSAGES: Final = (

@@ -1,6 +1,15 @@
 """Types shared by all services: object kinds, cluster settings and generic requests.
 
 All times and durations are in nanoseconds, and `END` means never.
+
+These fields have the same meaning in the requests of all services:
+
+* `expect` lists the owners that the caller accepts for the named object. If it is empty, the owner
+  must have the caller's user and group, or the name must be reserved for that owner.
+* `policy` is given to a new object, and must equal the policy of an existing one. If it is empty,
+  a new object gets the default policy of its namespace.
+* `incarnation`, unless it is empty, restricts an open request to the object for which `Opened`
+  returned that value. Such a request never creates an object.
 """
 
 from enum import IntEnum
@@ -138,6 +147,7 @@ class Unlink(NamedTuple):
     as_admin: bool = False
     """Whether root overrides the policy to inspect or remove other users' objects. This is audited.
     """
+    expect: tuple[Entry, ...] = ()
 
 
 class SetPolicy(NamedTuple):
@@ -147,6 +157,7 @@ class SetPolicy(NamedTuple):
     name: bytes
     policy: tuple[Entry, ...]
     as_admin: bool = False
+    expect: tuple[Entry, ...] = ()
 
 
 class CheckAccess(NamedTuple):
@@ -201,6 +212,8 @@ class Opened(NamedTuple):
     """The result of an open request. The handle is valid only on the same connection."""
 
     handle: int
+    incarnation: bytes = b""
+    """A value that identifies the object and is never reused, even if the whole state is lost."""
 
 
 class AccessDecision(NamedTuple):

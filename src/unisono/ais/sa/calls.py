@@ -10,9 +10,10 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono.ais._client.values import EVERYBODY, Name, encoded
+from unisono.ais._client.values import Name, encoded
 from unisono.ais._limits import AIS_PARTS_MAX
 from unisono.ais._wire import ckpt, clm, evt, lck, msg
+from unisono.ais._wire.identity import EVERYBODY
 from unisono.ais._wire.lck import LockStatus
 from unisono.ais._wire.objects import END, Close
 from unisono.ais.sa.service import (

@@ -247,14 +247,14 @@ class Link:
                     number, await self._request_with_retry(new_connection, request, deadline)
                 )
             except Refusal as error:
-                core.invalidate(number, error)
+                core.invalidate(number, _not_restored(error))
         for key, request in list(core.handles.subscriptions.items()):
             try:
                 core.on_resubscribed(
                     key, await self._request_with_retry(new_connection, request, deadline)
                 )
             except Refusal as error:
-                core.invalidate(key, error)
+                core.invalidate(key, _not_restored(error))
 
     async def _recover_message(
         self, new_connection: Connection, query: GetOutcome, queue: int, deadline: float | None
@@ -267,3 +267,15 @@ class Link:
         result = outcome.response and decode_response(outcome.response)
         if isinstance(result, Received):
             new_connection.core.requeue(queue, result)
+
+
+def _not_restored(refusal: Refusal) -> ClusterError:
+    """Return the error for a handle that could not be restored, or raise a temporary refusal.
+
+    The code is always BAD_HANDLE, because a caller could mistake NOT_EXIST for a missing section.
+    """
+    if is_busy(refusal):
+        raise refusal
+    return ClusterError(
+        CsError.BAD_HANDLE, f"the handle was not restored after a reconnection: {refusal}"
+    )

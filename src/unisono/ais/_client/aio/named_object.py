@@ -19,6 +19,7 @@ class NamedObject:
         self._name = name
         self._request = request
         self._handle = 0
+        self._incarnation = b""
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -39,6 +40,14 @@ class NamedObject:
         return self._name
 
     @property
+    def incarnation(self) -> bytes:
+        """A value that distinguishes the object from all others that ever have the same name.
+
+        It is empty until the object has been opened.
+        """
+        return self._incarnation
+
+    @property
     def _open_handle(self) -> int:
         """The object's handle. Raises UsageError if the object is not open."""
         if not self._handle:
@@ -49,13 +58,15 @@ class NamedObject:
         """Open the object, creating it if requested.
 
         Raises:
-            Refusal: With code ACCESS if permission is denied, NOT_EXIST if the object is missing,
-                or EXIST if it exists with different attributes.
+            Refusal: With code ACCESS if permission is denied or the object's owner is not
+                accepted, NOT_EXIST if the object is missing, EXIST if it exists with different
+                attributes or a different policy, or INVALID_PARAM if an entry of the policy
+                could never apply.
             UsageError: If it is already open.
         """
         if self._handle:
             raise UsageError(f"object {self._name!r} is already open")
-        self._handle = (await self._link.request(self._request)).handle
+        self._handle, self._incarnation = await self._link.request(self._request)
 
     async def close(self) -> None:
         """Close the object, ending the subscriptions and locks obtained through it.

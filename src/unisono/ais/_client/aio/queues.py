@@ -166,7 +166,8 @@ class Queue(NamedObject):
 
     async def status(self) -> QueueStatus:
         """Return the queue's status, including the capacity used at each priority."""
-        status: QueueStatus = await self._link.request(GetQueueStatus(self.name))
+        request = GetQueueStatus(self.name, False, self._request.expect, self._incarnation)
+        status: QueueStatus = await self._link.request(request)
         return status
 
     def __aiter__(self) -> Self:
@@ -179,8 +180,8 @@ class Queue(NamedObject):
 class GroupChanges(Notices[GroupMembers]):
     """A stream of a queue group's membership changes."""
 
-    def __init__(self, link: Link, name: bytes) -> None:
-        super().__init__(link, -1, TrackGroup(name, GroupTrack.CHANGES), None)
+    def __init__(self, link: Link, name: bytes, expect: tuple[Entry, ...]) -> None:
+        super().__init__(link, -1, TrackGroup(name, GroupTrack.CHANGES, expect), None)
 
     async def _start(self) -> None:
         """Start tracking. The response contains the handle that notifications will refer to."""
@@ -206,9 +207,10 @@ class Group:
         b'job'
     """
 
-    def __init__(self, link: Link, name: bytes) -> None:
+    def __init__(self, link: Link, name: bytes, expect: tuple[Entry, ...]) -> None:
         self._link = link
         self._name = name
+        self._expect = expect
 
     async def create(
         self, selection: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
@@ -217,7 +219,8 @@ class Group:
 
         Args:
             selection: How to choose the queue that receives each message.
-            policy: Who may use the group. By default, the same user and group.
+            policy: Who may use the group, which includes sending to it. By default, the same
+                user and group.
 
         Raises:
             Refusal: With code EXIST, if the name is already in use.
@@ -233,7 +236,7 @@ class Group:
         Raises:
             Refusal: If the group or queue does not exist, or access is denied.
         """
-        await self._link.request(InsertQueue(self._name, encoded(queue)))
+        await self._link.request(InsertQueue(self._name, encoded(queue), self._expect))
 
     async def remove(self, queue: Name) -> None:
         """Remove a queue from the group without deleting it.
@@ -244,15 +247,15 @@ class Group:
         Raises:
             Refusal: If the queue is not in the group, or access is denied.
         """
-        await self._link.request(RemoveQueue(self._name, encoded(queue)))
+        await self._link.request(RemoveQueue(self._name, encoded(queue), self._expect))
 
     async def delete(self) -> None:
         """Delete the group. Its queues are not affected."""
-        await self._link.request(Unlink(Kind.GROUP, self._name))
+        await self._link.request(Unlink(Kind.GROUP, self._name, expect=self._expect))
 
     async def members(self) -> Sequence[bytes]:
         """Return the names of the queues in the group."""
-        group = await self._link.request(TrackGroup(self._name, GroupTrack.CURRENT))
+        group = await self._link.request(TrackGroup(self._name, GroupTrack.CURRENT, self._expect))
         return [member.queue for member in group.members]
 
     def changes(self) -> GroupChanges:
@@ -260,4 +263,4 @@ class Group:
 
         Enter it with `async with`, then iterate with `async for`.
         """
-        return GroupChanges(self._link, self._name)
+        return GroupChanges(self._link, self._name, self._expect)

@@ -45,8 +45,9 @@ def connect(
             system daemon.
         timeout: Maximum time per request, in seconds, not counting deliberate waits such as for a
             lock. Without quorum, requests are retried for this long and then fail with TRY_AGAIN.
-        reconnect: If True, reconnect after a daemon restart and reopen all objects. Each request is
-            still executed exactly once, but locks are lost.
+        reconnect: If True, reconnect after a daemon restart and reattach to the open objects. Each
+            request is still executed exactly once, but locks are lost. If an object no longer
+            exists, requests on it fail with BAD_HANDLE, even if its name has been reused.
 
     Returns:
         A session that is not open yet.
@@ -64,6 +65,13 @@ class Session:
     service rejects it, `ClusterTimeout` if there is no response in time, and `ConnectionLost` if
     the daemon is lost and the connection is not restored. A request that is cancelled or times out
     may still take effect.
+
+    Any user can be the first to create a name, so every use of a name checks the object's owner.
+    By default, the owner must have the caller's user and group, or the name must be reserved for
+    it: `system/...` for root, `user/UID/...` for that user, or a configured namespace in which only
+    certain users may create objects. Pass `expect` to list the accepted owners instead. An object
+    that is created without `policy` is private to its creator's user and group, unless its
+    namespace has another default.
 
     Example:
         >>> async with ais.connect(timeout=30) as local:
@@ -157,8 +165,8 @@ class Session:
             create: The attributes with which to create the checkpoint if it is missing; see
                 `table`. If None, it must already exist.
             writes: If False, open it read-only.
-            policy: Who may use a newly created checkpoint. By default, the same user and group.
-            expect: Which owners to accept for an existing checkpoint. By default, any.
+            policy: Who may use the checkpoint. An existing one must have exactly this policy.
+            expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             The unopened checkpoint.
@@ -182,8 +190,8 @@ class Session:
             create: Whether to create the channel if it is missing.
             publishes: Whether to request permission to publish.
             subscribes: Whether to request permission to subscribe.
-            policy: Who may use a newly created channel. By default, the same user and group.
-            expect: Which owners to accept for an existing channel. By default, any.
+            policy: Who may use the channel. An existing one must have exactly this policy.
+            expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             The unopened channel.
@@ -205,17 +213,26 @@ class Session:
             name: The queue's name.
             create: The attributes with which to create the queue if it is missing. If None, it must
                 already exist.
-            policy: Who may use a newly created queue. By default, the same user and group.
-            expect: Which owners to accept for an existing queue. By default, any.
+            policy: Who may use the queue. An existing one must have exactly this policy.
+            expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             The unopened queue.
         """
         return Queue(self._link, encoded(name), create, tuple(policy), tuple(expect))
 
-    def group(self, name: Name) -> Group:
-        """Return a handle for the queue group `name`, which need not exist yet."""
-        return Group(self._link, encoded(name))
+    def group(self, name: Name, *, expect: Sequence[Entry] = ()) -> Group:
+        """Create a reference to a queue group, which need not exist yet.
+
+        Args:
+            name: The group's name.
+            expect: The owners to accept for the group and for queues that are inserted into it. See
+                `Session` for the default.
+
+        Returns:
+            The group.
+        """
+        return Group(self._link, encoded(name), tuple(expect))
 
     def resource(
         self,
@@ -232,8 +249,8 @@ class Session:
         Args:
             name: The resource's name.
             create: Whether to create the resource if it is missing.
-            policy: Who may use a newly created resource. By default, the same user and group.
-            expect: Which owners to accept for an existing resource. By default, any.
+            policy: Who may use the resource. An existing one must have exactly this policy.
+            expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             The unopened resource.
@@ -255,8 +272,8 @@ class Session:
             name: The name of the lock resource, which is created if it is missing.
             shared: If True, other shared locks may be held at the same time.
             timeout: Maximum time to wait for the lock, in seconds. None waits indefinitely.
-            policy: Who may use a newly created resource. By default, the same user and group.
-            expect: Which owners to accept for an existing resource. By default, any.
+            policy: Who may use the resource. An existing one must have exactly this policy.
+            expect: The owners to accept. See `Session` for the defaults of both arguments.
 
         Returns:
             A lock that is not held yet.
@@ -264,33 +281,43 @@ class Session:
         resource = self.resource(name, policy=policy, expect=expect)
         return Lock(self._link, resource, owns_resource=True, shared=shared, timeout=timeout)
 
-    async def unlink(self, kind: Kind, name: Name, *, as_admin: bool = False) -> None:
+    async def unlink(
+        self, kind: Kind, name: Name, *, as_admin: bool = False, expect: Sequence[Entry] = ()
+    ) -> None:
         """Remove an object's name. The object is deleted when its last user closes it.
 
         Args:
             kind: The object's type.
             name: The object's name.
-            as_admin: Whether to act with administrator privileges.
+            as_admin: Whether root overrides the object's policy and accepts any owner.
+            expect: The owners to accept. See `Session` for the default.
 
         Raises:
             Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
-                denied.
+                denied or the owner is not accepted.
         """
-        await self._link.request(Unlink(kind, encoded(name), as_admin))
+        await self._link.request(Unlink(kind, encoded(name), as_admin, tuple(expect)))
 
-    async def set_policy(self, kind: Kind, name: Name, policy: Sequence[Entry]) -> None:
+    async def set_policy(
+        self, kind: Kind, name: Name, policy: Sequence[Entry], *, expect: Sequence[Entry] = ()
+    ) -> None:
         """Replace an object's access policy, closing the handles that it no longer permits.
+
+        Handles that other users opened with an explicit `policy` are closed as well.
 
         Args:
             kind: The object's type.
             name: The object's name.
             policy: The new list of entries.
+            expect: The owners to accept. See `Session` for the default.
 
         Raises:
             Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
-                denied.
+                denied or the owner is not accepted.
         """
-        await self._link.request(SetPolicy(kind, encoded(name), tuple(policy)))
+        await self._link.request(
+            SetPolicy(kind, encoded(name), tuple(policy), expect=tuple(expect))
+        )
 
     # -- messages ----------------------------------------------------------------------------------
 
@@ -310,11 +337,13 @@ class Session:
             data: The message body.
             priority: From 0 (highest) to 3 (lowest).
             type: An application-defined message type.
-            expect: Which clients to accept as the queue's owner and reader. By default, any.
+            expect: The clients to accept as the owner of the queue or group, and as the queue's
+                reader. See `Session` for the default.
 
         Raises:
             Refusal: With code NOT_EXIST if there is no such destination, QUEUE_FULL if it has no
-                room, or ACCESS if permission is denied.
+                room or the caller has used up its share, or ACCESS if permission is denied or
+                the owner is not accepted.
         """
         await self._link.request(Send(encoded(to), data, priority, type, expect=tuple(expect)))
 
@@ -338,7 +367,8 @@ class Session:
             priority: From 0 (highest) to 3 (lowest).
             type: An application-defined message type.
             reply_bytes_max: Maximum size of the reply, in bytes.
-            expect: Which clients to accept as the queue's owner and reader. By default, any.
+            expect: The clients to accept as the owner of the queue or group, and as the queue's
+                reader. See `Session` for the default.
 
         Returns:
             The reply.
