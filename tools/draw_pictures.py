@@ -25,7 +25,8 @@ from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
-from unisono._cli.local_cluster import await_members, make_daemons, private_directory
+from unisono._cli.child_process import private_directory
+from unisono._cli.local_cluster import await_members, make_daemons
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"

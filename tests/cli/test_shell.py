@@ -13,7 +13,7 @@ import pytest
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from tests.support.cases import in_one_test
-from unisono._cli import local_cluster, run
+from unisono._cli import child_process, run
 
 SECONDS_MAX = 40.0
 
@@ -117,7 +117,7 @@ def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None
 @pytest.mark.long
 def test_run_restarts_killed_daemon_and_cleans_up() -> None:
     with _command("run", "2") as cluster:
-        directory = Path(_expect(cluster, "starting 2 daemons in").split()[-1])
+        directory = Path(_expect(cluster, "starting 2 nodes in").split()[-1])
         pid = int(_expect(cluster, "kill -KILL").split()[-1])
         _expect(cluster, "members: 1 2")
         os.kill(pid, signal.SIGKILL)
@@ -145,8 +145,8 @@ def test_run_reports_daemon_that_fails_to_start(
     program = tmp_path / "unisonod"
     program.write_text("#!/bin/sh\necho 'unisonod: this is the reason'\nexit 16\n")
     program.chmod(0o755)
-    monkeypatch.setattr(local_cluster, "find_program", lambda _name: str(program))
-    monkeypatch.setattr(local_cluster, "POLL_INTERVAL_SECONDS", 0.002)
+    monkeypatch.setattr(child_process, "find_program", lambda _name: str(program))
+    monkeypatch.setattr(child_process, "POLL_INTERVAL_SECONDS", 0.002)
     assert run.run(["1"]) == 1
     errors = capsys.readouterr().err
     assert "status 16" in errors

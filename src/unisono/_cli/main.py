@@ -24,7 +24,10 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final[dict[str, Command]] = {
-    "demo": Command("kill one of three nodes and compare the replicas", module=".demo.command"),
+    "demo": Command(
+        "watch replication, fencing, AIS, SAM or the blackbox handle a failure",
+        module=".demo.command",
+    ),
     "run": Command("start a local cluster for experiments and tests", module=".run"),
     "send": Command("send messages to a group", module=".send"),
     "listen": Command("print the messages and membership changes of a group", module=".listen"),
@@ -85,7 +88,7 @@ def find_program(name: str) -> str | None:
     """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
     import shutil  # slow to import: it loads all compression modules
 
-    sibling = Path(sys.executable).with_name(name)
+    sibling = Path(sys.executable).parent / name
     return str(sibling) if sibling.exists() else shutil.which(name)
 
 

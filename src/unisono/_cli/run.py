@@ -3,7 +3,6 @@
 import argparse
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -14,12 +13,15 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
+from unisono._cli.child_process import ChildProcess, private_directory, stop_all
 from unisono._cli.local_cluster import (
+    AisDaemon,
     Daemon,
     await_members,
+    await_service,
+    make_ais_daemons,
     make_daemons,
     member_status,
-    private_directory,
 )
 from unisono._client.discovery import INSTANCE_VARIABLE
 from unisono._linux.command import between
@@ -37,8 +39,9 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "run",
-        "Start a cluster of daemons on this host, for experiments and tests. It needs neither "
-        "root nor a configuration file. The cluster runs until Ctrl-C or until COMMAND exits, "
+        "Start a cluster on this host, for experiments and tests. Each node runs unisonod and "
+        "unisono-aisd. It needs neither root nor a configuration file. The cluster runs until "
+        "Ctrl-C or until COMMAND exits, "
         "and then removes all of its files. A daemon that exits or is killed is restarted after "
         f"{RESTART_SECONDS:g} s.",
         {
@@ -75,23 +78,30 @@ def run(arguments: Sequence[str]) -> int:
         with private_directory("unisono-run-") as directory, ExitStack() as stack:
             if options.command:  # reserve standard output for the command
                 stack.enter_context(redirect_stdout(sys.stderr))
-            print(f"starting {options.nodes} daemons in {directory}", flush=True)
+            print(f"starting {options.nodes} nodes in {directory}", flush=True)
             daemons = make_daemons(directory, options.nodes)
+            ais_daemons = make_ais_daemons(directory, daemons)
+            stack.callback(stop_all, daemons)
+            stack.callback(stop_all, ais_daemons)
             for daemon in daemons:
-                stack.callback(daemon.stop)
                 daemon.start()
             await_members(daemons)
+            for ais_daemon in ais_daemons:
+                ais_daemon.start()
+            await_service(ais_daemons)
             if options.command:
-                return _run_command(options.command, daemons)
+                return _run_command(options.command, daemons, ais_daemons)
             print("\n".join(usage_hints(daemons)), flush=True)
-            _supervise(daemons, partial(time.sleep, POLL_INTERVAL_SECONDS))
+            _supervise(daemons, ais_daemons, partial(time.sleep, POLL_INTERVAL_SECONDS))
     except UnisonoError as error:
         print(f"unisono run: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 
 
-def _run_command(command: Sequence[str], daemons: Sequence[Daemon]) -> int:
+def _run_command(
+    command: Sequence[str], daemons: Sequence[Daemon], ais_daemons: Sequence[AisDaemon]
+) -> int:
     """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
 
@@ -102,7 +112,7 @@ def _run_command(command: Sequence[str], daemons: Sequence[Daemon]) -> int:
 
     with subprocess.Popen(command, env=environment) as process:
         try:
-            _supervise(daemons, has_exited)
+            _supervise(daemons, ais_daemons, has_exited)
         finally:
             process.kill()
     status = process.returncode
@@ -121,6 +131,8 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield "  unisono view                       (opens in a browser)"
     yield "  unisono listen chat"
     yield '  unisono send chat "hello"          (from a third terminal)'
+    yield "  unisono ais list                   (in Python: unisono.ais.connect())"
+    yield "  unisono doctor"
     yield ""
     if len(daemons) > 1:
         yield f"Other nodes: {', '.join(str(daemon.directory) for daemon in daemons[1:])}"
@@ -137,22 +149,21 @@ def _is_on_default_path() -> bool:
     )
 
 
-def _supervise(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
+def _supervise(
+    daemons: Sequence[Daemon], ais_daemons: Sequence[AisDaemon], pause: Callable[[], object]
+) -> None:
     """Log membership changes and restart exited daemons until `pause` returns a true value."""
     last_line = ""
-    restart_at: dict[int, float] = {}
+    restart_at: dict[ChildProcess, float] = {}
     while not pause():
-        for daemon in daemons:
+        for daemon in (*daemons, *ais_daemons):
             if daemon.pid:
                 continue
-            if daemon.node_id not in restart_at:
-                restart_at[daemon.node_id] = time.monotonic() + RESTART_SECONDS
-                _log(
-                    f"node {daemon.node_id} {_describe_exit(daemon)}, "
-                    f"restarting in {RESTART_SECONDS:g} s"
-                )
-            elif time.monotonic() >= restart_at[daemon.node_id]:
-                del restart_at[daemon.node_id]
+            if daemon not in restart_at:
+                restart_at[daemon] = time.monotonic() + RESTART_SECONDS
+                _log(f"{daemon.name} {daemon.describe_exit()}, restarting in {RESTART_SECONDS:g} s")
+            elif time.monotonic() >= restart_at[daemon]:
+                del restart_at[daemon]
                 daemon.start()
         running = next((daemon for daemon in daemons if daemon.pid), None)
         status = running and member_status(running)
@@ -163,13 +174,6 @@ def _supervise(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
             if line != last_line:
                 _log(line)
             last_line = line
-
-
-def _describe_exit(daemon: Daemon) -> str:
-    status = daemon.exit_status or 0
-    if status >= 0:
-        return f"exited with status {status}"
-    return f"was killed by {signal.Signals(-status).name}"
 
 
 def _log(text: str) -> None:

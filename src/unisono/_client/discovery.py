@@ -78,6 +78,11 @@ def ais_endpoint(directory: Path | None) -> Endpoint:
     return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais.sock")
 
 
+def ais_status_endpoint(directory: Path | None) -> Endpoint:
+    """Return the endpoint on which unisono-aisd serves its status."""
+    return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais-status.sock")
+
+
 def cpg_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint of the libqb CPG service of unisonod or Corosync."""
     return default_endpoint("cpg") if directory is None else instance_endpoint(directory, "cpg")

@@ -16,7 +16,8 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -42,6 +43,8 @@ from unisono._linux.process import (
     unblock_signals,
 )
 from unisono._runtime import config_wait
+from unisono._runtime.blackbox.control import BlackboxControl
+from unisono._runtime.blackbox.dump_directory import dump_subdirectory
 from unisono._runtime.errno_hints import errno_hint
 from unisono._runtime.gc_policy import IdleGarbageCollector
 from unisono._runtime.instance import Instance
@@ -59,6 +62,7 @@ STATUS_PID_FILE: Final = 17
 STATUS_RUNNING: Final = 18
 STATUS_NULL_DEVICE: Final = 19
 STATE_DIR_MODE: Final = 0o755
+DUMP_DIR_MODE: Final = 0o700
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _IGNORED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 """Signals that have no meaning for the daemon and whose default action would kill it."""
@@ -261,8 +265,23 @@ class Daemon:
             raise StartupError(text, STATUS_NO_STATE_DIR) from error
         self._become_daemon(str(directory))
 
-    def serve(self, serve: ServeFunction, settings: LoggingSettings, *, node_id: int = 0) -> int:
-        """Open the log, run `serve` in a new event loop and return its exit status."""
+    def serve(
+        self,
+        serve: ServeFunction,
+        settings: LoggingSettings,
+        *,
+        node_id: int = 0,
+        state_dir: Path | None = None,
+    ) -> int:
+        """Open the log, run `serve` in a new event loop and return its exit status.
+
+        With `state_dir`, the log is also recorded in a blackbox, which is dumped below that
+        directory if the daemon crashes.
+        """
+        if state_dir is not None:
+            serve = partial(
+                _serve_with_blackbox, serve, settings, dump_subdirectory(state_dir, self.name)
+            )
         try:
             log = DaemonLog(settings, name=self.name, node_id=node_id)
         except OSError as error:
@@ -331,6 +350,37 @@ class Daemon:
         else:
             sys.stderr.write(f"{text}\n")
         return status
+
+
+async def _serve_with_blackbox(
+    serve: ServeFunction, settings: LoggingSettings, directory: Path, running: RunningDaemon
+) -> int:
+    """Run `serve` while recording its log, and leave a dump unless it ends in an orderly way."""
+    blackbox = _open_blackbox(settings, directory, running.log)
+    status = EXIT_FATAL_ERROR
+    try:
+        status = await serve(running)
+    except (StartupError, ConfigError, AddressUnavailable):
+        status = STATUS_FAILURE
+        raise
+    except Exception as error:  # noqa: BLE001  # logged and turned into an exit status
+        running.log.log_exception("MAIN", error)
+    finally:
+        blackbox.close(clean=status != EXIT_FATAL_ERROR)
+    return status
+
+
+def _open_blackbox(settings: LoggingSettings, directory: Path, log: DaemonLog) -> BlackboxControl:
+    if settings.blackbox:
+        with suppress(OSError):  # the blackbox logs that it cannot open the directory
+            directory.mkdir(mode=DUMP_DIR_MODE, exist_ok=True)
+    loop = asyncio.get_running_loop()
+    blackbox = BlackboxControl(
+        settings, 0, directory, on_log=log.on_log, report=lambda _report: None, loop=loop
+    )
+    blackbox.open()
+    log.listener = blackbox.listener
+    return blackbox
 
 
 def request_priority(on_log: Callable[[Log], None], *, real_time: bool) -> None:

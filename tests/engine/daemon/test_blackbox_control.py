@@ -21,8 +21,8 @@ from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._cli.blackbox import run
-from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._linux.syscalls import pidfd_open
+from unisono._runtime.blackbox.control import BlackboxControl
 
 SECONDS_MAX = 60
 COMMAND = ["-m", "unisono._cli.main", "blackbox"]

@@ -1,17 +1,20 @@
 """Entry point of `unisono demo`."""
 
+import argparse
 import asyncio
 import sys
 from collections.abc import Sequence
 from contextlib import closing
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
+from unisono._cli.child_process import private_directory
 from unisono._cli.demo.processes import create_workers
 from unisono._cli.demo.runner import Runner
+from unisono._cli.demo.scenario import play
 from unisono._cli.demo.view import PlainView, TerminalView, supports_live_output
-from unisono._cli.local_cluster import private_directory
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 
@@ -19,32 +22,47 @@ REPLICAS: Final = 3
 SECONDS_MIN: Final = 4
 SECONDS_MAX: Final = 60
 SECONDS_DEFAULT: Final = 20.0
+SCENARIOS: Final = {
+    "fence": "power off a hung VM, and refuse to vouch for one that is out of reach",
+    "ais": "keep a checkpoint through a node failure and a crash of the whole cluster",
+    "sam": "restart a program that crashes or hangs, and stop it when quorum is in doubt",
+    "blackbox": "crash a daemon and print its last records",
+}
+"""The named demos. Each is a module of this package that defines `run(scenario)`."""
 
 
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "demo",
-        "Start three local processes, each with a replica of a key-value store, and write to all "
-        "of them concurrently. Kill and restart one process, then compare the replicas.",
+        "Run real components on this host, make one of them fail and check the outcome. No demo "
+        "needs root. Without NAME, three processes write to a replicated key-value store while "
+        "one of them is killed and restarted, and then the replicas are compared.",
         {
-            0: "all replicas are identical and no writes were lost",
-            1: "the replicas differ, writes were lost, or a process failed",
+            0: "all checks passed",
+            1: "a check failed, or a process failed unexpectedly",
             2: "invalid arguments",
         },
     )
     parser.add_argument(
+        "name",
+        nargs="?",
+        choices=SCENARIOS,
+        metavar="NAME",
+        help="; ".join(f"{name}: {summary}" for name, summary in SCENARIOS.items()),
+    )
+    parser.add_argument("--json", action="store_true", help="with NAME: print the result as JSON")
+    parser.add_argument(
         "--input",
         type=Path,
         metavar="PATH",
-        help="data to write: a text file (one entry per line) or a directory (one entry per "
-        "file); default: the source code of the Python standard library",
+        help="without NAME: the data to write, a text file (one entry per line) or a directory "
+        "(one entry per file); default: the source code of the Python standard library",
     )
     parser.add_argument(
         "--seconds",
         type=between(SECONDS_MIN, SECONDS_MAX, float),
-        default=SECONDS_DEFAULT,
-        help="how long to keep writing; the input is always written at least once "
+        help="without NAME: how long to keep writing; the input is written at least once "
         f"(default {SECONDS_DEFAULT:g})",
     )
     parser.add_argument("--plain", action="store_true", help="disable the live display")
@@ -53,7 +71,20 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Run the demo and return the exit status."""
-    options = parser().parse_args(arguments)
+    command = parser()
+    options = command.parse_args(arguments)
+    if options.name is None:
+        if options.json:
+            command.error(f"--json requires a NAME: {', '.join(SCENARIOS)}")
+        return _run_replication(options)
+    if options.input or options.seconds:
+        command.error("--input and --seconds cannot be combined with a NAME")
+    script = import_module(f"unisono._cli.demo.{options.name}").run
+    return play(options.name, script, as_json=options.json)
+
+
+def _run_replication(options: argparse.Namespace) -> int:
+    seconds = options.seconds or SECONDS_DEFAULT
     is_live = not options.plain and supports_live_output(sys.stdout)
     try:
         with (
@@ -61,7 +92,7 @@ def run(arguments: Sequence[str]) -> int:
             private_directory("unisono-demo-") as directory,
         ):
             workers = create_workers(directory, REPLICAS, options.input)
-            succeeded = asyncio.run(Runner(workers, options.input, options.seconds, view).run())
+            succeeded = asyncio.run(Runner(workers, options.input, seconds, view).run())
     except UnisonoError as error:
         print(f"unisono demo: {error}", file=sys.stderr)
         return EXIT_FAILED

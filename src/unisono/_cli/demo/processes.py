@@ -11,8 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from unisono._base.errors import UnisonoError
+from unisono._cli.child_process import STOP_SECONDS_MAX, read_log_tail
 from unisono._cli.demo.store import Report
-from unisono._cli.local_cluster import PORT, STOP_SECONDS_MAX, free_network, read_log_tail
+from unisono._cli.local_cluster import PORT, free_network
 
 
 class WorkerProcess:

@@ -33,7 +33,6 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, StoreRingSeq
 from unisono._base.version import VERSION
 from unisono._engine.daemon.absent_nodes import AbsentNodes
-from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 from unisono._engine.daemon.host_monitor import RESOURCES
@@ -46,6 +45,7 @@ from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
 from unisono._engine.totem import Reconfigure, Start
+from unisono._runtime.blackbox.control import BlackboxControl
 from unisono._runtime.daemon import EXIT_FATAL_ERROR
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.counters import Counters

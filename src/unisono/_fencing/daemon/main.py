@@ -104,7 +104,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
     daemon.detach(str(state_dir), option="fence_virtd.state_dir")
     serve = partial(_serve, configuration, read, state_dir, daemon.instance.directory)
-    return daemon.serve(serve, settings.logging)
+    return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
 def _read(path: Path, directory: Path, debug: int | None) -> Configuration:

@@ -12,6 +12,7 @@ import re
 import stat
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from unisono._runtime.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
@@ -24,6 +25,14 @@ _NEWEST_LINK: Final = "fdata"
 _TEMPORARY_NAME: Final = re.compile(r"\.blackbox-[0-9a-f]{32}\.draft")
 _NANOS: Final = 1_000_000_000
 _DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
+
+
+def dump_subdirectory(state_dir: Path, daemon: str) -> Path:
+    """Return the directory for the dumps of unisono-fenced or unisono-aisd.
+
+    An instance directory can serve all three daemons, but each dumper needs a directory to itself.
+    """
+    return state_dir / f"{daemon}.blackbox"
 
 
 def write_dump(directory: int, data: bytes) -> str:

@@ -1,0 +1,46 @@
+"""The client side of the status sockets of unisono-fenced and unisono-aisd."""
+
+import json
+from typing import Any, Final
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._client.discovery import AIS_RUN_DIR, connect_stream
+from unisono._linux.qb.endpoint import Endpoint
+
+TIMEOUT_SECONDS: Final = 5.0
+
+
+def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[str, Any]:
+    """Return the JSON object that a daemon sends to every client of its status socket.
+
+    Raises:
+        ConnectionLost: If no daemon is listening.
+        ClusterError: With code TIMEOUT if the daemon is silent for `timeout` seconds, or as in
+            `connect_stream`.
+        WireError: If the response is not a JSON object.
+    """
+    with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
+        stream.settimeout(timeout)
+        try:
+            with stream.makefile("rb") as reader:
+                status = json.loads(reader.read(STREAM_FRAME_BYTES_MAX))
+        except TimeoutError:
+            raise ClusterError(CsError.TIMEOUT) from None
+        except OSError as error:
+            raise ConnectionLost(f"cannot read from {endpoint.path}: {error.strerror}") from error
+        except ValueError:
+            status = None
+    if not isinstance(status, dict):
+        raise WireError(f"invalid response from {endpoint.path}: expected a JSON status")
+    return status
+
+
+def _trusted_users(endpoint: Endpoint) -> list[int]:
+    """Return the user of the system-wide AIS daemon if the endpoint is its own (see connect_ais)."""
+    if endpoint.path is None or endpoint.path.parent != AIS_RUN_DIR:
+        return []
+    try:
+        return [AIS_RUN_DIR.lstat().st_uid]
+    except OSError:
+        return []
