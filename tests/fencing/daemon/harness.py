@@ -68,6 +68,9 @@ class FakeHypervisor:
     async def has_migrated(self, machine: Machine) -> bool:
         return machine.name in self.left
 
+    def mark_off(self, machine: Machine) -> None:
+        self.left.discard(machine.name)
+
     async def reset(self, machine: Machine) -> bool:
         return False
 
@@ -106,6 +109,7 @@ class Harness:
         self.log = DaemonLog(LoggingSettings(to_stderr=False, to_syslog=False))
         self.log.listener = lambda _level, _subsystem, text: self.lines.append(text)
         self.backend = LocalBackend([self.machines], start_on_reboot=settings.start_on_reboot)
+        self.backend.has_independent_peers = settings.unknown == "silent"
         statistics = self.statistics = Statistics()
         access = Access(settings.groups)
         self.context = ListenerContext(

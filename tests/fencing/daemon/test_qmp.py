@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -21,7 +22,7 @@ from unisono._fencing.daemon.local_backend import MIGRATED, LocalBackend
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 from unisono._linux.syscalls import pidfd_send_signal
 
-UUID = "11111111-1111-4111-8111-111111111111"
+UUID = str(uuid4())  # the driver searches /proc, where other test runs have their processes
 LISTEN = """
 import _socket, os
 listener = _socket.socket(fileno=int(os.environ["FD"]))
@@ -44,6 +45,7 @@ class FakeQemu:
 
     def __init__(self, path: Path, mode: str, program: str, arguments: Sequence[str]) -> None:
         self._path, self._mode = path, mode
+        self.name, self.uuid = "web", UUID
         self._loop = asyncio.get_running_loop()
         self._connections: list[socket.socket] = []
         self._listener = socket.socket(socket.AF_UNIX)
@@ -92,8 +94,8 @@ class FakeQemu:
         if command == "quit" and self._mode == "stubborn":
             return
         results = {
-            "query-name": {"name": "web"},
-            "query-uuid": {"UUID": UUID},
+            "query-name": {"name": self.name},
+            "query-uuid": {"UUID": self.uuid},
             "query-status": {"running": False, "status": self._mode},
         }
         self._send(connection, {"event": "POWERDOWN"})
@@ -174,7 +176,7 @@ async def test_unidentifiable_process_is_not_reported_absent(
     assert f"process {process.pid}: No such file" in result.reason
 
 
-@pytest.mark.parametrize("state", ["postmigrate", "inmigrate"])
+@pytest.mark.parametrize("state", ["postmigrate", "inmigrate", "finish-migrate"])
 async def test_migrated_vm_is_not_reset_or_reported_off(
     start: Start, backend: LocalBackend, state: str
 ) -> None:
@@ -183,6 +185,7 @@ async def test_migrated_vm_is_not_reset_or_reported_off(
         result = await backend.execute(action, "web")
         assert result == Result(Outcome.UNKNOWN, MIGRATED)
         assert process.poll() == 0
+        assert await backend.execute(OFF, "web") == result, "a retry has no more evidence"
 
 
 async def test_process_that_took_over_socket_is_not_stopped(
@@ -191,10 +194,44 @@ async def test_process_that_took_over_socket_is_not_stopped(
     process = start("web.sock").process
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
     (tmp_path / "web.sock").unlink()
-    other = start("web.sock").process
+    other = start("web.sock")
+    other.name, other.uuid = "db", str(uuid4())
     assert (await backend.execute(REBOOT, "web")).outcome is not Outcome.DONE
     assert process.poll() == -signal.SIGKILL
-    assert other.poll() is None
+    assert other.process.poll() is None
+    assert (await backend.execute(STATUS, "db")).outcome is Outcome.DONE
+
+
+async def test_vm_under_new_socket_name_is_reset(start: Start, backend: LocalBackend) -> None:
+    start("old.sock")
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    process = start("new.sock").process
+    assert (await backend.execute(REBOOT, "web")).outcome is Outcome.DONE
+    assert process.poll() is None
+
+
+async def test_off_ends_every_process_of_vm(start: Start, backend: LocalBackend) -> None:
+    processes = [start("a.sock", "inmigrate").process, start("b.sock").process]
+    assert (await backend.execute(OFF, UUID)).outcome is Outcome.DONE
+    assert [process.poll() for process in processes] == [0, 0]
+
+
+@pytest.mark.parametrize("was_known", [False, True])
+async def test_process_without_socket_is_found_and_killed(
+    start: Start, backend: LocalBackend, tmp_path: Path, was_known: bool
+) -> None:
+    uuid = str(uuid4())
+    arguments = ["-uuid", uuid]
+    if was_known:
+        start("web.sock").uuid = uuid
+        assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
+    else:
+        arguments += ["-qmp", f"unix:{tmp_path}/web.sock,server=on"]
+    process = start("web.sock", "", *arguments).process
+    (tmp_path / "web.sock").unlink()
+    assert (await backend.execute(STATUS, uuid)).outcome is Outcome.DONE
+    assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
+    assert process.poll() == -signal.SIGKILL
 
 
 async def test_bad_sockets_are_reported_without_blocking_others(

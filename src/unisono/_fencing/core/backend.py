@@ -16,7 +16,12 @@ class Machine(NamedTuple):
     uuid: str
     """Lower-case UUID in its 36-character form; empty if the hypervisor provides none."""
     is_on: bool
-    """True if the VM is running or paused; False if it is shut off or has crashed."""
+    """True if the VM can continue with its memory, even if it is paused, crashed or saved."""
+
+    @property
+    def identity(self) -> str:
+        """The VM's UUID, which survives renaming, or else its name."""
+        return self.uuid or self.name
 
 
 class Inventory(NamedTuple):
@@ -25,6 +30,11 @@ class Inventory(NamedTuple):
     machines: tuple[Machine, ...]
     errors: tuple[str, ...] = ()
     """One error message per unresponsive hypervisor. If there are any, VMs may be missing."""
+    saved: frozenset[str] = frozenset()
+    """UUIDs of the VMs that count as on only because their memory is saved on disk.
+
+    Unlike a process, an image does not suggest that the VM is running nowhere else.
+    """
 
 
 class Outcome(Enum):
@@ -97,7 +107,8 @@ def find(inventory: Inventory, target: str) -> Machine | Result:
     """
     named = [vm for vm in inventory.machines if vm.name == target]
     uuid = target.lower()
-    matches = dict.fromkeys(named + [vm for vm in inventory.machines if vm.uuid == uuid != ""])
+    listed = named + [vm for vm in inventory.machines if vm.uuid == uuid != ""]
+    matches = {vm.identity: vm for vm in sorted(listed, key=lambda vm: vm.is_on)}.values()
     if len(matches) > 1:
         return Result(
             Outcome.FAILED, f"{_ambiguity_message(list(matches))}; use a UUID or rename one"

@@ -22,6 +22,11 @@ from unisono._fencing.limits import (
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
+ONLY_DEFINED: Final = "the VM is not running here, and another host may be running it"
+RESTART_SECONDS_MAX: Final = 120
+"""How long after powering a VM off one of several independent hosts may start it again."""
+POWER_OFFS_MAX: Final = 1_024
+"""Maximum number of powered-off VMs to remember."""
 POLL_SECONDS_MIN: Final = 0.01
 POLL_SECONDS_MAX: Final = 0.5
 """Bounds of the polling interval after a power operation. The interval doubles on each poll."""
@@ -33,6 +38,7 @@ class _Scan(NamedTuple):
     hypervisor: Hypervisor
     machines: Sequence[Machine]
     errors: tuple[str, ...] = ()
+    saved: frozenset[str] = frozenset()
 
 
 class _LocatedVm(NamedTuple):
@@ -43,6 +49,19 @@ class _LocatedVm(NamedTuple):
     running: tuple[Hypervisor, ...]
     """The hypervisors that run the VM; there can be two during a migration."""
     errors: tuple[str, ...]
+    has_process: bool = False
+    """Whether the VM is on for another reason than a saved image."""
+    is_vanished: bool = False
+    """Whether no hypervisor lists the VM any more."""
+
+
+class _PowerOff(NamedTuple):
+    """The last time that this backend stopped a VM, which it has not seen running since."""
+
+    machine: Machine
+    owner: Hypervisor
+    stopped: Stopped
+    time: float
 
 
 class LocalBackend:
@@ -54,6 +73,13 @@ class LocalBackend:
         """True outside cluster mode, where nothing else checks whether a migrated VM runs
         elsewhere.
         """
+        self.has_independent_peers = False
+        """True if other hosts serve the same agents without cluster mode.
+
+        This host then answers only for VMs whose process it has, because a definition says nothing
+        about the other hosts.
+        """
+        self._powered_off: dict[str, _PowerOff] = {}
         self._hypervisors = tuple(hypervisors)
         self._changed: Callable[[], None] = lambda: None
         self._scan_task: asyncio.Task[list[_Scan]] | None = None
@@ -61,7 +87,7 @@ class LocalBackend:
         starts.
         """
         self._scan_started = False
-        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """One lock per VM, kept only while it is held or awaited."""
         self._tasks: set[asyncio.Task[Result]] = set()
         self._actions: dict[int, Callable[[_LocatedVm], Awaitable[Result]]] = {
@@ -75,13 +101,15 @@ class LocalBackend:
         return _merge(await self._read())
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
-        """Look up the VM, and return SILENT if it has migrated to another host."""
+        """Look up the VM, and return SILENT if another host may have to answer for it."""
         if not target:
             return Result(Outcome.DONE)
         vm = await self._find(target)
         if isinstance(vm, Result):
             return vm
-        has_migrated = not vm.machine.is_on and await _uncertainty(vm) == MIGRATED
+        if not self._may_answer(action, vm):
+            return Result(Outcome.SILENT, ONLY_DEFINED)
+        has_migrated = not vm.machine.is_on and await self._uncertainty(vm) == MIGRATED
         return Result(Outcome.SILENT, MIGRATED) if has_migrated else Result(Outcome.DONE)
 
     async def execute(self, action: int, target: str, request: str = "") -> Result:
@@ -91,7 +119,7 @@ class LocalBackend:
             return Result(Outcome.FAILED, "; ".join(errors)) if errors else Result(Outcome.DONE)
         if action == STATUS:
             vm = await self._find(target)
-            return vm if isinstance(vm, Result) else await _status(vm)
+            return vm if isinstance(vm, Result) else await self._status(vm)
         if action not in self._actions:
             return Result(Outcome.FAILED, f"unsupported action {action}")
         started = asyncio.Event()
@@ -120,6 +148,11 @@ class LocalBackend:
         for hypervisor in set(hypervisors) - set(self._hypervisors):
             hypervisor.watch(self._changed)
         self._hypervisors = tuple(hypervisors)
+        self._powered_off = {
+            identity: last
+            for identity, last in self._powered_off.items()
+            if last.owner not in dropped
+        }
         self._changed()
         if dropped:
             await self._finish()
@@ -158,23 +191,42 @@ class LocalBackend:
             self._scan_task, self._scan_started = None, False
 
     async def _find(self, target: str) -> _LocatedVm | Result:
+        asked_at = asyncio.get_running_loop().time()
         scans = await self._read()
         inventory = _merge(scans)
         machine = find(inventory, target)
         if isinstance(machine, Result):
-            return machine
+            is_absent = machine.outcome is Outcome.UNKNOWN
+            return (self._find_vanished(target) if is_absent else None) or machine
         copies = [
-            (scan.hypervisor, listed.is_on)
+            (scan, listed)
             for scan in scans
             for listed in scan.machines
-            if _identity(listed) == _identity(machine)
+            if listed.identity == machine.identity
         ]
-        owners = tuple(owner for owner, _ in copies)
-        running = tuple(owner for owner, is_on in copies if is_on)
+        owners = tuple(scan.hypervisor for scan, _ in copies)
+        running = [scan for scan, listed in copies if listed.is_on]
         if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
             text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
             return Result(Outcome.FAILED, text)
-        return _LocatedVm(machine, owners, running, inventory.errors)
+        last = self._powered_off.get(machine.identity)
+        if running and last is not None and last.time <= asked_at:
+            del self._powered_off[machine.identity]
+        return _LocatedVm(
+            machine,
+            tuple(dict.fromkeys(owners)),
+            tuple(dict.fromkeys(scan.hypervisor for scan in running)),
+            inventory.errors,
+            has_process=any(machine.uuid not in scan.saved for scan in running),
+        )
+
+    def _find_vanished(self, target: str) -> _LocatedVm | None:
+        """Return a transient VM that disappeared when this backend powered it off."""
+        for last in reversed(self._powered_off.values()):
+            if target == last.machine.name or target.lower() == last.machine.uuid:
+                machine = last.machine._replace(is_on=False)
+                return _LocatedVm(machine, (last.owner,), (), (), is_vanished=True)
+        return None
 
     async def _await_state(self, vm: _LocatedVm, *, is_on: bool) -> Result | None:
         """Poll until the VM reaches the power state; return None, or a failure on timeout."""
@@ -205,87 +257,173 @@ class LocalBackend:
         vm = await self._find(target)
         if isinstance(vm, Result):
             return vm
-        lock = self._locks.setdefault(_identity(vm.machine), asyncio.Lock())
+        lock = self._locks.setdefault(vm.machine.identity, asyncio.Lock())
         async with lock:
-            vm = await self._find(target)  # the previous lock holder may have changed it
+            # The previous lock holder may have changed it.
+            vm = await self._find(vm.machine.identity)
             if isinstance(vm, Result):
                 return vm
+            if not self._may_answer(action, vm):
+                return Result(Outcome.FAILED, ONLY_DEFINED)
             started.set()
             try:
                 return await self._actions[action](vm)
             except HypervisorError as error:
                 return Result(Outcome.FAILED, str(error))
 
+    async def _status(self, vm: _LocatedVm) -> Result:
+        if vm.machine.is_on:
+            return Result(Outcome.DONE)
+        result = await self._verify_not_running_elsewhere(vm, Result(Outcome.IS_OFF))
+        # Avoid UNKNOWN, which `unknown = "off"` would turn into "off" for a VM that has migrated.
+        return result._replace(outcome=Outcome.FAILED) if result.reason == MIGRATED else result
+
     async def _off(self, vm: _LocatedVm) -> Result:
         if not vm.machine.is_on:
-            return await _stopped_result(vm, Stopped(was_stopped=False))
-        _, stopped = await _stop(vm)
-        return await self._await_state(vm, is_on=False) or await _stopped_result(vm, stopped)
+            return await self._stopped_result(vm, Stopped(was_stopped=False))
+        _, stopped = await self._stop(vm)
+        return await self._await_state(vm, is_on=False) or await self._stopped_result(vm, stopped)
 
     async def _on(self, vm: _LocatedVm) -> Result:
-        if vm.machine.is_on:
+        if vm.has_process:
             return Result(Outcome.DONE, "the VM was already on")
-        if vm.errors or self.is_standalone:
-            result = await _verify_not_running_elsewhere(vm, Result(Outcome.DONE))
+        if vm.errors or (self.is_standalone and not self.has_independent_peers):
+            result = await self._verify_not_running_elsewhere(vm, Result(Outcome.DONE))
             if result.outcome is not Outcome.DONE:
                 return result
-        await vm.owners[0].start(vm.machine)
+        last = self._powered_off.get(vm.machine.identity)
+        last_owner = [last.owner] if last is not None and last.owner in vm.owners else []
+        owner = [*vm.running, *last_owner, *vm.owners][0]
+        await owner.start(vm.machine, last.stopped if last and vm.is_vanished else None)
+        self._powered_off.pop(vm.machine.identity, None)
         return await self._await_state(vm, is_on=True) or Result(Outcome.DONE)
 
     async def _reboot(self, vm: _LocatedVm) -> Result:
         if not vm.machine.is_on:
             return await self._reboot_stopped_vm(vm, Stopped(was_stopped=False))
-        if len(vm.owners) == 1 and await vm.owners[0].reset(vm.machine):
-            return await self._await_state(vm, is_on=True) or await _stopped_result(vm, Stopped())
-        owner, stopped = await _stop(vm)
+        restarted = Result(Outcome.DONE, was_stopped=True)
+        if len(vm.running) == 1 and await vm.running[0].reset(vm.machine):
+            return await self._await_state(vm, is_on=True) or restarted
+        owner, stopped = await self._stop(vm)
         if failure := await self._await_state(vm, is_on=False):
             return failure
         if not stopped.was_stopped:
-            return await self._reboot_stopped_vm(vm, stopped)
+            result = await self._stopped_result(vm, stopped)
+            if not stopped.had_image or result.outcome is not Outcome.DONE:
+                return await self._reboot_stopped_vm(vm, stopped)
         try:
             await owner.start(vm.machine, stopped)
         except HypervisorError as error:
             return Result(Outcome.FAILED, f"the VM was powered off but failed to restart: {error}")
-        return await self._await_state(vm, is_on=True) or await _stopped_result(vm, stopped)
+        self._powered_off.pop(vm.machine.identity, None)
+        return await self._await_state(vm, is_on=True) or restarted
 
     async def _reboot_stopped_vm(self, vm: _LocatedVm, stopped: Stopped) -> Result:
         """Finish the reboot of a VM that was not running here; starting it could duplicate it."""
-        result = await _stopped_result(vm, stopped)
+        result = await self._stopped_result(vm, stopped)
         if result.outcome is not Outcome.DONE:
             return result
         if self.start_on_reboot:
-            return await self._on(vm._replace(machine=vm.machine._replace(is_on=False)))
+            return await self._on(vm._replace(has_process=False))
         return result._replace(reason="the VM was off and stays off")
 
+    async def _stop(self, vm: _LocatedVm) -> tuple[Hypervisor, Stopped]:
+        """Stop the VM on every hypervisor that runs it, and return the most conclusive result."""
+        results: list[tuple[Hypervisor, Stopped]] = []
+        errors: list[HypervisorError] = []
+        for owner in vm.running:  # a failure on one must not leave the VM running on another
+            try:
+                results.append((owner, await owner.stop(vm.machine)))
+            except HypervisorError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        owner, stopped = max(
+            reversed(results), key=lambda entry: (entry[1].was_stopped, entry[1].has_migrated)
+        )
+        if self.is_standalone and (stopped.was_stopped or stopped.has_migrated):
+            self._remember(vm, owner, stopped)
+        return owner, stopped
 
-def _identity(machine: Machine) -> tuple[str, str]:
-    return machine.name, machine.uuid
+    def _remember(self, vm: _LocatedVm, owner: Hypervisor, stopped: Stopped) -> None:
+        now = asyncio.get_running_loop().time()
+        self._powered_off[vm.machine.identity] = _PowerOff(vm.machine, owner, stopped, now)
+        if len(self._powered_off) > POWER_OFFS_MAX:
+            del self._powered_off[next(iter(self._powered_off))]
+        if stopped.was_stopped:
+            for hypervisor in vm.owners:
+                hypervisor.mark_off(vm.machine)
+
+    # -- Evidence ----------------------------------------------------------------------------------
+
+    def _may_answer(self, action: int, vm: _LocatedVm) -> bool:
+        """Return False if the request must be left to an independent host that may run the VM."""
+        if vm.has_process or not self.has_independent_peers:
+            return True
+        # Pacemaker can turn a reboot into off and on, so the host that did the off does the on.
+        last = self._powered_off.get(vm.machine.identity)
+        if action != ON or last is None or not last.stopped.was_stopped:
+            return False
+        return asyncio.get_running_loop().time() - last.time < RESTART_SECONDS_MAX
+
+    async def _stopped_result(self, vm: _LocatedVm, stopped: Stopped) -> Result:
+        """Return the result for a VM that is now off on this host."""
+        if stopped.was_stopped:
+            return Result(Outcome.DONE, was_stopped=True)
+        if stopped.has_migrated:
+            return Result(Outcome.UNKNOWN, MIGRATED)
+        reason = "discarded its saved memory" if stopped.had_image else "the VM was already off"
+        return await self._verify_not_running_elsewhere(vm, Result(Outcome.DONE, reason))
+
+    async def _verify_not_running_elsewhere(self, vm: _LocatedVm, result: Result) -> Result:
+        """Return `result`, unless the VM may be running on another hypervisor or host."""
+        uncertainty = await self._uncertainty(vm)
+        if uncertainty == MIGRATED:
+            return Result(Outcome.UNKNOWN, MIGRATED)
+        if uncertainty:
+            text = f"the VM is off here but may be running elsewhere: {uncertainty}"
+            return Result(Outcome.FAILED, text)
+        return Result(Outcome.FAILED, ONLY_DEFINED) if self.has_independent_peers else result
+
+    async def _uncertainty(self, vm: _LocatedVm) -> str:
+        """Return the reason why a VM that is off here may be running elsewhere, or ""."""
+        if vm.errors:
+            return "; ".join(vm.errors)
+        last = self._powered_off.get(vm.machine.identity)
+        if last is not None and last.stopped.has_migrated:
+            return MIGRATED  # destroying one end of a migration erases the hypervisor's own hint
+        try:
+            hints = [await hypervisor.has_migrated(vm.machine) for hypervisor in vm.owners]
+        except HypervisorError as error:
+            return str(error)
+        return MIGRATED if any(hints) else ""
 
 
 def _state(scan: _Scan, machine: Machine) -> bool | None:
     """Return whether a hypervisor runs the VM, or None if that is unknown."""
-    for listed in scan.machines:
-        if _identity(listed) == _identity(machine):
-            return listed.is_on
+    states = [listed.is_on for listed in scan.machines if listed.identity == machine.identity]
     # A transient VM disappears from the inventory when it is powered off.
-    return None if scan.errors else False
+    return None if scan.errors and not states else any(states)
 
 
 def _merge(scans: Sequence[_Scan]) -> Inventory:
-    vm: dict[tuple[str, str], Machine] = {}
-    for scan in scans:
-        for listed in scan.machines:
-            before = vm.get(_identity(listed))
-            if before is None or listed.is_on:
-                vm[_identity(listed)] = listed
+    """Combine the scans. A renamed VM is listed under each of its names, with the same state."""
+    listed = [machine for scan in scans for machine in scan.machines]
+    running = {machine.identity for machine in listed if machine.is_on}
+    machines = dict.fromkeys(
+        vm._replace(is_on=True) if not vm.is_on and vm.identity in running else vm for vm in listed
+    )
+    saved = frozenset(uuid for scan in scans for uuid in scan.saved).difference(
+        vm.uuid for scan in scans for vm in scan.machines if vm.is_on and vm.uuid not in scan.saved
+    )
     errors = tuple(error_text for scan in scans for error_text in scan.errors)
-    return Inventory(tuple(vm.values()), errors)
+    return Inventory(tuple(machines), errors, saved)
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
     try:
         async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
-            machines, errors = await hypervisor.inventory()
+            machines, errors, saved = await hypervisor.inventory()
     except HypervisorError as error:
         return _Scan(hypervisor, (), (str(error),))
     except TimeoutError:
@@ -299,53 +437,4 @@ async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
             f"(maximum {FENCING_MACHINES_MAX})"
         )
         return _Scan(hypervisor, (), (error_message,))
-    return _Scan(hypervisor, machines, errors)
-
-
-async def _stop(vm: _LocatedVm) -> tuple[Hypervisor, Stopped]:
-    """Stop the VM on every hypervisor that runs it, and return the most conclusive result."""
-    stopped = [(owner, await owner.stop(vm.machine)) for owner in vm.running]
-    return max(reversed(stopped), key=lambda entry: (entry[1].was_stopped, entry[1].has_migrated))
-
-
-async def _stopped_result(vm: _LocatedVm, stopped: Stopped) -> Result:
-    """Return the result for a VM that is now off on this host."""
-    if stopped.was_stopped:
-        return Result(Outcome.DONE, was_stopped=True)
-    if stopped.has_migrated:
-        return Result(Outcome.UNKNOWN, MIGRATED)
-    return await _verify_not_running_elsewhere(vm, Result(Outcome.DONE, "the VM was already off"))
-
-
-async def _status(vm: _LocatedVm) -> Result:
-    if vm.machine.is_on:
-        return Result(Outcome.DONE)
-    result = await _verify_not_running_elsewhere(vm, Result(Outcome.IS_OFF))
-    # Avoid UNKNOWN, which `unknown = "off"` would turn into "off" for a VM that has migrated.
-    return result._replace(outcome=Outcome.FAILED) if result.reason == MIGRATED else result
-
-
-async def _verify_not_running_elsewhere(vm: _LocatedVm, result: Result) -> Result:
-    """Return `result`, unless the VM may be running on another hypervisor or host."""
-    uncertainty = await _uncertainty(vm)
-    if uncertainty == MIGRATED:
-        return Result(Outcome.UNKNOWN, MIGRATED)
-    return (
-        Result(Outcome.FAILED, f"the VM is off here but may be running elsewhere: {uncertainty}")
-        if uncertainty
-        else result
-    )
-
-
-async def _uncertainty(vm: _LocatedVm) -> str:
-    """Return the reason why a VM that is off here may be running elsewhere, or ""."""
-    if vm.errors:
-        return "; ".join(vm.errors)
-    try:
-        return (
-            MIGRATED
-            if any([await hypervisor.has_migrated(vm.machine) for hypervisor in vm.owners])
-            else ""
-        )
-    except HypervisorError as error:
-        return str(error)
+    return _Scan(hypervisor, machines, errors, saved)

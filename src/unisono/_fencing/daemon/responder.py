@@ -115,7 +115,7 @@ class Responder:
             return Result(Outcome.FAILED, f"{text}: check the hypervisor's log"), []
 
     async def _list(self, source: Source) -> tuple[Result, list[Machine]]:
-        machines, errors = await self.backend.inventory()
+        machines, errors, _ = await self.backend.inventory()
         if errors and not machines:
             return Result(Outcome.FAILED, "; ".join(errors)), []
         reason = f"the list may be incomplete: {'; '.join(errors)}" if errors else ""

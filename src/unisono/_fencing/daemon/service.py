@@ -77,6 +77,7 @@ class FencingService:
         self._configuration = configuration
         self._log = log
         self._read = read
+        self._state_dir = state_dir
         self._started_at = time.monotonic()
         self._reloads = BlockingCalls("reload", 1)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -269,13 +270,19 @@ class FencingService:
 
     def _connect(self, kind: str, location: str) -> Hypervisor:
         if kind == "libvirt":
-            return LibvirtHypervisor(location, self._log_message)
-        return QmpHypervisor(location) if kind == "qmp" else NullHypervisor(location)
+            return LibvirtHypervisor(location, self._log_message, self._state_dir)
+        if kind == "qmp":
+            return QmpHypervisor(location, self._qmp_locations)
+        return NullHypervisor(location)
+
+    def _qmp_locations(self) -> list[str]:
+        return [location for kind, location in self._hypervisors if kind == "qmp"]
 
     def _make_responder(self, settings: FencingSettings) -> Responder:
         access = Access(settings.groups)
         reporting = self._log, self._statistics, time.monotonic_ns
         if self._cluster is None:
+            self._backend.has_independent_peers = settings.unknown == "silent"
             return Responder(self._backend, access, settings.unknown, *reporting)
         self._cluster.backend.unknown_is_off = settings.unknown == "off"
         self._cluster.backend.start_on_reboot = settings.start_on_reboot

@@ -15,11 +15,13 @@ class Stopped(NamedTuple):
     """The result of stopping a VM."""
 
     was_stopped: bool = True
-    """True if the call stopped a running VM; False if the VM was already off or had migrated."""
+    """True if the call ended the VM's process; False if it had none or the VM had migrated."""
     has_migrated: bool = False
     """True if the VM has migrated to another host and may be running there."""
     description: str | None = None
     """The VM's definition, with which `start` can recreate it."""
+    had_image: bool = False
+    """True if the call discarded an image from which the VM could have resumed."""
 
 
 class Hypervisor(Protocol):
@@ -40,6 +42,9 @@ class Hypervisor(Protocol):
 
     async def has_migrated(self, machine: Machine) -> bool:
         """Return True if the VM has migrated away; raise HypervisorError on failure."""
+
+    def mark_off(self, machine: Machine) -> None:
+        """Note that the VM was just powered off, so its earlier migrations no longer count."""
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Power a VM on; raise HypervisorError on failure."""

@@ -6,19 +6,23 @@ fence-agents' agents/virt/server.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, TypeVar
+from zlib import crc32
 
 from unisono._fencing.core.backend import Inventory, Machine
+from unisono._fencing.daemon.hypervisors import libvirt_domains as domains
+from unisono._fencing.daemon.hypervisors.discarded_images import DiscardedImages
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.libvirt_domains import Condition, Domain, Migration
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
+    FENCING_MACHINES_MAX,
     FENCING_POWER_OPERATIONS_MAX,
-    FENCING_POWER_SECONDS_MAX,
 )
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
@@ -33,17 +37,20 @@ KEEPALIVE_COUNT: Final = 2
 CLOSE_SECONDS_MAX: Final = 1.0
 EXAMINE_SECONDS_MAX: Final = 2.0
 """Timeout for reading a VM's definition and migration state before it is destroyed."""
-MIGRATION_POLL_SECONDS: Final = 0.1
-"""Interval between checks of whether an aborted migration has ended."""
+PID_FILES: Final = {"qemu:///system": Path("/run/libvirt/qemu")}
 _Result = TypeVar("_Result")
-_DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
-"""UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
+_OBSTACLES: Final = {
+    Condition.SAVED: "{0} was saved to a file, from which `virsh restore` can resume it; restore "
+    "it, or delete the file and run `virsh start --paused {0}`, then fence it again",
+    Condition.ORPHANED: "libvirtd reports {0} as shut off, but its QEMU process is alive; kill it",
+}
+"""Why a domain that libvirt cannot destroy is nevertheless not off."""
 
 
 class LibvirtHypervisor:
     """A connection to one libvirt URI. Connects and disconnects are reported to `log`."""
 
-    def __init__(self, uri: str, log: Callable[[str], None]) -> None:
+    def __init__(self, uri: str, log: Callable[[str], None], state_dir: Path | None = None) -> None:
         """Start connecting in the background; raise ConfigError if libvirt-python is missing."""
         self.location = uri
         self._libvirt = load_libvirt()
@@ -56,6 +63,11 @@ class LibvirtHypervisor:
         self._events = -1
         """ID of the registered lifecycle event callback."""
         self._error_message = "not connected yet"
+        self._discarded = DiscardedImages(
+            state_dir / f"discarded-images-{crc32(uri.encode()):08x}" if state_dir else None
+        )
+        self._marked_off: set[str] = set()
+        """UUIDs passed to `mark_off`, for as long as events prove that they have stayed off."""
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
         self._lost = asyncio.Event()
@@ -79,40 +91,48 @@ class LibvirtHypervisor:
                     f"{self.location} has not responded for {now - self._scan_started_at:.0f} s"
                 )
         self._scan_started_at = now
-        self._scan = asyncio.create_task(self._call(self._queries, _list, self._libvirt))
+        self._scan = asyncio.create_task(self._read_inventory())
         self._scan.add_done_callback(_retrieve_exception)
         return await asyncio.shield(self._scan)
 
     async def descriptions(self) -> list[tuple[str, str]]:
         """Return the UUID and XML description of each active domain."""
-        return await self._call(self._queries, _describe, self._libvirt)
+        return await self._call(self._queries, domains.describe_active, self._libvirt)
 
     async def stop(self, machine: Machine) -> Stopped:
-        """Destroy the domain, saving its XML first because a transient domain has no definition."""
-        description, job = None, None
-        # If the guest hangs, libvirt blocks on queries, but destroying the domain still works.
-        with suppress(HypervisorError, TimeoutError):
-            async with asyncio.timeout(EXAMINE_SECONDS_MAX):
-                description, job = await self._call(
-                    self._power_calls, _examine, self._libvirt, machine
-                )
+        """Destroy the domain and discard its managed save image."""
+        description, migration = await self._examine(machine)
         # Destroying the target of an incoming migration leaves the VM running on the source host.
-        is_local = job != self._libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
-        if job == self._libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT:
-            is_local = await self._call(self._power_calls, _abort_migration, self._libvirt, machine)
-        was_stopped = (
-            await self._call(self._power_calls, _destroy, self._libvirt, machine) and is_local
+        is_local = migration is None
+        if migration is Migration.OUTGOING:
+            is_local = await self._power(domains.abort_migration, machine)
+        was_active = await self._power(domains.destroy, machine)
+        # An image outlives the process if the domain was being saved or restored.
+        had_image = await self._power(domains.discard_image, machine)
+        if had_image:
+            self._discarded.add(machine.uuid)
+            self._log_message(f"{self.location}: discarded the saved memory of {machine.name}")
+        elif not was_active:
+            await self._check_is_off(machine)
+        was_stopped = was_active and is_local
+        return Stopped(
+            was_stopped, migration is not None and not was_stopped, description, had_image
         )
-        return Stopped(was_stopped, job is not None and not was_stopped, description)
 
     async def has_migrated(self, machine: Machine) -> bool:
         """Return True if the domain was shut off by a migration or no longer exists."""
-        return await self._call(self._queries, _has_migrated, self._libvirt, machine)
+        if machine.uuid in self._marked_off:
+            return False
+        return await self._call(self._queries, domains.has_migrated, self._libvirt, machine)
+
+    def mark_off(self, machine: Machine) -> None:
+        """Disregard the domain's earlier migration or its disappearance until it starts again."""
+        if self._events >= 0 and len(self._marked_off) < FENCING_MACHINES_MAX:
+            self._marked_off.add(machine.uuid)
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Start the domain, preferably from the XML saved by `stop`."""
-        description = stopped.description if stopped else None
-        await self._call(self._power_calls, _create, self._libvirt, machine, description)
+        await self._power(domains.create, machine, stopped.description if stopped else None)
 
     async def reset(self, machine: Machine) -> bool:
         """Return False, because libvirt's reset has no effect on guests that do not support it."""
@@ -132,6 +152,52 @@ class LibvirtHypervisor:
             await self._disconnect(connection)
         self._queries.close()
         self._power_calls.close()
+
+    # -- Domains -----------------------------------------------------------------------------------
+
+    async def _list(self) -> list[Domain]:
+        # A scan that overlaps `stop` may still list the image, so it must not undo that record.
+        discarded = set(self._discarded.uuids)
+        pid_files = PID_FILES.get(self.location)
+        found = await self._call(self._queries, domains.list_domains, self._libvirt, pid_files)
+        if discarded:
+            for uuid in discarded - {d.uuid for d in found if d.condition is Condition.SAVED}:
+                self._discarded.discard(uuid)
+        return [
+            domain._replace(condition=Condition.OFF)
+            if domain.uuid in self._discarded.uuids and domain.condition is Condition.SAVED
+            else domain
+            for domain in found
+        ]
+
+    async def _read_inventory(self) -> Inventory:
+        found = await self._list()
+        saved = Condition.MANAGED_SAVE, Condition.SAVED
+        return Inventory(
+            tuple(Machine(d.name, d.uuid, d.condition is not Condition.OFF) for d in found),
+            saved=frozenset(d.uuid for d in found if d.condition in saved),
+        )
+
+    async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
+        """Return the domain's XML, since a transient one has no definition, and its migration."""
+        description = migration = None
+        # If the guest hangs, libvirt blocks on queries, but destroying the domain still works.
+        with suppress(HypervisorError, TimeoutError):
+            async with asyncio.timeout(EXAMINE_SECONDS_MAX):
+                if await self._power(domains.may_be_migrating, machine):
+                    migration = Migration.INCOMING  # stands only if libvirt does not answer below
+                with suppress(HypervisorError):
+                    description = await self._power(domains.describe, machine)
+                migration = await self._power(domains.find_migration, machine)
+        return description, migration
+
+    async def _check_is_off(self, machine: Machine) -> None:
+        for domain in await self._list():
+            if domain.uuid == machine.uuid and domain.condition in _OBSTACLES:
+                raise HypervisorError(_OBSTACLES[domain.condition].format(domain.name))
+
+    async def _power(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        return await self._call(self._power_calls, function, self._libvirt, *arguments)
 
     # -- Connection management ---------------------------------------------------------------------
 
@@ -159,6 +225,7 @@ class LibvirtHypervisor:
         if connection is self._connection:
             self._connection, self._error_message = None, f"connection lost: {reason}"
             self._log_message(f"{self.location}: {self._error_message}")
+            self._marked_off.clear()
             self._lost.set()
 
     async def _keep_connected(self) -> None:
@@ -204,12 +271,17 @@ class LibvirtHypervisor:
                 self._on_connection_lost, connection, f"close reason {reason}"
             )
 
-    def _on_event(self, *_arguments: object) -> None:
+    def _on_event(self, _connection: Any, domain: Any, event: int, detail: int, _: object) -> None:
         """Forward a lifecycle event from libvirt's event thread to the asyncio loop."""
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._on_change)
+            self._loop.call_soon_threadsafe(self._on_change, domain.UUIDString(), event, detail)
 
-    def _on_change(self) -> None:
+    def _on_change(self, uuid: str, event: int, detail: int) -> None:
+        libvirt = self._libvirt
+        migrated = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
+        if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
+            self._marked_off.discard(uuid)
+            self._discarded.discard(uuid)
         self._changed()
 
 
@@ -230,129 +302,6 @@ def _close(connection: Any, libvirt: ModuleType, events: int) -> None:
         connection.unregisterCloseCallback()
     with suppress(libvirt.libvirtError):
         connection.close()
-
-
-def _list(connection: Any, libvirt: ModuleType) -> Inventory:
-    try:
-        found = connection.getAllDomainStats(libvirt.VIR_DOMAIN_STATS_STATE, 0)
-        states = [(domain, state["state.state"]) for domain, state in found]
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
-            raise
-        states = []
-        for domain in connection.listAllDomains():
-            try:
-                states.append((domain, domain.state()[0]))
-            except libvirt.libvirtError as error:  # it may have vanished since it was listed
-                if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-                    raise
-    off = (libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_CRASHED)
-    saved = _find_saved(connection, libvirt)
-    machines = (
-        Machine(d.name(), uuid, state not in off or uuid in saved)
-        for d, state in states
-        for uuid in (d.UUIDString(),)
-    )
-    return Inventory(tuple(vm for vm in machines if vm.uuid != _DOMAIN_0_UUID))
-
-
-def _find_saved(connection: Any, libvirt: ModuleType) -> set[str]:
-    """Return the UUIDs of VMs suspended to disk, which count as on because they can resume."""
-    try:
-        found = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_MANAGEDSAVE)
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
-            raise
-        return set()
-    return {domain.UUIDString() for domain in found}
-
-
-def _describe(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
-    found = []
-    for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
-        with suppress(libvirt.libvirtError):  # it may have vanished since it was listed
-            found.append((domain.UUIDString(), domain.XMLDesc()))
-    return found
-
-
-def _examine(
-    connection: Any, libvirt: ModuleType, machine: Machine
-) -> tuple[str | None, int | None]:
-    """Return the domain's XML and its migration direction; either may be None."""
-    domain = connection.lookupByUUIDString(machine.uuid)
-    description: str | None = None
-    with suppress(libvirt.libvirtError):  # stop the VM even without its XML
-        description = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_SECURE)
-    return description, _migration_direction(libvirt, domain)
-
-
-def _migration_direction(libvirt: ModuleType, domain: Any) -> int | None:
-    """Return libvirt's job operation code if the domain is migrating, otherwise None."""
-    outgoing: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
-    incoming: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
-    try:
-        return outgoing if domain.jobStats().get("operation") == outgoing else None
-    except libvirt.libvirtError:  # libvirt reports no job on the destination host
-        incoming_state = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
-        return incoming if domain.state() == incoming_state else None
-
-
-def _abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Abort an outgoing migration, which could keep the VM alive on the destination.
-
-    A migration that can no longer be aborted has to finish first. Return True if the migration
-    ended in time and the domain still exists.
-    """
-    with suppress(libvirt.libvirtError):  # the migration has completed
-        domain = connection.lookupByUUIDString(machine.uuid)
-        for _ in range(int(FENCING_POWER_SECONDS_MAX / MIGRATION_POLL_SECONDS)):
-            if _migration_direction(libvirt, domain) is None:
-                return True
-            with suppress(libvirt.libvirtError):
-                domain.abortJob()
-            time.sleep(MIGRATION_POLL_SECONDS)
-    return False
-
-
-def _destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Destroy a domain or its saved state; return False if it was already off."""
-    try:
-        domain = connection.lookupByUUIDString(machine.uuid)
-        if not domain.isActive() and domain.hasManagedSaveImage():
-            domain.managedSaveRemove()
-            return True
-        domain.destroy()
-    except libvirt.libvirtError as error:
-        if error.get_error_code() not in (
-            libvirt.VIR_ERR_OPERATION_INVALID,  # already off
-            libvirt.VIR_ERR_NO_DOMAIN,
-        ):
-            raise
-        return False
-    return True
-
-
-def _has_migrated(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    try:
-        state, reason = connection.lookupByUUIDString(machine.uuid).state()
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-            raise
-        return True  # a transient domain may have either stopped or migrated
-    moved = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_MIGRATED
-    return (state, reason) == moved
-
-
-def _create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:
-    if saved_xml is not None:
-        with suppress(libvirt.libvirtError):  # fall back to the persistent definition
-            connection.createXML(saved_xml)
-            return
-    domain = connection.lookupByUUIDString(machine.uuid)
-    if domain.state()[0] == libvirt.VIR_DOMAIN_CRASHED:
-        with suppress(libvirt.libvirtError):  # the crashed domain may already be gone
-            domain.destroy()
-    domain.create()
 
 
 def _error_message(error: Exception) -> str:

@@ -35,6 +35,9 @@ class NullHypervisor:
         """Return False, because simulated VMs never migrate."""
         return False
 
+    def mark_off(self, machine: Machine) -> None:
+        """Do nothing, because simulated VMs never migrate."""
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Mark the VM as on."""
         self._set(machine, is_on=True)

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
+from unisono._fencing.daemon.hypervisors.qemu_processes import CommandLine, read_command_line
 from unisono._linux.syscalls import pidfd_open
 
 LINE_BYTES_MAX: Final = 64 * 1024
@@ -34,18 +35,16 @@ class Qmp:
     def __init__(self, path: Path, *, needs_identity: bool = False) -> None:
         """Prepare a connection to `path`.
 
-        If `needs_identity` is set, `pidfd` and `arguments` are filled in even if the monitor does
+        If `needs_identity` is set, `pidfd` and `command` are filled in even if the monitor does
         not respond.
         """
         self._path = path
         self._needs_identity = needs_identity
-        self.arguments: list[str] = []
-        """QEMU's command-line arguments."""
+        self.command = CommandLine(0, "", ())
+        """The command line of the process that created the socket."""
         self._events: deque[object] = deque(maxlen=EVENTS_MAX)
         self.pidfd = -1
         """A pidfd of the process that created the socket, or -1. The caller must close it."""
-        self.pid = 0
-        """The ID of the process that created the socket."""
 
     async def __aenter__(self) -> "Qmp":
         try:
@@ -131,12 +130,12 @@ class Qmp:
         """
         connection: socket.socket = self._writer.get_extra_info("socket")
         raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        self.pid = pid = _CREDENTIALS.unpack(raw)[0]
+        pid = _CREDENTIALS.unpack(raw)[0]
         try:
-            words = Path(f"/proc/{pid}/cmdline").read_bytes() if pid > 0 else b""
-            name, *self.arguments = words.decode(errors="replace").split("\0")
-            if not ("qemu" in name or "kvm" in name):
-                text = name or "a process in another namespace"
+            if pid > 0:
+                self.command = read_command_line(pid)
+            if not self.command.is_qemu:
+                text = self.command.program or "a process in another namespace"
                 raise HypervisorError(
                     f"{self._path} was created by {text} (pid {pid}) rather than by QEMU, so the "
                     "VM's power state cannot be verified"

@@ -2,41 +2,51 @@
 
 The location is a QMP socket or a directory of them, as created by `qemu -qmp
 unix:PATH,server=on,wait=off`. A VM is off if and only if its process has exited, regardless of what
-its monitor reports. A VM that was never seen running is unknown.
+its monitor reports. A VM that was never seen running is unknown. A missing or stale socket proves
+nothing, so the driver also looks for QEMU processes in /proc.
 """
 
 import asyncio
 import os
 import select
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
-from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.qemu_processes import (
+    CommandLine,
+    is_in_other_network,
+    normalize_uuid,
+    qemu_processes,
+    read_command_line,
+)
 from unisono._fencing.daemon.hypervisors.qmp import MonitorAbsent, Qmp
 from unisono._fencing.limits import FENCING_MACHINES_MAX
-from unisono._linux.syscalls import pidfd_send_signal
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 RETRY_SECONDS: Final = 2.0
 """Delay before an unresponsive socket is probed again."""
 POLL_INTERVAL_SECONDS: Final = 0.01
-MIGRATED_STATES: Final = ("postmigrate", "inmigrate")
+MIGRATED_STATES: Final = ("inmigrate", "finish-migrate", "postmigrate")
 """QEMU run states in which the VM has migrated away or has not yet arrived."""
 QUIT_SECONDS_MAX: Final = 5.0
 """Time allowed for QEMU to exit after `quit`, before it is killed."""
+_SocketId = tuple[int, int]
+"""The inode number and change time of a socket."""
 
 
 class _Process(NamedTuple):
     """A VM with its monitor socket and its QEMU process, which may have exited."""
 
     machine: Machine
-    path: Path
+    path: Path | None
+    """The monitor socket, or None if the process was found without one."""
     descriptor: int
-    pid: int
+    command: CommandLine
 
     @property
     def is_running(self) -> bool:
@@ -49,9 +59,14 @@ class _Process(NamedTuple):
 class QmpHypervisor:
     """Controls the VMs behind one QMP socket or one directory of sockets."""
 
-    def __init__(self, location: str) -> None:
+    def __init__(self, location: str, all_locations: Callable[[], Iterable[str]] = tuple) -> None:
+        """Create the driver. It leaves processes with a socket in `all_locations` to others."""
         self.location = location
-        self._known: dict[Path, _Process] = {}
+        self._all_locations = all_locations
+        self._known: dict[int, _Process] = {}
+        """The running processes and the last process of each VM that is off, by pidfd."""
+        self._identified: dict[Path, tuple[_SocketId, int]] = {}
+        """The pid behind each socket, which is asked again only if the socket is replaced."""
         self._unresponsive: dict[Path, str] = {}
         """The error for each unresponsive socket. These sockets are retried in the background."""
         self._changed: Callable[[], None] = lambda: None
@@ -67,7 +82,11 @@ class QmpHypervisor:
 
     async def inventory(self) -> Inventory:
         """Return the VMs behind the current sockets, and known VMs that have since exited."""
-        paths = [path for path in self._sockets() if not self._is_running(path)]
+        sockets, pids = list(self._sockets()), self._running_pids()
+        self._identified = {
+            path: self._identified[path] for path in sockets if self._is_identified(path, pids)
+        }
+        paths = [path for path in sockets if path not in self._identified]
         self._unresponsive = {
             path: self._unresponsive[path] for path in paths if path in self._unresponsive
         }
@@ -76,6 +95,7 @@ class QmpHypervisor:
         )
         if self._unresponsive and (self._retries is None or self._retries.done()):
             self._retries = asyncio.create_task(self._retry_unresponsive())
+        self._adopt_processes_without_socket()
         machines = (
             candidate.machine._replace(is_on=candidate.is_running)
             for candidate in self._known.values()
@@ -83,21 +103,17 @@ class QmpHypervisor:
         return Inventory(tuple(machines), tuple(self._unresponsive.values()))
 
     async def stop(self, machine: Machine) -> Stopped:
-        """Send `quit` to QEMU, and kill the process if it does not exit in time."""
-        process = self._find(machine)
-        was_stopped, has_migrated = process.is_running, False
-        with suppress(HypervisorError):  # an unresponsive process is killed below
-            async with _monitor(process) as monitor:
-                has_migrated = await _cancel_migration(monitor) in MIGRATED_STATES
-                await monitor.execute("quit")
-        if not await self._wait_for_exit(process):
-            with suppress(ProcessLookupError):
-                pidfd_send_signal(process.descriptor, signal.SIGKILL)
-        return Stopped(was_stopped and not has_migrated, has_migrated)
+        """End all of the VM's processes; there are two during a migration within the host."""
+        results = await asyncio.gather(*map(_quit, self._find(machine)))
+        was_stopped = any(results)
+        return Stopped(was_stopped, has_migrated=bool(results) and not was_stopped)
 
     async def has_migrated(self, machine: Machine) -> bool:
         """Return False, because the reason for a process's exit is not available."""
         return False
+
+    def mark_off(self, machine: Machine) -> None:
+        """Do nothing, because this driver keeps no record of migrations."""
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Raise HypervisorError, because this driver cannot launch QEMU."""
@@ -107,13 +123,16 @@ class QmpHypervisor:
 
     async def reset(self, machine: Machine) -> bool:
         """Reset the VM and wait for the RESET event; return False if that is not possible."""
+        processes = self._find(machine)
+        if len(processes) != 1:
+            return False
         with suppress(HypervisorError):  # the caller falls back to `stop`
-            async with _monitor(self._find(machine)) as monitor:
+            async with _monitor(processes[0]) as monitor:
                 if await _cancel_migration(monitor) in MIGRATED_STATES:
                     return False
                 await monitor.execute("system_reset")
                 await monitor.await_event("RESET")
-                if not (await monitor.execute("query-status")).get("running"):  # paused
+                if not (await monitor.execute("query-status")).get("running"):  # paused or panicked
                     await monitor.execute("cont")
                 return True
         return False
@@ -126,8 +145,8 @@ class QmpHypervisor:
         """Stop the retries and close all pidfds."""
         if self._retries is not None:
             self._retries.cancel()
-        for path in list(self._known):
-            self._forget(path)
+        for process in list(self._known.values()):
+            self._forget(process)
 
     # -- Sockets and processes ---------------------------------------------------------------------
 
@@ -150,6 +169,7 @@ class QmpHypervisor:
     async def _probe(self, path: Path) -> None:
         """Identify the VM behind a socket and start watching its process."""
         try:
+            socket_id = _socket_id(path)
             process = await _identify(path)
         except MonitorAbsent:
             self._unresponsive.pop(path, None)
@@ -158,14 +178,50 @@ class QmpHypervisor:
             self._unresponsive[path] = str(error)
             return
         self._unresponsive.pop(path, None)
-        self._forget(path)
-        self._known[path] = process
+        self._remember(process)
+        self._identified[path] = socket_id, process.command.pid
+
+    def _adopt_processes_without_socket(self) -> None:
+        """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
+        pids = self._running_pids()
+        known = [process.machine for process in self._known.values()]
+        for command in qemu_processes():
+            if command.pid in pids:
+                continue
+            machine = command.machine
+            if path := command.find_socket(self.location):
+                self._adopt(machine._replace(name=machine.name or path.stem), command)
+            elif (
+                any(_may_be_same(machine, other) for other in known)
+                and not any(map(command.find_socket, self._all_locations()))
+                and not is_in_other_network(command.pid)
+            ):
+                self._adopt(machine, command)
+
+    def _adopt(self, machine: Machine, command: CommandLine) -> None:
+        with suppress(ProcessLookupError):
+            process = _Process(machine, None, pidfd_open(command.pid), command)
+            with suppress(OSError):
+                if read_command_line(command.pid) == command:  # the pid has not been reused
+                    self._remember(process)
+                    return
+            os.close(process.descriptor)
+
+    def _remember(self, process: _Process) -> None:
+        """Watch a process, and forget the exited processes of the same VM."""
+        for other in list(self._known.values()):
+            if other.is_running:
+                if other.command.pid == process.command.pid:
+                    os.close(process.descriptor)  # an operation may be using the older one
+                    self._known[other.descriptor] = process._replace(descriptor=other.descriptor)
+                    return
+            elif _may_be_same(other.machine, process.machine):
+                self._forget(other)
+        self._known[process.descriptor] = process
         self._loop.add_reader(process.descriptor, self._on_exit, process.descriptor)
         if len(self._known) > FENCING_MACHINES_MAX:
-            ended = next(
-                (candidate for candidate in self._known.values() if not candidate.is_running), None
-            )
-            self._forget(ended.path if ended else path)
+            ended = (other for other in self._known.values() if not other.is_running)
+            self._forget(next(ended, process))
 
     async def _retry_unresponsive(self) -> None:
         await asyncio.sleep(RETRY_SECONDS)
@@ -175,42 +231,83 @@ class QmpHypervisor:
         self._loop.remove_reader(descriptor)
         self._changed()
 
-    def _is_running(self, path: Path) -> bool:
-        known = self._known.get(path)
-        return known is not None and known.is_running
+    def _is_identified(self, path: Path, pids: set[int]) -> bool:
+        socket_id, pid = self._identified.get(path, (None, 0))
+        return pid in pids and socket_id == _socket_id(path)
 
-    def _find(self, machine: Machine) -> _Process:
-        """Return the VM's process, preferring a running one to those that have exited."""
-        matches = [
-            candidate for candidate in self._known.values() if candidate.machine[:2] == machine[:2]
+    def _running_pids(self) -> set[int]:
+        return {known.command.pid for known in self._known.values() if known.is_running}
+
+    def _find(self, machine: Machine) -> list[_Process]:
+        """Return the VM's running processes."""
+        return [
+            process
+            for process in self._known.values()
+            if process.machine.identity == machine.identity and process.is_running
         ]
-        for candidate in sorted(matches, key=lambda candidate: not candidate.is_running):
-            return candidate
-        raise HypervisorError(f"{self.location}: VM {machine.name} no longer exists")
 
-    async def _wait_for_exit(self, process: _Process) -> bool:
-        deadline = self._loop.time() + QUIT_SECONDS_MAX
-        while process.is_running:
-            if self._loop.time() > deadline:
-                return False
-            await asyncio.sleep(POLL_INTERVAL_SECONDS)
-        return True
+    def _forget(self, process: _Process) -> None:
+        del self._known[process.descriptor]
+        self._loop.remove_reader(process.descriptor)
+        os.close(process.descriptor)
 
-    def _forget(self, path: Path) -> None:
-        known = self._known.pop(path, None)
-        if known is not None:
-            self._loop.remove_reader(known.descriptor)
-            os.close(known.descriptor)
+
+def _may_be_same(one: Machine, other: Machine) -> bool:
+    """Return True if the two share their UUID or their name."""
+    return one.uuid == other.uuid != "" or one.name == other.name != ""
+
+
+def _socket_id(path: Path) -> _SocketId:
+    try:
+        status = path.stat()
+    except OSError:
+        return 0, 0
+    return status.st_ino, status.st_ctime_ns
+
+
+async def _quit(process: _Process) -> bool:
+    """Send `quit` to QEMU, and kill it if it does not exit in time.
+
+    Return False if the process may have been one end of a migration.
+    """
+    # The driver closes its own pidfd as soon as the VM has a new process.
+    process = process._replace(descriptor=os.dup(process.descriptor))
+    is_local = "-incoming" not in process.command.arguments
+    try:
+        with suppress(HypervisorError):  # an unresponsive process is killed below
+            async with _monitor(process) as monitor:
+                is_local = await _cancel_migration(monitor) not in MIGRATED_STATES
+                with suppress(HypervisorError):  # QEMU may exit before it responds
+                    await monitor.execute("quit")
+            await _wait_for_exit(process)
+        with suppress(ProcessLookupError):
+            pidfd_send_signal(process.descriptor, signal.SIGKILL)
+    except PermissionError as error:
+        text = f"cannot kill QEMU (pid {process.command.pid}): {error.strerror}"
+        raise HypervisorError(text) from error
+    finally:
+        os.close(process.descriptor)
+    return is_local
+
+
+async def _wait_for_exit(process: _Process) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(QUIT_SECONDS_MAX):
+            while process.is_running:
+                await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
 
 @asynccontextmanager
 async def _monitor(process: _Process) -> AsyncIterator[Qmp]:
     """Connect to a process's monitor; raise HypervisorError if another process owns the socket."""
+    pid = process.command.pid
+    if process.path is None:
+        raise HypervisorError(f"process {pid} has no monitor socket")
     async with Qmp(process.path) as monitor:
         os.close(monitor.pidfd)
-        if monitor.pid != process.pid:
+        if monitor.command.pid != pid:
             raise HypervisorError(
-                f"{process.path} now belongs to process {monitor.pid}, expected {process.pid}"
+                f"{process.path} now belongs to process {monitor.command.pid}, expected {pid}"
             )
         yield monitor
 
@@ -227,23 +324,15 @@ async def _identify(path: Path) -> _Process:
     try:
         async with monitor:
             name = (await monitor.execute("query-name")).get("name") or path.stem
-            uuid = (await monitor.execute("query-uuid")).get("UUID", "").lower()
+            uuid = normalize_uuid((await monitor.execute("query-uuid")).get("UUID", ""))
     except BaseException as error:
         if monitor.pidfd >= 0:
-            machine = _read_arguments(monitor.arguments, path)
             # A hung VM is the most likely one to need fencing, so use its command line instead.
-            if machine is not None and isinstance(error, HypervisorError):
-                return _Process(machine, path, monitor.pidfd, monitor.pid)
+            machine = monitor.command.machine
+            is_identified = machine.identity and monitor.command.mentions(path.name)
+            if is_identified and isinstance(error, HypervisorError):
+                machine = machine._replace(name=machine.name or path.stem)
+                return _Process(machine, path, monitor.pidfd, monitor.command)
             os.close(monitor.pidfd)
         raise
-    machine = Machine(name, uuid if uuid.strip("0-") else "", is_on=True)
-    return _Process(machine, path, monitor.pidfd, monitor.pid)
-
-
-def _read_arguments(arguments: Sequence[str], path: Path) -> Machine | None:
-    """Return the VM named by a QEMU command line, provided that it mentions the socket."""
-    values = dict(pairwise(arguments))
-    name = values.get("-name", "").partition(",")[0].removeprefix("guest=")
-    if not name or not any(path.name in argument for argument in arguments):
-        return None
-    return Machine(name, values.get("-uuid", "").lower(), is_on=True)
+    return _Process(Machine(name, uuid, is_on=True), path, monitor.pidfd, monitor.command)

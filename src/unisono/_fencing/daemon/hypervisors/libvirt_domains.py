@@ -1,0 +1,223 @@
+"""Blocking operations on libvirt domains. They run in worker threads.
+
+A domain is off only if it is shut off and cannot continue with its memory. Every other state counts
+as on: a paused, suspended or crashed domain still has its QEMU process, and a saved one has an
+image of its memory.
+"""
+
+import time
+from contextlib import suppress
+from enum import Enum, auto
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from unisono._fencing.core.backend import Machine
+from unisono._fencing.daemon.hypervisors.qemu_processes import read_command_line
+from unisono._fencing.limits import FENCING_POWER_SECONDS_MAX
+
+MIGRATION_POLL_SECONDS: Final = 0.1
+"""Interval between checks of whether an aborted migration has ended."""
+_DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
+"""UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
+
+
+class Condition(Enum):
+    """What is left of a domain."""
+
+    ACTIVE = auto()
+    """It has a process: it is starting, running, paused, suspended, crashed or shutting down."""
+    MANAGED_SAVE = auto()
+    """It has a managed save image, from which the next start resumes it."""
+    SAVED = auto()
+    """It was saved, and libvirt does not know whether an image still exists."""
+    ORPHANED = auto()
+    """Its QEMU process is alive, although libvirtd has lost track of it and reports it shut off."""
+    OFF = auto()
+
+
+class Domain(NamedTuple):
+    """An entry in the list of domains."""
+
+    name: str
+    uuid: str
+    condition: Condition
+
+
+class Migration(Enum):
+    """The direction of a migration in progress."""
+
+    INCOMING = auto()
+    OUTGOING = auto()
+
+
+def list_domains(connection: Any, libvirt: ModuleType, pid_files: Path | None) -> list[Domain]:
+    """Return all domains. `pid_files` is the directory of QEMU's pid files, if it is local."""
+    states = _read_states(connection, libvirt)
+    is_any_off = any(state == libvirt.VIR_DOMAIN_SHUTOFF for _, state, _ in states)
+    without_image = _find_off_without_image(connection, libvirt) if is_any_off else set()
+    found = []
+    for domain, state, reason in states:
+        name, uuid = domain.name(), domain.UUIDString()
+        if state != libvirt.VIR_DOMAIN_SHUTOFF:
+            condition = Condition.ACTIVE
+        elif uuid not in without_image:
+            condition = Condition.MANAGED_SAVE  # or it has just been started or undefined
+        elif reason == libvirt.VIR_DOMAIN_SHUTOFF_SAVED:
+            condition = Condition.SAVED
+        elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
+            condition = Condition.ORPHANED
+        else:
+            condition = Condition.OFF
+        if uuid != _DOMAIN_0_UUID:
+            found.append(Domain(name, uuid, condition))
+    return found
+
+
+def _read_states(connection: Any, libvirt: ModuleType) -> list[tuple[Any, int, int]]:
+    try:
+        found = connection.getAllDomainStats(libvirt.VIR_DOMAIN_STATS_STATE, 0)
+        return [(domain, stats["state.state"], stats["state.reason"]) for domain, stats in found]
+    except libvirt.libvirtError as error:
+        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
+            raise
+    states = []
+    for domain in connection.listAllDomains():
+        try:
+            state, reason = domain.state()
+        except libvirt.libvirtError as error:  # it may have vanished since it was listed
+            if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
+                raise
+        else:
+            states.append((domain, state, reason))
+    return states
+
+
+def _find_off_without_image(connection: Any, libvirt: ModuleType) -> set[str]:
+    """Return the UUIDs of the domains that are inactive and have no managed save image.
+
+    One call checks both. Separate calls would miss a domain that resumes between them.
+    """
+    flags = (
+        libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE | libvirt.VIR_CONNECT_LIST_DOMAINS_NO_MANAGEDSAVE
+    )
+    return {domain.UUIDString() for domain in connection.listAllDomains(flags)}
+
+
+def _has_process(pid_file: Path, uuid: str) -> bool:
+    try:
+        return read_command_line(int(pid_file.read_text())).machine.uuid == uuid
+    except (OSError, ValueError):
+        return False
+
+
+def describe_active(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
+    """Return the UUID and XML description of each active domain."""
+    found = []
+    for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
+        with suppress(libvirt.libvirtError):  # it may have vanished since it was listed
+            found.append((domain.UUIDString(), domain.XMLDesc()))
+    return found
+
+
+def describe(connection: Any, libvirt: ModuleType, machine: Machine) -> str:
+    """Return the XML from which the domain can be created again."""
+    return str(connection.lookupByUUIDString(machine.uuid).XMLDesc(libvirt.VIR_DOMAIN_XML_SECURE))
+
+
+def find_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> Migration | None:
+    """Return the direction of the domain's migration, if any. This blocks if QEMU hangs."""
+    domain = connection.lookupByUUIDString(machine.uuid)
+    try:
+        operation = domain.jobStats().get("operation")
+    except libvirt.libvirtError as error:  # libvirt reports no job on the destination host
+        is_refused = error.get_error_code() == libvirt.VIR_ERR_OPERATION_UNSUPPORTED
+        is_incoming = is_refused or may_be_migrating(connection, libvirt, machine)
+        return Migration.INCOMING if is_incoming else None
+    if operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN:
+        return Migration.INCOMING
+    is_outgoing = operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
+    return Migration.OUTGOING if is_outgoing or _is_in_post_copy(libvirt, domain) else None
+
+
+def may_be_migrating(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Return True if the domain's state suggests a migration, without asking QEMU.
+
+    This is only a hint: libvirt also reports a restored, paused domain as migrating.
+    """
+    domain = connection.lookupByUUIDString(machine.uuid)
+    migrating = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
+    return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
+
+
+def _is_in_post_copy(libvirt: ModuleType, domain: Any) -> bool:
+    return domain.state() in (
+        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY],
+        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY_FAILED],
+        [libvirt.VIR_DOMAIN_RUNNING, libvirt.VIR_DOMAIN_RUNNING_POSTCOPY],
+    )
+
+
+def abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Abort an outgoing migration, which could keep the VM alive on the destination.
+
+    A migration that can no longer be aborted has to finish first. Return True if the migration
+    ended in time and the domain still exists.
+    """
+    deadline = time.monotonic() + FENCING_POWER_SECONDS_MAX
+    with suppress(libvirt.libvirtError):  # the migration has completed
+        domain = connection.lookupByUUIDString(machine.uuid)
+        while time.monotonic() < deadline:
+            if find_migration(connection, libvirt, machine) is None:
+                return True
+            with suppress(libvirt.libvirtError):
+                domain.abortJob()
+            time.sleep(MIGRATION_POLL_SECONDS)
+    return False
+
+
+def destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Kill the domain's process; return False if it had none."""
+    try:
+        connection.lookupByUUIDString(machine.uuid).destroy()
+    except libvirt.libvirtError as error:
+        already_off = libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN
+        if error.get_error_code() not in already_off:
+            raise
+        return False
+    return True
+
+
+def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Remove the domain's managed save image; return False if it had none."""
+    try:
+        domain = connection.lookupByUUIDString(machine.uuid)
+        if not domain.hasManagedSaveImage():
+            return False
+    except libvirt.libvirtError as error:
+        if error.get_error_code() not in (libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
+            raise
+        return False
+    domain.managedSaveRemove()
+    return True
+
+
+def has_migrated(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Return True if the domain was shut off by a migration or no longer exists."""
+    try:
+        state, reason = connection.lookupByUUIDString(machine.uuid).state()
+    except libvirt.libvirtError as error:
+        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
+            raise
+        return True  # a transient domain may have either stopped or migrated
+    moved = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_MIGRATED
+    return (state, reason) == moved
+
+
+def create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:
+    """Start the domain, from `saved_xml` if possible."""
+    if saved_xml is not None:
+        with suppress(libvirt.libvirtError):  # fall back to the persistent definition
+            connection.createXML(saved_xml)
+            return
+    connection.lookupByUUIDString(machine.uuid).create()

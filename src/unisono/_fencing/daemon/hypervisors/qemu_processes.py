@@ -1,0 +1,79 @@
+"""Finds QEMU processes through /proc, for when a monitor or libvirtd has lost track of them."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from unisono._fencing.core.backend import Machine
+
+
+class CommandLine(NamedTuple):
+    """The command line of a process."""
+
+    pid: int
+    program: str
+    arguments: tuple[str, ...]
+
+    @property
+    def is_qemu(self) -> bool:
+        """Whether the program looks like a QEMU system emulator."""
+        name = self.program.rpartition("/")[2]
+        return "qemu" in name or "kvm" in name
+
+    @property
+    def machine(self) -> Machine:
+        """The VM that -name and -uuid describe. Its name and UUID may be empty."""
+        values = {
+            option.lstrip("-"): value
+            for option, value in pairwise(self.arguments)
+            if option.startswith("-")
+        }
+        parts = values.get("name", "").split(",")
+        named = (part.removeprefix("guest=") for part in parts if part.startswith("guest="))
+        name = next(named, "" if "=" in parts[0] else parts[0])
+        return Machine(name, normalize_uuid(values.get("uuid", "")), is_on=True)
+
+    def mentions(self, text: str) -> bool:
+        """Return True if any argument contains `text`."""
+        return any(text in argument for argument in self.arguments)
+
+    def find_socket(self, location: str) -> Path | None:
+        """Return the first socket in the arguments that is `location` or lies directly in it."""
+        for argument in self.arguments:
+            for match in re.finditer(r"(?:^unix:|,path=)([^,]+)", argument):
+                path = Path(match[1])
+                if Path(location) in (path, path.parent):
+                    return path
+        return None
+
+
+def normalize_uuid(uuid: str) -> str:
+    """Return the UUID in lower case, or "" for the all-zero UUID of a VM that has none."""
+    return uuid.lower() if uuid.strip("0-") else ""
+
+
+def read_command_line(pid: int) -> CommandLine:
+    """Return a process's command line, which is empty for a zombie; raise OSError if it is gone."""
+    program, *arguments = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
+    return CommandLine(pid, program, tuple(arguments))
+
+
+def qemu_processes() -> Iterator[CommandLine]:
+    """Yield the QEMU processes that this process can see."""
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            with suppress(OSError):
+                if (command := read_command_line(int(entry.name))).is_qemu:
+                    yield command
+
+
+def is_in_other_network(pid: int) -> bool:
+    """Return True if the process is known to be in another network namespace (a container)."""
+    try:
+        return not Path(f"/proc/{pid}/ns/net").samefile("/proc/self/ns/net")
+    except OSError:
+        return False
