@@ -204,7 +204,7 @@ def test_missing_dump_exits_with_1(tmp_path: Path, capsys: pytest.CaptureFixture
         assert captured.err.startswith("unisono blackbox: ")
         assert not captured.out
     with pytest.raises(UnisonoError):
-        newest_dump(tmp_path)
+        newest_dump(tmp_path, "")
 
 
 def test_bb14_damaged_dump_prints_intact_entries_and_exits_with_2(

@@ -51,7 +51,7 @@ function _shtab_unisono_using
 end
 
 set -g _shtab_unisono_commands demo run send listen status view doctor reload keygen keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --count --hash --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --libqb --lines --listen --multicast-address --nodes --profile --random-file --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --vsock -A -C -D -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v
+set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --count --daemon --hash --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --libqb --lines --listen --multicast-address --nodes --profile --random-file --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --vsock -A -C -D -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v
 
 complete -c unisono -e
 complete -c unisono -f
@@ -133,9 +133,10 @@ complete -c unisono -n '_shtab_unisono_using keyring remove' -l force -d 'procee
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a blackbox -d 'print a daemon'"'"'s blackbox dump'
 complete -c unisono -n '_shtab_unisono_using blackbox' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using blackbox' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using blackbox' -l daemon -xka "unisonod unisono-fenced unisono-aisd" -d 'the daemon whose newest dump to print (default unisonod)'
 complete -c unisono -n '_shtab_unisono_using blackbox' -l json -d 'print JSON'
 complete -c unisono -n '_shtab_unisono_using blackbox' -l libqb -xka "(__fish_complete_path (commandline -ct))" -d 'convert the dump to a new file that qb-blackbox can read'
-complete -c unisono -n '_shtab_unisono_using blackbox' -l request -d 'ask the running daemon to write a dump first'
+complete -c unisono -n '_shtab_unisono_using blackbox' -l request -d 'ask the running unisonod to write a dump first'
 complete -c unisono -n '_shtab_unisono_using blackbox; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'dump file (default: the newest dump)'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a store -d 'inspect, back up and repair replicated data'
 complete -c unisono -n '_shtab_unisono_using store' -s h -l help -d 'show this help message and exit'

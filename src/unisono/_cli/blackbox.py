@@ -23,7 +23,7 @@ from unisono._client.core import cs_error
 from unisono._client.discovery import find_instance
 from unisono._client.request import REQUEST_ID, call
 from unisono._linux.process_identity import boot_id, start_ticks
-from unisono._runtime.blackbox.dump_directory import list_dumps
+from unisono._runtime.blackbox.dump_directory import dump_subdirectory, list_dumps
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump
 from unisono._runtime.blackbox.wire.dump_file import DIED
@@ -40,6 +40,11 @@ _NANOS_PER_SECOND: Final = 1_000_000_000
 _NANOS_PER_MILLISECOND: Final = 1_000_000
 _SECONDS_MAX: Final = 1 << 33
 _EXPORT_MODE: Final = 0o600
+STATE_DIRECTORIES: Final = {
+    "unisono-fenced": Path("/var/lib/unisono-fenced"),
+    "unisono-aisd": Path("/var/lib/unisono-aisd"),
+}
+"""The default state directories of the daemons other than unisonod."""
 
 
 class DumpError(UnisonoError):
@@ -73,6 +78,11 @@ def parser() -> CommandParser:
         "file", nargs="?", type=Path, metavar="FILE", help="dump file (default: the newest dump)"
     )
     add_instance(parser)
+    parser.add_argument(
+        "--daemon",
+        choices=("unisonod", *STATE_DIRECTORIES),
+        help="the daemon whose newest dump to print (default unisonod)",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument(
         "--libqb",
@@ -81,7 +91,7 @@ def parser() -> CommandParser:
         help="convert the dump to a new file that qb-blackbox can read",
     )
     parser.add_argument(
-        "--request", action="store_true", help="ask the running daemon to write a dump first"
+        "--request", action="store_true", help="ask the running unisonod to write a dump first"
     )
     return parser
 
@@ -113,8 +123,8 @@ def request_dump(instance: Path | None) -> Path:
     raise DumpError("the daemon did not respond to the dump request")
 
 
-def newest_dump(directory: Path) -> Path:
-    """Return the newest dump in a state directory. Raises DumpError if there is none."""
+def newest_dump(directory: Path, hint: str) -> Path:
+    """Return the newest dump in a directory. Raises DumpError, with `hint`, if there is none."""
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
@@ -124,9 +134,7 @@ def newest_dump(directory: Path) -> Path:
     finally:
         os.close(descriptor)
     if not dumps:
-        raise DumpError(
-            f"{directory} contains no dump; use --request to get one from a running daemon"
-        )
+        raise DumpError(f"{directory} contains no dump; {hint}")
     return directory / dumps[-1][0]
 
 
@@ -209,7 +217,9 @@ def _headline(path: Path, decoded: DecodedDump) -> str:
         )
     running_note = ", still running" if metadata["running"] else ""
     count = len(decoded.entries)
-    origin = f"process {metadata['pid']} on node {metadata['node_id']}"
+    origin = f"process {metadata['pid']}"
+    if metadata["node_id"]:
+        origin += f" on node {metadata['node_id']}"
     return f"{path}: {count} entries of {origin}; {cause}{running_note}"
 
 
@@ -238,13 +248,19 @@ def _export(path: Path, entries: list[Entry]) -> None:
         raise DumpError(f"cannot write {path}: {error.strerror}") from error
 
 
-def _locate_dump(instance: Path | None, *, request: bool) -> Path:
-    return request_dump(instance) if request else newest_dump(instance or state_directory())
+def _locate_dump(instance: Path | None, daemon: str | None, *, request: bool) -> Path:
+    if daemon in STATE_DIRECTORIES:
+        directory = dump_subdirectory(instance or STATE_DIRECTORIES[daemon], daemon)
+        return newest_dump(directory, f"{daemon} writes one when it crashes")
+    if request:
+        return request_dump(instance)
+    hint = "use --request to get one from a running daemon, or --daemon to select another daemon"
+    return newest_dump(instance or state_directory(), hint)
 
 
 def _run(options: argparse.Namespace) -> int:
     path: Path = options.file or _locate_dump(
-        find_instance(options.instance), request=options.request
+        find_instance(options.instance), options.daemon, request=options.request
     )
     data = read_file(path)
     try:
@@ -268,8 +284,10 @@ def run(arguments: Sequence[str]) -> int:
     """Print or convert a dump and return the exit status."""
     command = parser()
     options = command.parse_args(arguments)
-    if options.file and (options.request or options.instance):
-        command.error("FILE cannot be combined with --request or --instance")
+    if options.file and (options.request or options.instance or options.daemon):
+        command.error("FILE cannot be combined with --request, --instance or --daemon")
+    if options.request and options.daemon in STATE_DIRECTORIES:
+        command.error(f"{options.daemon} writes a dump only when it crashes, not on --request")
     try:
         return _run(options)
     except UnisonoError as error:

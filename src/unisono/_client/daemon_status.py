@@ -37,7 +37,7 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
 
 
 def _trusted_users(endpoint: Endpoint) -> list[int]:
-    """Return the user of the system-wide AIS daemon if the endpoint is its own (see connect_ais)."""
+    """Trust the dedicated user of the system-wide AIS daemon, as `connect_ais` does."""
     if endpoint.path is None or endpoint.path.parent != AIS_RUN_DIR:
         return []
     try:
