@@ -1,0 +1,140 @@
+"""Judges the answer to a request by the evidence from before and after it. No I/O."""
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from tests.interop.fencing_chaos.agents import Answer
+from tests.interop.fencing_chaos.evidence import Evidence, File, Process
+from tests.interop.fencing_chaos.steps import Mode, Request
+
+FALSE_OFF: Final = "false off"
+FALSE_ON: Final = "false on"
+NOT_REBOOTED: Final = "memory survived reboot"
+LEFT_OFF: Final = "left off"
+DUPLICATED: Final = "runs twice"
+WRONG_HOST: Final = "wrong host"
+NOT_SERVED: Final = "not served while healthy"
+
+
+class Violation(NamedTuple):
+    rule: str
+    circumstance: str = ""
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, self))
+
+
+class Observation(NamedTuple):
+    """A request and all that was seen of it."""
+
+    mode: Mode
+    request: Request
+    answer: Answer
+    before: Evidence
+    at_answer: Evidence
+    after: Evidence
+    """Collected once a racing migration has ended."""
+    last_hosts: frozenset[int] = frozenset()
+    """Where the guest last ran; empty if it never ran, or if the daemons could not see it."""
+    faults: Mapping[int, str] = {}
+    is_healthy: bool = True
+    is_disturbed: bool = False
+    """Whether an earlier request that was given up may still start or stop the guest."""
+
+
+def judge(seen: Observation) -> Iterator[Violation]:
+    request = seen.request
+    if seen.answer not in (Answer.DONE, Answer.IS_OFF):
+        if must_succeed(seen):
+            yield Violation(NOT_SERVED, f"{request.operation}, {_situation(seen, request.uuid)}")
+        return
+    # A name that no guest has any more still stands for the guest that had it.
+    uuids = seen.before.denoted_by(request.target) or {request.uuid}
+    is_off = request.operation == "off" or seen.answer is Answer.IS_OFF
+    if is_off or request.operation == "reboot":
+        for uuid in sorted(uuids):
+            for survivor in _survivors(seen, uuid)[:1]:
+                yield Violation(FALSE_OFF if is_off else NOT_REBOOTED, _explain(seen, survivor))
+    if not is_off and not seen.is_disturbed and uuids == {request.uuid}:
+        yield from _judge_running(seen)
+
+
+def must_succeed(seen: Observation) -> bool:
+    """Return True if the request is valid and nothing excuses a failure."""
+    request, guest = seen.request, seen.before.of(seen.request.uuid)
+    if not seen.is_healthy or seen.is_disturbed:
+        return False
+    if seen.before.denoted_by(request.target) != {request.uuid}:
+        return False
+    if seen.mode is Mode.INDEPENDENT:  # only the host that has the guest's memory can answer
+        is_found = any(request.target in (item.name, item.uuid) for item in guest.live)
+        return is_found and request.migration is None
+    if request.operation == "on" and not guest.live:
+        defined = {definition.host for definition in guest.definitions}
+        return bool(seen.last_hosts) and seen.last_hosts <= defined
+    return True
+
+
+def _survivors(seen: Observation, uuid: str) -> list[Process | File]:
+    """Return what is left of the guest's memory from before the request."""
+    before, after = seen.before.of(uuid), seen.after.of(uuid)
+    boot_ids = {process.boot_id for process in before.processes} - {""}
+    survivors: list[Process | File] = [p for p in after.processes if p.boot_id in boot_ids]
+    if not (seen.mode is Mode.QMP and seen.request.operation == "reboot"):  # a reset in place
+        identities = {process.identity for process in before.processes}
+        survivors += [p for p in seen.at_answer.processes if p.identity in identities]
+    # libvirt deletes an image when it resumes the guest from it.
+    if seen.request.migration is None:
+        resumed_on = {image.host for image in before.images}
+        survivors += [p for p in after.processes if p.is_incoming and p.host in resumed_on]
+    return [*survivors, *after.images]
+
+
+def _judge_running(seen: Observation) -> Iterator[Violation]:
+    """Check a successful `on` or `reboot`, or the status "on"."""
+    request = seen.request
+    before, after = seen.before.of(request.uuid), seen.after.of(request.uuid)
+    situation = f"{request.operation}, {_situation(seen, request.uuid)}"
+    if request.operation == "status":
+        if seen.is_healthy and not before.live:
+            yield Violation(FALSE_ON, situation)
+        return
+    if not after.live and (before.live or request.operation == "on"):
+        yield Violation(LEFT_OFF, situation)
+    allowed = len(before.live) if request.operation == "on" else 1
+    if len(after.processes) > max(allowed, 1):
+        yield Violation(DUPLICATED, situation)
+    hosts = {item.host for item in before.live} or set(seen.last_hosts)
+    if request.migration is not None:
+        hosts.add(request.migration.destination)
+    # A guest cannot return to a host that is gone or has forgotten it.
+    defined = {item.host for item in before.items if not seen.faults.get(item.host)}
+    if hosts & defined and any(process.host not in hosts for process in after.processes):
+        yield Violation(WRONG_HOST, situation)
+
+
+def _explain(seen: Observation, survivor: Process | File) -> str:
+    """Name the most likely reason why the survivor was overlooked."""
+    fault = seen.faults.get(survivor.host, "")
+    if isinstance(survivor, File):
+        return f"saved image on a {fault}" if fault else "saved image"
+    if survivor.state == "crashed" and not fault:
+        return "crashed guest"
+    if seen.mode is Mode.INDEPENDENT:
+        return "answered by another independent host"
+    if fault:
+        return f"guest on a {fault}"
+    if seen.request.target not in (survivor.name, survivor.uuid):
+        return "renamed guest"
+    return _situation(seen, survivor.uuid)
+
+
+def _situation(seen: Observation, uuid: str) -> str:
+    guest = seen.before.of(uuid)
+    if seen.request.migration is not None:
+        return "migrating guest"
+    if len(guest.live) > 1:
+        return "duplicated guest"
+    if guest.processes:
+        return f"{guest.processes[0].state or 'running'} guest"
+    return "saved guest" if guest.images else "stopped guest"

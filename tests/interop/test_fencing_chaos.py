@@ -1,0 +1,96 @@
+"""The randomised fencing test, and checks that its oracle can fail."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.interop.fencing_chaos import oracle
+from tests.interop.fencing_chaos.__main__ import main
+from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
+from tests.interop.fencing_chaos.evidence import Evidence, File, Process
+from tests.interop.fencing_chaos.steps import (
+    GUESTS,
+    Batch,
+    GuestAction,
+    HostAction,
+    Mode,
+    Request,
+    decode_step,
+    encode_step,
+)
+from tests.interop.libvirt_host import TOOLS
+
+VM = GUESTS[0]
+OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
+NEW = Process(2, VM, "vm1", pid=11, boot_id="new")
+DEFINITIONS = (File(1, VM, "vm1"), File(2, VM, "vm1"))
+
+
+@pytest.fixture
+def tools() -> None:
+    if missing := [tool for tool in (*TOOLS, FENCE_XVM) if not shutil.which(tool)]:
+        pytest.skip(f"make setup, as root; not installed: {missing}")
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.parametrize(
+    "requests", [60, pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(7200)])]
+)
+def test_answers_agree_with_qemu_processes(
+    requests: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    status = main(["--requests", str(requests), "--directory", str(tmp_path), "--json"])
+    output, progress = capsys.readouterr()
+    assert status == 0, progress
+    summary = json.loads(output)
+    assert summary["requests"] >= requests
+    assert all(mode["required"] for mode in summary["modes"].values())
+
+
+def broken_rules(
+    operation: str,
+    before: tuple[Process, ...],
+    after: tuple[Process, ...],
+    answer: Answer = Answer.DONE,
+    images: tuple[File, ...] = (),
+) -> list[str]:
+    later = Evidence(after, images, DEFINITIONS)
+    seen = oracle.Observation(
+        Mode.CLUSTER, Request(operation, VM, "vm1"), answer, Evidence(before, images, DEFINITIONS),
+        later, later, last_hosts=frozenset({2}),
+    )  # fmt: skip
+    return [violation.rule for violation in oracle.judge(seen)]
+
+
+def test_oracle_accepts_correct_answers() -> None:
+    assert not broken_rules("off", (OLD,), ())
+    assert not broken_rules("reboot", (OLD,), (NEW,))
+    assert not broken_rules("on", (), (NEW,))
+    assert not broken_rules("status", (), (), Answer.IS_OFF)
+
+
+def test_oracle_rejects_surviving_memory() -> None:
+    migrated = OLD._replace(host=3, pid=12)
+    assert broken_rules("off", (OLD,), (OLD,)) == [oracle.FALSE_OFF]
+    assert broken_rules("off", (OLD,), (migrated,)) == [oracle.FALSE_OFF]
+    assert broken_rules("off", (OLD._replace(name="other"),), (OLD,)) == [oracle.FALSE_OFF]
+    assert broken_rules("off", (), (), images=DEFINITIONS[:1]) == [oracle.FALSE_OFF]
+    assert broken_rules("status", (OLD,), (OLD,), Answer.IS_OFF) == [oracle.FALSE_OFF]
+    assert broken_rules("reboot", (OLD,), (OLD,)) == [oracle.NOT_REBOOTED]
+
+
+def test_oracle_rejects_wrong_starts_and_failures() -> None:
+    assert broken_rules("reboot", (OLD,), ()) == [oracle.LEFT_OFF]
+    assert broken_rules("reboot", (OLD,), (NEW, NEW._replace(pid=12))) == [oracle.DUPLICATED]
+    assert broken_rules("on", (), (NEW._replace(host=1),)) == [oracle.WRONG_HOST]
+    assert broken_rules("status", (), ()) == [oracle.FALSE_ON]
+    assert broken_rules("off", (OLD,), (OLD,), Answer.SILENT) == [oracle.NOT_SERVED]
+
+
+def test_logged_steps_can_be_read_back() -> None:
+    migration = GuestAction("migrate", VM, 1, "vm1", 2, ("--p2p",))
+    batch = Batch((Request("off", VM, VM, migration=migration), Request("on", VM, "vm1")))
+    for step in (HostAction("stop", 1, "libvirtd"), migration, batch):
+        assert decode_step(json.loads(json.dumps(encode_step(step)))) == step
