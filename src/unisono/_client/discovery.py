@@ -22,6 +22,8 @@ FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
 """The runtime directory of the system-wide unisono-fenced."""
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
+AIS_STATUS_SOCKET: Final = "ais-status.sock"
+"""The name of the socket, next to the client socket, on which unisono-aisd serves its status."""
 
 
 class Protocol(Enum):
@@ -122,13 +124,15 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
     return stream
 
 
-def connect_ais(directory: Path | None) -> socket.socket:
-    """Connect to the AIS daemon like `connect_stream`.
+def connect_ais(directory: Path | None, *, status: bool = False) -> socket.socket:
+    """Connect to the AIS daemon's client or status socket like `connect_stream`.
 
     The system-wide daemon runs as a dedicated user. The owner of its runtime directory is trusted,
     because only root can create a directory in /run.
     """
     endpoint = ais_endpoint(directory)
+    if status:
+        endpoint = Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
     if directory is not None:
         return connect_stream(endpoint)
     try:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.process_identity import start_ticks
+from unisono._linux.syscalls import pidfd_open
 
 SO_PEERSEC: Final = 31
 SO_PEERGROUPS: Final = 59
@@ -82,6 +83,20 @@ def _process(stream: socket.socket, pid: int) -> int:
         finally:
             os.close(descriptor)
     return start_ticks(pid) if pid else 0
+
+
+def is_running(pid: int, process: int) -> bool:
+    """Return True if the process with this `Peer.pid` and `Peer.process` still exists."""
+    if not (pid and process):
+        return False
+    with suppress(OSError):
+        descriptor = pidfd_open(pid)
+        try:
+            if os.fstat(descriptor).st_ino == process:
+                return True
+        finally:
+            os.close(descriptor)
+    return start_ticks(pid) == process
 
 
 def _anonymous_device() -> int:

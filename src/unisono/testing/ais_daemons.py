@@ -5,6 +5,7 @@ internal error, or if two nodes that have applied the same operations end up wit
 """
 
 import asyncio
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from socket import socket
@@ -85,6 +86,8 @@ class AisDaemons:
         self._nodes = nodes
         self._sections = sections
         self._daemons: dict[int, _Daemon] = {}
+        self._directory = tempfile.TemporaryDirectory(prefix="unisono-ais-")
+        """The parent of each node's state directory."""
         self.lines: list[str] = []
         """The log output of all daemons."""
 
@@ -102,11 +105,13 @@ class AisDaemons:
         host = Host(
             admission=_Admission,
             boot_time=lambda: SECOND,
+            is_running=lambda _pid, _process: False,
             read_nodes=lambda _instance: self._nodes,
             has_quorum_provider=lambda _instance: True,
         )
         log = self._logger_for(daemon.process.node)
-        daemon.service = AisService(settings, [b"key"], Path("ais.sock"), log, host)
+        path = Path(self._directory.name, f"node{daemon.process.node}", "ais.sock")
+        daemon.service = AisService(settings, [b"key"], path, log, host)
         await daemon.service.serve()
 
     def _logger_for(self, node: int) -> Callable[[Level, str, str], None]:
@@ -187,6 +192,7 @@ class AisDaemons:
         for node in tuple(self._daemons):
             self.kill(node)
         await asyncio.gather(*tasks, return_exceptions=True)
+        self._directory.cleanup()
 
 
 def describe(nodes: tuple[NodeId, ...]) -> dict[int, ClusterNode]:

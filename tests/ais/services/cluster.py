@@ -9,6 +9,7 @@ from typing import Any
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
+from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import (
@@ -22,6 +23,10 @@ from unisono.ais._wire.objects import AuditRecord, Notification, Reply, Response
 from unisono.ais._wire.records import encode
 
 START_TIME = 1_000_000 * SECOND
+
+
+def daemons_on(*nodes: int) -> Daemons:
+    return Daemons(tuple(DaemonProcess(node, 1) for node in nodes), nodes, {})
 
 
 class Client:
@@ -151,7 +156,7 @@ class Cluster:
 
     def _start_view(self, nodes: tuple[int, ...], daemon: ConnectionId) -> None:
         for state in self.states:
-            state.members = nodes
+            state.start_view(daemons_on(*nodes))
         self.order(OperationType.JOINED, b"", daemon)
 
     def join(self) -> None:

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.ais.services.cluster import START_TIME, Cluster, load_snapshot, restored
+from tests.ais.services.cluster import START_TIME, Cluster, daemons_on, load_snapshot, restored
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
@@ -251,7 +251,7 @@ def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluste
 
 
 def test_new_incarnation_drops_old_connections(state: State) -> None:
-    state.members = 1, 2
+    state.daemons = daemons_on(1, 2)
     for incarnation, left in ((4, 1), (5, 1), (6, 0)):
         again = ConnectionId(1, incarnation, 0)
         state.apply(encode_operation(Operation(OperationType.JOINED, again, START_TIME)))
@@ -259,7 +259,7 @@ def test_new_incarnation_drops_old_connections(state: State) -> None:
 
 
 def test_departed_client_is_released_at_the_time_of_the_next_joined(state: State) -> None:
-    state.members = (2,)
+    state.start_view(daemons_on(2))
     state = restored(state)
     assert list(state.connections) == [HERE]
     later = START_TIME + 1_000 * SECOND

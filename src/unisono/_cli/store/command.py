@@ -90,6 +90,8 @@ def _objects(options: Namespace) -> _Outcome:
             report = offline.inspect_store(options.path, progress=progress)
         if report.problems:
             raise StorageError(f"{options.path}: {report.problems[0]}")
+        if report.is_ais:
+            raise UsageError(offline.NO_OBJECTS)
         objects = report.objects
     return _Outcome([each._asdict() for each in objects], format_objects(objects))
 
@@ -109,14 +111,15 @@ def _verify(options: Namespace) -> _Outcome:
     summary = {
         "is_intact": not report.problems,
         "problems": report.problems,
-        "objects": len(report.objects),
+        "objects": None if report.is_ais else len(report.objects),
         "last_index": report.status.last_index,
     }
     if report.problems:
         lines = [f"{options.path}: {each}" for each in report.problems]
         lines.append("Restart the member to repair it from its peers, or else restore a backup.")
         return _Outcome(summary, lines, EXIT_FAILED)
-    details = f"objects: {len(report.objects)}, last index: {report.status.last_index}"
+    contents = "AIS state" if report.is_ais else f"objects: {len(report.objects)}"
+    details = f"{contents}, last index: {report.status.last_index}"
     return _Outcome(summary, [f"{options.path} is intact ({details})"])
 
 

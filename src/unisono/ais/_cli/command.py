@@ -13,10 +13,12 @@ from unisono._runtime.printable import printable
 from unisono.ais import blocking
 from unisono.ais._cli.audit import LOG_FILE, read_audit
 from unisono.ais._cli.objects import OPERATIONS, check_access, list_objects
+from unisono.ais._cli.status import format_status, read_status
 
 EXIT_DENIED: Final = 3
 AUDIT_LINES: Final = 20
 ACTIONS: Final = {
+    "status": "(no arguments): show the local daemon's health, voters, storage and versions",
     "list": "[PREFIX]: list objects with their owners and permissions",
     "may": "USER OPERATION OBJECT: check whether a user may perform an operation, and explain why",
     "audit": f"[FILE]: show the audit log (default: {LOG_FILE}, or else the journal)",
@@ -27,12 +29,12 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "ais",
-        "Inspect the owners and permissions of the checkpoints, event channels, message queues "
-        "and locks that are shared across the cluster.",
+        "Show the health of the local AIS daemon, or inspect the owners and permissions of the "
+        "checkpoints, event channels, message queues and locks that are shared across the cluster.",
         {
             0: "success; for `may`, the operation is allowed",
             EXIT_FAILED: "the action failed",
-            EXIT_DENIED: "for `may`, the operation is denied",
+            EXIT_DENIED: "`may`: the operation is denied; `status`: the daemon is not serving",
         },
     )
     action_help = "; ".join(f"{action} {description}" for action, description in ACTIONS.items())
@@ -63,7 +65,9 @@ def run(arguments: Sequence[str]) -> int:
     """Run the selected action and return the exit status."""
     arguments_parser = parser()
     options = arguments_parser.parse_intermixed_args(arguments)
-    argument_counts = {"list": (0, 1), "may": (3, 3), "audit": (0, 1)}[options.action]
+    argument_counts = {"status": (0, 0), "list": (0, 1), "may": (3, 3), "audit": (0, 1)}[
+        options.action
+    ]
     if not argument_counts[0] <= len(options.operands) <= argument_counts[1]:
         arguments_parser.error(
             f"wrong number of arguments: {options.action} {ACTIONS[options.action]}"
@@ -76,6 +80,16 @@ def run(arguments: Sequence[str]) -> int:
         return _ACTIONS[options.action](options)
     except UnisonoError as error:
         return report_error("ais", error, as_json=options.json)
+
+
+def _status(options: argparse.Namespace) -> int:
+    status = read_status(options.instance)
+    print(
+        json.dumps(status, indent=2)
+        if options.json
+        else "\n".join(map(printable, format_status(status)))
+    )
+    return 0 if status["ais"]["serves"] else EXIT_DENIED
 
 
 def _list(options: argparse.Namespace) -> int:
@@ -137,6 +151,7 @@ def _format_record(record: Mapping[str, Any]) -> str:
 
 
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace], int]]] = {
+    "status": _status,
     "list": _list,
     "may": _may,
     "audit": _audit,

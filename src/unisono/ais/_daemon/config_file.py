@@ -41,6 +41,8 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
     except OSError as error:
         raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
     settings, warnings = load(text, str(path), SystemResolver())
+    if settings.state_dir:
+        settings = settings._replace(state_dir=str(directory / settings.state_dir))
     return Configuration(settings, tuple(_read_keys(directory / settings.key_file)), warnings)
 
 

@@ -12,9 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import ConfigError, UnisonoError
+from unisono._base.errors import ConfigError, StorageError, UnisonoError
 from unisono._base.version import VERSION
-from unisono._client.discovery import ais_endpoint
+from unisono._client.discovery import AIS_STATUS_SOCKET, ais_endpoint
 from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
 from unisono._runtime.arguments import DaemonParser, exit_statuses
@@ -39,7 +39,7 @@ EXIT_STATUSES: Final = exit_statuses(
     NAME,
     {
         STATUS_FAILURE: "invalid arguments or configuration, or an unauthenticated ring",
-        STATUS_NO_STATE_DIR: "the socket directory does not exist",
+        STATUS_NO_STATE_DIR: "the socket directory or the state directory cannot be used",
         EXIT_FATAL_ERROR: "internal error; see the log",
         STATUS_TRY_AGAIN: "the ring daemon rejected the connection; a later start may succeed",
     },
@@ -62,7 +62,7 @@ def build_parser() -> argparse.ArgumentParser:
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add("--instance", metavar="DIR",
-        help="socket directory, for running several daemons on one host")  # fmt: skip
+        help="socket and state directory, for running several daemons on one host")  # fmt: skip
     return parser
 
 
@@ -115,7 +115,7 @@ async def _serve(
     try:
         with running.handle_signals(process.stop, process.hang_up):
             try:
-                status = StatusServer(socket.with_name("ais-status.sock"), service.status)
+                status = StatusServer(socket.with_name(AIS_STATUS_SOCKET), service.status)
             except (OSError, ListenError) as error:
                 log.write(
                     Level.WARNING,
@@ -127,6 +127,12 @@ async def _serve(
     finally:
         if status is not None:
             status.close()
+
+
+def _exit_status(error: Exception) -> int:
+    if isinstance(error, StorageError):
+        return STATUS_NO_STATE_DIR
+    return STATUS_FAILURE if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
 
 
 class _Process:
@@ -154,8 +160,7 @@ class _Process:
             return await self._stopped
         except (UnisonoError, OSError) as error:
             self._log.write(Level.CRIT, "MAIN", f"Stopping: {error}")
-            status = STATUS_FAILURE if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
-            raise StartupError(str(error), status) from error
+            raise StartupError(str(error), _exit_status(error)) from error
         except Exception as error:  # noqa: BLE001  # logged and turned into an exit status
             self._log.log_exception("MAIN", error)
             return EXIT_FATAL_ERROR

@@ -11,7 +11,6 @@ from unisono._client.cmap_client import CmapClient
 from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
 
 NODELIST: Final = "nodelist.node."
-NO_HASH: Final = ("", "none", None)
 
 
 def boot_time() -> int:
@@ -38,6 +37,12 @@ def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
     return nodes
 
 
+def is_unisonod(instance: str | None) -> bool:
+    """Return True if the ring daemon reports the transport that only unisonod has."""
+    with CmapClient(instance) as keys:
+        return keys.text("totem.transport") == "ust"
+
+
 def has_quorum_provider(instance: str | None) -> bool:
     """Return True if the ring is configured with a quorum provider."""
     with CmapClient(instance) as keys:
@@ -47,7 +52,8 @@ def has_quorum_provider(instance: str | None) -> bool:
 def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
     """Return the reason why a node could be impersonated, or an empty string.
 
-    `status` is the status of unisonod, or None if the ring daemon is Corosync.
+    `status` is the status of unisonod, or None if the connection uses libqb. That does not imply
+    Corosync, so the transport is then read from CMAP.
     """
     if status is not None:
         transport = status.get("daemon", {}).get("transport", {})
@@ -56,9 +62,12 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
             return "" if crypto != "none" else "knet is used without crypto_hash"
         return "" if kind == "ust" else f"transport {kind} is unauthenticated"
     with CmapClient(instance) as keys:
-        if (kind := keys.text("totem.transport")) in ("udp", "udpu"):
+        if (kind := keys.text("totem.transport")) == "ust":
+            return ""
+        if kind in ("udp", "udpu"):
             return f"transport {kind} is unauthenticated"
-        is_on = keys.text("totem.secauth") in ("on", "yes")
-        if is_on or keys.text("totem.crypto_hash") not in NO_HASH:
+        if crypto_hash := keys.text("totem.crypto_hash"):  # it overrides secauth
+            return "totem.crypto_hash is none" if crypto_hash == "none" else ""
+        if keys.text("totem.secauth") in ("on", "yes"):
             return ""
     return "neither totem.crypto_hash nor totem.secauth is set"

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 import unisono
 from unisono._base.crypto.hashing import hmac_sha256
-from unisono._base.errors import ClusterError, ConfigError, CsError
+from unisono._base.errors import ClusterError, ConfigError, CsError, StorageError
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
 from unisono._linux.peer import maps_all_uids
@@ -24,10 +24,12 @@ from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.admission import Admission
 from unisono.ais._daemon.client_connection import ClientConnection
+from unisono.ais._daemon.health import describe_health
 from unisono.ais._daemon.host import Host
 from unisono.ais._daemon.members import CLM_REQUESTS, Members
 from unisono.ais._daemon.sealed_group import SealedNode
 from unisono.ais._daemon.shared_state import SharedState
+from unisono.ais._daemon.storage import MEMORY_ONLY, check_directory, find_state_dir
 from unisono.ais._daemon.user_names import UserNames
 from unisono.ais._limits import AIS_QUEUED_BYTES_PER_USER_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.audit import AuditLog
@@ -44,10 +46,12 @@ AUDIT: Final = "AUDIT"
 """The log subsystem of audit records."""
 CONNECT_SECONDS: Final = 1.0
 """The interval between attempts to connect to the ring daemon."""
+FALLBACKS_MAX: Final = 5
+"""The number of attempts to reach unisonod's stream socket before libqb is used instead."""
 RESTART_REQUIRED: Final = {
     name: f"ais.{name}"
-    for name in ("key_file", "allow_insecure_ring", "instance", "group", "nodes")
-} | {"rules": "a section `node`"}
+    for name in ("key_file", "allow_insecure_ring", "instance", "group", "nodes", "state_dir")
+} | {"rules": "a section `node`", "is_durable": "ais.storage"}
 """The settings that cannot be reloaded, with their names in error messages."""
 
 
@@ -76,6 +80,11 @@ class AisService:
         self._path = path
         self._write_log = log
         self._instance = settings.instance or None
+        self._state_dir = find_state_dir(settings, path.parent)
+        self._problem = "the daemon is starting"
+        """Why the replica is not running, or an empty string."""
+        self._last_logged_problem = ""
+        self._fallbacks = 0
         self._started = time.monotonic()
         self._host = host or Host()
         self._incarnation = wall_time() // 1_000_000
@@ -101,35 +110,52 @@ class AisService:
 
         Raises:
             ConfigError: If the ring is unauthenticated and that is not allowed.
+            StorageError: If the state directory cannot be used.
             ClusterError: If the ring daemon rejects the connection.
         """
         if not maps_all_uids():
             text = "The user namespace does not map all user IDs; unmapped users will be rejected"
             self._log(Level.WARNING, text)
+        if self._state_dir is None:
+            self._log(Level.WARNING, MEMORY_ONLY)
+        else:
+            check_directory(self._state_dir)
         try:
-            async with await self._wait_for_ring_daemon() as node:
-                await self._check_ring(node)
-                await self._run_replica(node)
+            while True:
+                await self._try_to_serve()
+                await asyncio.sleep(CONNECT_SECONDS)
         finally:
             self._calls.close()
+            await self._names.close()
 
-    async def _wait_for_ring_daemon(self) -> unisono.Node:
-        """Wait until the ring daemon accepts connections, and return an unopened node."""
-        is_logged = False
-        while True:
-            node = unisono.connect(self._instance, reconnect=True)
-            try:
-                await node.open()
-            except ClusterError as reason:
-                if reason.code in (CsError.ACCESS, CsError.SECURITY):
-                    raise
-                if not is_logged:
-                    self._log(Level.WARNING, f"Waiting for the ring daemon: {reason}")
-                    is_logged = True
-                await asyncio.sleep(CONNECT_SECONDS)
-            else:
-                node.close()
-                return node
+    async def _try_to_serve(self) -> None:
+        """Serve clients, or return if the ring daemon is not ready or stops during start-up."""
+        try:
+            async with unisono.connect(self._instance, reconnect=True) as node:
+                await self._check_protocol(node)
+                await self._check_ring(node)
+                await self._run_replica(node)
+        except StorageError:
+            raise
+        except ClusterError as error:
+            if self.ready.done() or error.code in (CsError.ACCESS, CsError.SECURITY):
+                raise
+            problem = f"waiting for the ring daemon: {error}"
+            if problem != self._last_logged_problem:
+                self._last_logged_problem = problem
+                self._log(Level.WARNING, f"Waiting for the ring daemon: {error}")
+            self._problem = problem
+
+    async def _check_protocol(self, node: unisono.Node) -> None:
+        """Give a starting unisonod time to open its stream socket, which is faster than libqb."""
+        if node.protocol != "qb" or not await self._calls.run(
+            self._host.is_unisonod, self._instance
+        ):
+            return
+        self._fallbacks += 1
+        if self._fallbacks <= FALLBACKS_MAX:
+            raise ClusterError(CsError.TRY_AGAIN, "unisonod has not opened its stream socket yet")
+        self._log(Level.WARNING, "The stream socket of unisonod does not answer; using libqb")
 
     async def _check_ring(self, node: unisono.Node) -> None:
         status = await node.status() if node.protocol == "stream" else None
@@ -155,8 +181,10 @@ class AisService:
         self._members = Members(ident, read_nodes, self._deliver)
         self._state = SharedState(
             ident, self._incarnation, settings.common, self._deliver, self._log, self._may_respond,
-            self._members.watch, self._resume_reading, settings.rules,
+            self._members.watch, self._resume_reading, settings.rules, self._host.levels,
+            self._host.is_running,
         )  # fmt: skip
+        self._state.configure(settings.common, settings.max_format_level)
         sealed = SealedNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
@@ -167,9 +195,10 @@ class AisService:
         self._configure_admission(settings)
         flush_task = asyncio.create_task(self._flush_audit())
         try:
-            self._admission.open()
-            self.ready.set_result(f"node {ident} is accepting clients at {self._path}")
-            await self._state.run(sealed, settings.group, settings.nodes or None)
+            self._problem = "the daemon is loading its state"
+            await self._state.run(
+                sealed, settings.group, settings.nodes or None, self._state_dir, self._on_started
+            )
         finally:
             flush_task.cancel()
             self._admission.close()
@@ -177,8 +206,14 @@ class AisService:
                 client.end(CsError.LIBRARY, "the AIS daemon is shutting down")
             for line in self._audit.flush():
                 self._write_log(Level.NOTICE, AUDIT, line)
-            await self._names.close()
             await self._members.close()
+
+    def _on_started(self) -> None:
+        assert self._state is not None
+        assert self._admission is not None
+        self._problem = ""
+        self._admission.open()
+        self.ready.set_result(f"node {self._state.node} is accepting clients at {self._path}")
 
     def _bind_rules(self) -> list[bytes]:
         """Bind the keys to the node rules, so daemons with other rules fail to authenticate."""
@@ -213,7 +248,7 @@ class AisService:
         self._settings = settings
         if self._state is None or self._admission is None:
             return
-        self._state.configure(settings.common)
+        self._state.configure(settings.common, settings.max_format_level)
         self._configure_admission(settings)
         for client in tuple(self._clients.values()):
             if reason := self._admission.rejection_reason(client.principal):
@@ -231,6 +266,7 @@ class AisService:
             "order": position.digest.hex() if position else "",
             "rejected": state.state.rejected if state else 0,
             "differences": state.differences if state else 0,
+            **describe_health(state, self._problem, self._state_dir, self._host.levels, []),
         }
         uptime = time.monotonic() - self._started
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
@@ -358,6 +394,10 @@ class AisService:
             client.notify(output.value)
 
     def _write_audit(self, subject: AuditRecord) -> None:
-        now = self._state.now() if self._state else wall_time()
+        now = (
+            self._state.now() + self._state.state.context.wall_offset
+            if self._state
+            else wall_time()
+        )
         for line in self._audit.write(subject, now):
             self._write_log(Level.NOTICE, AUDIT, line)

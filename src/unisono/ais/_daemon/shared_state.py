@@ -5,7 +5,10 @@ This module implements the daemon's duties listed in docs/explanation/ais.md.
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
+from hashlib import sha256
+from pathlib import Path
 from typing import Final
 
 import unisono
@@ -14,6 +17,7 @@ from unisono._base.ids import SECOND
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.storage import create_driver, describe_daemons, serve_admin_socket
 from unisono.ais._limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_COMPARE_SECONDS,
@@ -29,6 +33,8 @@ from unisono.ais._services.requests import Requests, with_cluster_time
 from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais._wire.messages import (
+    Announcement,
+    ClientProcess,
     Digest,
     Operation,
     OperationType,
@@ -47,8 +53,9 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
+from unisono.ais._wire.versions import LEVELS, Levels
 from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import commit, settings_for
+from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
 from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
@@ -60,6 +67,10 @@ DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
 DIVERGED_REPEATEDLY: Final = (
     "the replica on this node has diverged repeatedly: check that all nodes run the same "
     "version, and test this host's memory"
+)
+NEW_STATE: Final = (
+    "No daemon has any data, so the cluster starts with an empty state. Unless this is its first "
+    "start, all earlier objects are lost: stop the daemons and restore a backup"
 )
 _TIMER_SLACK_SECONDS: Final = 0.001
 """A margin for event loop timers, which can fire slightly early."""
@@ -79,6 +90,8 @@ class SharedState:
         on_group_event: Callable[[object], None] = lambda event: None,
         on_space_available: Callable[[], None] = lambda: None,
         rules: tuple[NodeRule, ...] = (),
+        levels: Levels = LEVELS,
+        is_running: Callable[[int, int], bool] = lambda pid, process: False,
     ) -> None:
         """Create an empty replica.
 
@@ -92,16 +105,25 @@ class SharedState:
             on_group_event: Called with each group event other than a message.
             on_space_available: Called when the request queue has shrunk.
             rules: The node rules, which must be identical on all nodes.
+            levels: The format levels that this daemon supports.
+            is_running: Returns True if a local client's process still exists.
         """
         self._loop = asyncio.get_running_loop()
         self.node = node
         self.incarnation = incarnation
         self.state = State(node, rules)
+        self._rules = rules
+        self._levels = self._accepted_levels = levels
+        self._level = self.state.level
+        """The format level that was last seen in the replicated state."""
+        self._is_running = is_running
         self._may_configure = find_rule(node, rules).trust == Trust.FULL
         self.clock = ClusterClock(wall_time(), self._monotonic())
+        self.clock.pause(self._monotonic())
         self.has_quorum = False
         """Whether client requests can be served."""
         self._settings = settings
+        self._settings_digest = _digest(settings)
         self._cluster_settings = self.state.context.settings
         """The settings that were last seen in the replicated state."""
         self._deliver = deliver
@@ -122,8 +144,8 @@ class SharedState:
         self._own_sequence = 0
         """The sequence number of the daemon's own operations, which makes each of them unique."""
         self._comparison = Comparison(self.state)
-        self._pending_comparison_ops: dict[OperationType, bytes] = {}
-        """The COMPARE and DIGEST operations that are waiting to be sent."""
+        self._pending_own_ops: dict[OperationType, bytes] = {}
+        """The COMPARE, DIGEST and RENEW operations that are waiting to be sent."""
         self.differences = 0
         """The number of times that this replica has diverged."""
         self._nodes: tuple[int, ...] = ()
@@ -131,6 +153,7 @@ class SharedState:
         self._is_in_sync = False
         self._must_send_joined = False
         self._must_tick = False
+        self._must_compact = False
         self._timer: asyncio.TimerHandle | None = None
         self._due = END
         """The cluster time for which the timer is set."""
@@ -142,6 +165,15 @@ class SharedState:
     def position(self) -> Position | None:
         """The position of the last applied log entry, or None if the replica is not running."""
         return None if self.driver is None else self.driver.core.state.executor.position
+
+    @property
+    def unavailable_reason(self) -> str:
+        """Why requests cannot be served, or an empty string."""
+        if self.has_quorum:
+            return ""
+        if self.driver is None or self._unavailable_reason in (NO_QUORUM, RING_LOST):
+            return self._unavailable_reason.decode().partition(";")[0]
+        return self.driver.explain_unavailability()
 
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
@@ -206,9 +238,12 @@ class SharedState:
 
     # -- Configuration -----------------------------------------------------------------------------
 
-    def configure(self, settings: Settings) -> None:
-        """Replace the local settings, which are proposed to the cluster if they are newer."""
-        self._settings = settings
+    def configure(self, settings: Settings, max_level: int = 0) -> None:
+        """Replace the local settings and the limit on the format level, and announce them."""
+        low, high = self._levels
+        self._accepted_levels = Levels(low, max(low, min(high, max_level or high)))
+        self._settings, self._settings_digest = settings, _digest(settings)
+        self._must_send_joined = True
         self._wakeup.set()
 
     def _check_settings(self) -> None:
@@ -223,35 +258,74 @@ class SharedState:
             self._log(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
 
     def _has_newer_settings(self) -> bool:
-        """Return True if the local settings are newer and this node is trusted to set them."""
-        return self._may_configure and self._settings.version > self.state.context.settings.version
+        """Return True if the local settings should replace the cluster's, and may do so.
+
+        Settings are stored with the state. An operator who edits every file and restarts the
+        daemons expects that to take effect, even without a new `ais.version`.
+        """
+        ours, theirs = self._settings, self.state.context.settings
+        if ours.version != theirs.version:
+            return self._may_configure and ours.version > theirs.version
+        return (
+            self._may_configure
+            and ours != theirs
+            and self.state.daemons.agree_on_settings(self._settings_digest)
+        )
 
     # -- Sending -----------------------------------------------------------------------------------
 
-    async def run(self, node: SealedNode, group: str, nodes: int | None = None) -> None:
-        """Join the group and replicate until cancelled.
+    async def run(
+        self,
+        node: SealedNode,
+        group: str,
+        nodes: int | None = None,
+        state_dir: Path | None = None,
+        on_started: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Load the state, join the group and replicate until cancelled.
 
-        `nodes` is the number of nodes that run a daemon, or None for all configured nodes.
+        Args:
+            node: The connection to the ring daemon.
+            group: The name of the process group.
+            nodes: The number of nodes that run a daemon, or None for all configured nodes.
+            state_dir: The directory in which to store the state, or None to keep it in memory.
+            on_started: Called once the state is loaded and the group is joined.
+
+        Raises:
+            StorageError: If the directory is unusable, or the state cannot be used with the
+                cluster's or with this release.
         """
-        settings = await settings_for(node, nodes)
-        driver = ReplicaDriver(
-            settings, self, watch=self._handle_group_event, needs_ring_quorum=True
+        driver = self.driver = await create_driver(
+            node, nodes, state_dir, self, self._handle_group_event
         )
         driver.on_status = self._on_status
-        self.driver = driver
-        comparison_task = asyncio.create_task(self._compare_periodically())
+        periodic = [
+            *map(asyncio.create_task, (self._compare_periodically(), self._renew_periodically()))
+        ]
         try:
-            async with driver.run(node, group):
-                while True:
-                    await self._wakeup.wait()
-                    self._wakeup.clear()
-                    while batch := self._take_batch():
-                        await self._commit(driver, batch)
+            async with driver.run(node, group), serve_admin_socket(state_dir, driver):
+                on_started()
+                # After a normal exit from the block, the driver writes a final snapshot.
+                with suppress(asyncio.CancelledError):
+                    await self._send_batches(driver)
+            raise asyncio.CancelledError
         finally:
             self.driver = None
-            comparison_task.cancel()
+            for task in periodic:
+                task.cancel()
             if self._timer is not None:
                 self._timer.cancel()
+
+    async def _send_batches(self, driver: ReplicaDriver) -> None:
+        while True:
+            await self._wakeup.wait()
+            self._wakeup.clear()
+            while True:
+                if self._must_compact:
+                    self._compact()
+                if not (batch := self._take_batch()):
+                    break
+                await self._commit(driver, batch)
 
     async def _commit(self, driver: ReplicaDriver, batch: list[bytes]) -> None:
         self._on_space_available()
@@ -269,11 +343,11 @@ class SharedState:
         batch: list[bytes] = []
         if self._must_send_joined:
             self._must_send_joined = False
-            batch.append(self._encode_own(OperationType.JOINED))
+            batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
         if self._has_newer_settings():
             batch.append(self._encode_own(OperationType.SETTINGS, encode(Settings, self._settings)))
-        while self._pending_comparison_ops:
-            batch.append(self._encode_own(*self._pending_comparison_ops.popitem()))
+        while self._pending_own_ops:
+            batch.append(self._encode_own(*self._pending_own_ops.popitem()))
         for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
             self.requests.written(operation)
             batch.append(encode_operation(operation._replace(time=self.now())))
@@ -283,6 +357,10 @@ class SharedState:
             batch.append(self._encode_own(OperationType.TICK))
             self._ticks[batch[-1]] = waiting
         return batch
+
+    def _encode_announcement(self) -> bytes:
+        fields = self._accepted_levels, self._rules, self._settings_digest, wall_time()
+        return encode(Announcement, Announcement(*fields))
 
     def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
         self._own_sequence += 1
@@ -301,6 +379,8 @@ class SharedState:
         outputs: list[Output] = []
         for operation in unpack(entry.data):
             state.apply(operation, entry.sender[0])
+            if state.level != self._level:
+                self._on_level_change()
             outputs += state.drain()
             while state.compared:
                 self._compare(*state.compared.popleft())
@@ -316,7 +396,28 @@ class SharedState:
             )
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
+        if self._must_compact or self._has_newer_settings():
+            self._wakeup.set()
         self._schedule_tick()
+
+    def _on_level_change(self) -> None:
+        """Follow the state's format level. Raises UnsupportedLevel."""
+        previous, level = self._level, self.state.level
+        self._levels.check(level)
+        self._level = level
+        if self._is_in_sync:
+            self._log(Level.NOTICE, f"The format level has changed from {previous} to {level}")
+        self._must_compact = level < previous
+
+    def _compact(self) -> None:
+        """Replace the log with a snapshot, since an older release could not execute its entries."""
+        assert self.driver is not None
+        self._must_compact = False
+        replica = self.driver.core.state
+        replica.log.trim(0, replica.executor.position.index)
+        if self.driver.core.settings.is_durable:
+            replica.begin_checkpoint()
+            self.driver.poll()
 
     def _update_clock(self) -> None:
         """Follow the state's time. A daemon that has just started discards its own wall clock."""
@@ -343,7 +444,10 @@ class SharedState:
         """Record the membership. A lagging daemon's clients keep their locks."""
         active = {participant.process[0] for participant in view.participants}
         self._nodes = tuple(sorted(active))
-        self.state.members = tuple(sorted(active | {node for node, _ in view.lagging}))
+        configuration = view.configuration
+        self.state.start_view(
+            describe_daemons(view), configuration.cluster, configuration.token_base
+        )
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a copy of the state's records for a state transfer."""
@@ -351,10 +455,11 @@ class SharedState:
 
     def begin_restore(self) -> SnapshotReceiver:
         """Return a receiver that replaces the state with another daemon's snapshot."""
-        return _Receiver(self.node, self._restore)
+        return _Receiver(self.node, self._levels, self._restore)
 
     def _restore(self, snapshot: Snapshot) -> None:
         self.state.restore(snapshot)
+        self._level = self.state.level
         self._update_clock()
         self._deferred = None
         self._unannounced.difference_update(self.state.connections)
@@ -363,13 +468,30 @@ class SharedState:
         """Refuse to merge, which the protocol never asks of a state that needs a majority."""
         raise NotImplementedError
 
+    async def _renew_periodically(self) -> None:
+        """Keep the objects of local clients that are still running but have not reconnected."""
+        while True:
+            grace = self.state.context.settings.grace_seconds
+            await asyncio.sleep(min(grace / 4, AIS_COMPARE_SECONDS))
+            running = tuple(
+                each.process
+                for each in self.state.context.absent_holders
+                if each.process.node == self.node
+                and each.until - self.now() < grace * SECOND * 3 // 4
+                and self._is_running(each.process.pid, each.process.process)
+            )
+            if running:
+                body = encode(tuple[ClientProcess, ...], running)
+                self._pending_own_ops[OperationType.RENEW] = body
+                self._wakeup.set()
+
     # -- Divergence detection ----------------------------------------------------------------------
 
     async def _compare_periodically(self) -> None:
         while True:
             await asyncio.sleep(AIS_COMPARE_SECONDS)
             if self._is_in_sync and self._nodes[:1] == (self.node,):
-                self._pending_comparison_ops[OperationType.COMPARE] = encode(
+                self._pending_own_ops[OperationType.COMPARE] = encode(
                     StatePart, self._comparison.next
                 )
                 self._wakeup.set()
@@ -379,7 +501,7 @@ class SharedState:
             return  # an old digest may describe a state that has been replaced since
         if isinstance(payload, StatePart):
             digest = self._comparison.measure(operation, payload)
-            self._pending_comparison_ops[OperationType.DIGEST] = encode(Digest, digest)
+            self._pending_own_ops[OperationType.DIGEST] = encode(Digest, digest)
             self._wakeup.set()
             return
         for node in self._comparison.record_digest(operation.connection.node, payload, self._nodes):
@@ -431,6 +553,10 @@ class SharedState:
             self._on_synced()
 
     def _on_synced(self) -> None:
+        self.clock.resume(self._monotonic())
+        if not self.state.context.now:
+            self.clock.adopt(wall_time(), self._monotonic())
+            self._log(Level.WARNING, NEW_STATE)
         self._must_send_joined = True
         self._check_incarnation()
         self._close_discarded_connections()
@@ -447,6 +573,7 @@ class SharedState:
     def _suspend_service(self, reason: bytes) -> None:
         """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
         self._unavailable_reason = reason
+        self.clock.pause(self._monotonic())
         if self.has_quorum:
             self.has_quorum = False
             self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")
@@ -511,11 +638,15 @@ class SharedState:
         self._wakeup.set()
 
 
+def _digest(settings: Settings) -> bytes:
+    return sha256(encode(Settings, settings)).digest()
+
+
 class _Receiver(Snapshot):
     """An incoming snapshot that is passed to `install` once it is complete."""
 
-    def __init__(self, node: int, install: Callable[[Snapshot], None]) -> None:
-        super().__init__(node)
+    def __init__(self, node: int, levels: Levels, install: Callable[[Snapshot], None]) -> None:
+        super().__init__(node, levels)
         self._install = install
 
     def finish(self) -> None:

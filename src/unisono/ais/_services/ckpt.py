@@ -137,7 +137,7 @@ class Checkpoints(Collection[Checkpoint]):
     def settle(self, checkpoint: Checkpoint) -> None:
         """Start the retention period once the last handle is closed."""
         super().settle(checkpoint)
-        if checkpoint.ident in self.objects and not checkpoint.handles:
+        if checkpoint.ident in self.objects and not self.is_in_use(checkpoint):
             checkpoint.kept_until = add_duration(self.context.now, checkpoint.retention)
             self._set_deadline(checkpoint)
 
@@ -310,7 +310,7 @@ class Checkpoints(Collection[Checkpoint]):
             stored = section.open_data()
             stored.extend(bytes(max(0, offset - len(stored))))
             stored[offset : offset + len(data)] = data
-            section.updated = self.context.now
+            section.updated = self.context.timestamp
         self._notify_trackers(checkpoint, *sizes, exclude=request.handle)
         return Done(len(request.parts))
 
@@ -391,7 +391,11 @@ class Checkpoints(Collection[Checkpoint]):
             if section := checkpoint.sections.get(name):
                 size = len(section.data)
                 return wire.SectionStatus(
-                    name, section.expires, size, section.updated, position=position
+                    name,
+                    self.context.to_wall_time(section.expires),
+                    size,
+                    section.updated,
+                    position=position,
                 )
         raise RequestError(CsError.NO_SECTIONS)
 
@@ -438,7 +442,7 @@ class Checkpoints(Collection[Checkpoint]):
     def _store(self, checkpoint: Checkpoint, name: bytes, data: bytes) -> None:
         section = checkpoint.sections[name]
         checkpoint.memory_used += len(data) - len(section.data)
-        section.data, section.updated = data, self.context.now
+        section.data, section.updated = data, self.context.timestamp
 
     def _check_size(self, checkpoint: Checkpoint, old: bytes, size: int, error: CsError) -> None:
         if size > checkpoint.attributes.section_bytes_max:

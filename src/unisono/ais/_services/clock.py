@@ -1,29 +1,41 @@
 """The cluster time with which a daemon stamps its operations.
 
 Only the node that creates a new state reads its wall clock, and only once. After that the time
-advances with the monotonic clock, so setting a system clock never expires anything.
+advances with the monotonic clock, so setting a system clock never expires anything. It stands still
+while the daemon cannot serve, so an outage of the whole cluster expires nothing either. A daemon
+that was away on its own catches up from the operations of the others.
 """
 
 
 class ClusterClock:
     """A local estimate of the replicated state's current time."""
 
-    __slots__ = ("_offset",)
+    __slots__ = ("_offset", "_paused_at")
 
     def __init__(self, wall: int, monotonic: int) -> None:
         self._offset = wall - monotonic
+        self._paused_at: int | None = None
 
     def read(self, monotonic: int) -> int:
         """Return the cluster time that corresponds to a monotonic time."""
-        return monotonic + self._offset
+        return self._offset + (monotonic if self._paused_at is None else self._paused_at)
+
+    def pause(self, monotonic: int) -> None:
+        """Stop the clock. This is idempotent."""
+        if self._paused_at is None:
+            self._paused_at = monotonic
+
+    def resume(self, monotonic: int) -> None:
+        """Let the clock continue from where it was stopped. This is idempotent."""
+        self._offset, self._paused_at = self.read(monotonic) - monotonic, None
 
     def follow(self, cluster_time: int, monotonic: int) -> None:
         """Advance the clock if the state's time is ahead of it."""
-        self._offset = max(self._offset, cluster_time - monotonic)
+        self._offset += max(0, cluster_time - self.read(monotonic))
 
     def adopt(self, cluster_time: int, monotonic: int) -> None:
-        """Set the clock to the time of a state received from another node."""
-        self._offset = cluster_time - monotonic
+        """Set the clock to the time of a state that was loaded or received from another node."""
+        self._offset += cluster_time - self.read(monotonic)
 
     def convert(self, time: int, wall: int, monotonic: int) -> int:
         """Convert a local wall-clock time to cluster time."""

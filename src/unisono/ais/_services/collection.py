@@ -314,7 +314,16 @@ class Collection(Generic[O]):
         ident = context.new_id()
         incarnation = _incarnation(ident, context.now, connection, principal)
         created: O = self.record(
-            ident, name, principal, policy, context.now, False, {}, incarnation, principal, *fields
+            ident,
+            name,
+            principal,
+            policy,
+            context.timestamp,
+            False,
+            {},
+            incarnation,
+            principal,
+            *fields,
         )
         self.index(created)
         context.audit(principal, self.kind, "create", name, created.ident)
@@ -337,6 +346,7 @@ class Collection(Generic[O]):
         handle = self.context.new_id()
         obj.handles[handle] = Handle(connection, flags, rights, bool(policy))
         self.by_handle[handle] = obj
+        self.context.absent_holders.on_open(self.principal_of(connection), obj.ident)
         self.context.connections[connection].handles[handle] = True
         self.context.use(self.principal_of(connection), Quota.HANDLES)
         return Opened(handle, obj.incarnation)
@@ -356,6 +366,10 @@ class Collection(Generic[O]):
         self.context.connections[open_handle.connection].handles.pop(handle)
         self.context.use(self.principal_of(open_handle.connection), Quota.HANDLES, -1)
         self.settle(obj)
+
+    def is_in_use(self, obj: O) -> bool:
+        """Return True if the object is open, or its holder has lost its daemon and may return."""
+        return bool(obj.handles) or self.context.absent_holders.hold(obj.ident)
 
     def remove(self, obj: O) -> None:
         """Delete the object and release its quota."""

@@ -168,6 +168,7 @@ class _Reader:
             ais.text("permissive") == "yes",
             ais.text("find_deadlocks") == "yes",
             ais.number("version"),
+            ais.number("grace_seconds"),
         )
         return DaemonSettings(
             common,
@@ -179,6 +180,9 @@ class _Reader:
             ais.number("nodes"),
             tuple(sorted(self._rules.values())),
             self._read_logging(),
+            ais.text("storage") == "disk",
+            ais.text("state_dir"),
+            ais.number("max_format_level"),
         )
 
     def _read_logging(self) -> LoggingSettings:

@@ -15,10 +15,12 @@ from unisono.ais._limits import (
     AIS_RESPONSE_BYTES_EXEMPT,
     AIS_ROOT_QUOTA_FACTOR,
 )
+from unisono.ais._services.absent_holders import AbsentHolders
 from unisono.ais._services.deadlines import Deadlines
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import DONE, DONE_RESPONSE, encode_message
 from unisono.ais._wire.objects import (
+    END,
     AuditRecord,
     Kind,
     Notification,
@@ -87,6 +89,10 @@ class Context:
         """The node for whose clients outputs are produced, or 0 for all nodes."""
         self.now = 0
         """The current cluster time, in nanoseconds."""
+        self.wall_offset = 0
+        """How far the wall clock is ahead of the cluster time, which pauses during outages."""
+        self.state_id = b""
+        """The random ID of this state's history. It changes after a total loss or a restore."""
         self.last_id = 1_000
         """The last ID given to an object, handle, event or message. The first 1,000 are reserved.
         """
@@ -95,12 +101,22 @@ class Context:
         self.lost_connections: dict[ConnectionId, LostConnection] = {}
         """The lost connections, oldest first."""
         self.deadlines = Deadlines()
+        self.absent_holders = AbsentHolders(self.deadlines)
         self.used: dict[tuple[object, int, int], int] = {}
         """Quota usage by account (None for the total), quota and kind. Derived from the objects."""
         self.collections: dict[int, Any] = {}
         """The collections, by `Kind`."""
         self.is_dry_run = False
         self.outputs: list[Output] = []
+
+    @property
+    def timestamp(self) -> int:
+        """The current time as reported to clients, in nanoseconds since the epoch."""
+        return self.now + self.wall_offset
+
+    def to_wall_time(self, time: int) -> int:
+        """Convert a cluster time, which may be `END`, for a client."""
+        return END if time == END else min(time + self.wall_offset, END - 1)
 
     def begin_mutation(self) -> None:
         """Mark the end of validation. In a dry run, raise `DryRunPassed`."""

@@ -153,7 +153,7 @@ class Channels(Collection[Channel]):
         context.begin_mutation()
         numbers = context.new_ids(len(contents))
         if channel.subscriptions or retention:
-            template = Event(0, principal, context.now, (), priority, retention, claim, b"")
+            template = Event(0, principal, context.timestamp, (), priority, retention, claim, b"")
             retained = Retained(template, audience, add_duration(context.now, retention))
             self._distribute(channel, retained, zip(numbers, patterns, contents, strict=True))
         return numbers
@@ -308,7 +308,7 @@ class Channels(Collection[Channel]):
                     if recipient.node == node and subscription.ended == END:
                         yield Notification(
                             recipient,
-                            lost_event(handle, subscription.ident, node, self.context.now),
+                            lost_event(handle, subscription.ident, node, self.context.timestamp),
                         )
                         break
 

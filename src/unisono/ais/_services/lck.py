@@ -178,7 +178,7 @@ class Resources(Collection[Resource]):
 
     def settle(self, resource: Resource) -> None:
         """Delete the resource once it has no handles and no held locks."""
-        if not resource.handles and not resource.held and resource.ident in self.objects:
+        if not (self.is_in_use(resource) or resource.held) and resource.ident in self.objects:
             self.remove(resource)
 
     def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:

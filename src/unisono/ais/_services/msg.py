@@ -263,7 +263,7 @@ class Queues(Collection[Queue]):
             queue.calls[ident] = Call(connection, sequence, reply_bytes_max, deadline, 0)
             self._index_call(queue, ident)
         new = Received(
-            ident, principal, context.now, priority, kind, version, claim, data, expects_reply
+            ident, principal, context.timestamp, priority, kind, version, claim, data, expects_reply
         )
         area.messages.append(new)
         area.used += len(data)
@@ -392,7 +392,7 @@ class Queues(Collection[Queue]):
             self.principal_of(connection), self.principal_of(call.connection), queue
         )
         _, data, kind, version, claim, _ = request
-        result = wire.Replied(principal, self.context.now, kind, version, claim, data)
+        result = wire.Replied(principal, self.context.timestamp, kind, version, claim, data)
         self._end_call(queue, request.message, result)
         return DONE
 
@@ -423,7 +423,7 @@ class Queues(Collection[Queue]):
         for message in sorted(self._taken.get(handle, ())):
             self._end_call(queue, message, _NO_REPLY)
         self._taken.pop(handle, None)
-        queue.closed = self.context.now
+        queue.closed = self.context.timestamp
 
     def on_unlink(self, queue: Queue) -> None:
         """Remove the queue from its groups."""
@@ -432,7 +432,7 @@ class Queues(Collection[Queue]):
     def settle(self, queue: Queue) -> None:
         """Start the retention period of a closed queue, unless it is persistent."""
         super().settle(queue)
-        if queue.ident in self.objects and not queue.handles:
+        if queue.ident in self.objects and not self.is_in_use(queue):
             if not queue.attributes.is_persistent:
                 queue.kept_until = add_duration(self.context.now, queue.retention)
             self._set_deadline(queue)

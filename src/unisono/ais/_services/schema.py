@@ -16,6 +16,7 @@ from unisono._base.config.directive import (
     text,
 )
 from unisono._base.limits import NODES_MAX
+from unisono.ais._limits import AIS_GRACE_SECONDS
 from unisono.ais._wire.objects import LIMITS, Quota
 
 _MEANINGS: Final = {
@@ -83,10 +84,37 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
             number(
                 "nodes",
                 0,
-                "Number of nodes that run unisono-aisd. All of them must have joined before the "
-                "first request is served; after that, a majority of them is needed. 0 means all "
+                "Number of nodes that run unisono-aisd. All of them must be present to create the "
+                "state; from then on a majority is enough, also after a full stop. 0 means all "
                 "configured nodes.",
                 high=NODES_MAX,
+            ),
+            keyword(
+                "storage",
+                "disk",
+                "disk memory",
+                "Where the state is kept. With memory, all objects are lost when the last daemon "
+                "stops. Use the same value on all nodes.",
+            ),
+            text(
+                "state_dir",
+                "Directory in which the state is stored. It must be on a local file system.",
+                derived_default="/var/lib/unisono-aisd, or ais-state in the --instance directory",
+            ),
+            number(
+                "max_format_level",
+                0,
+                "Highest format level that the cluster may use. Set it on any node to keep a "
+                "rollback to an older release possible. 0 means no limit.",
+                high=U32_MAX,
+            ),
+            number(
+                "grace_seconds",
+                AIS_GRACE_SECONDS,
+                "Cluster-wide. How long an object counts as open after its holder has lost its "
+                "daemon. Its retention time starts afterwards.",
+                low=1,
+                high=U32_MAX,
             ),
             keyword(
                 "permissive",

@@ -23,3 +23,9 @@ class DaemonSettings(NamedTuple):
     rules: tuple[NodeRule, ...]
     """The `node` sections, sorted by node ID. Daemons with different rules fail to authenticate."""
     logging: LoggingSettings
+    is_durable: bool = True
+    """Whether the state is stored on disk."""
+    state_dir: str = ""
+    """The directory that holds the state, or empty for the default."""
+    max_format_level: int = 0
+    """The highest format level to announce, or 0 for the highest that this release supports."""

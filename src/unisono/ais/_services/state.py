@@ -15,6 +15,7 @@ from traceback import format_exc
 from typing import Any, Final, NamedTuple, cast
 
 from unisono._base.errors import CsError, WireError
+from unisono._base.ids import SECOND
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
@@ -22,6 +23,7 @@ from unisono.ais._limits import (
     AIS_LOST_CONNECTIONS_MAX,
     AIS_REQUEST_BYTES_MAX,
 )
+from unisono.ais._services.absent_holders import GRACE_DEADLINE, Absence, process_of
 from unisono.ais._services.ckpt import Checkpoints
 from unisono.ais._services.collection import Collection, Handlers, SeriesHandlers
 from unisono.ais._services.context import (
@@ -32,6 +34,7 @@ from unisono.ais._services.context import (
     Pending,
     RequestError,
 )
+from unisono.ais._services.daemons import Daemons
 from unisono.ais._services.evt import Channels
 from unisono.ais._services.groups import Groups
 from unisono.ais._services.lck import Resources
@@ -49,7 +52,8 @@ from unisono.ais._wire.identity import (
 )
 from unisono.ais._wire.messages import (
     DONE,
-    VERSION,
+    Announcement,
+    ClientProcess,
     Digest,
     Operation,
     OperationType,
@@ -85,14 +89,18 @@ from unisono.ais._wire.objects import (
     Unlink,
     add_duration,
 )
-from unisono.ais._wire.records import decode, encode
+from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
+from unisono.ais._wire.versions import FIRST_LEVEL, LEVELS, Levels
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
 _COMMON: Final = 0
 _CONNECTION: Final = 255
 _LOST_CONNECTION: Final = 254
+_ABSENCE: Final = 253
+_ID_GAP: Final = 2**32
+"""How far IDs jump to pass any that lost operations may have used, if the clock cannot tell."""
 _HANDLED: Final = Pending(0, 0)
 _TIME_MAX: Final = END // 2
 """The upper bound on operation times, which leaves room to add durations."""
@@ -101,11 +109,16 @@ _TIME_MAX: Final = END // 2
 class _SharedRecord(NamedTuple):
     """The first record of a snapshot."""
 
-    version: int
+    level: int
+    """The format level, which comes first at every level."""
     now: int
     last_id: int
     settings: Settings
-    members: tuple[int, ...]
+    daemons: Daemons
+    rules: tuple[NodeRule, ...]
+    state_id: bytes
+    token_base: int
+    wall_offset: int
 
 
 class _ConnectionRecord(NamedTuple):
@@ -130,12 +143,14 @@ class State:
 
         Args:
             node: The node for whose clients outputs are produced, or 0 for all nodes.
-            rules: The node rules, which must be identical on all replicas.
+            rules: The node rules, which apply until a daemon announces its own.
         """
         self._node = node
         self._rules = rules
-        self.members: tuple[int, ...] = ()
-        """The nodes whose daemons were in the group at the last view record, even if lagging."""
+        self.level = FIRST_LEVEL
+        """The format level. The caller must stop applying operations if it does not support it."""
+        self.daemons = Daemons((), (), {})
+        self._token_base = 0
         self._install(_create_context(node))
         self.rejected = 0
         """The number of operations rejected as malformed or forged."""
@@ -171,6 +186,27 @@ class State:
         }
 
     # -- Operations --------------------------------------------------------------------------------
+
+    def start_view(self, daemons: Daemons, state_id: bytes = b"", token_base: int = 0) -> None:
+        """Apply a view record.
+
+        Args:
+            daemons: The new membership.
+            state_id: The replication protocol's cluster ID.
+            token_base: A time in microseconds, which grows whenever operations may have been lost.
+                IDs continue above it, so that no ID or fencing token is ever used again.
+        """
+        context = self.context
+        restarted, self.daemons = daemons.find_restarted(self.daemons), daemons
+        context.state_id = state_id
+        if token_base != self._token_base:
+            self._token_base = token_base
+            is_ahead = token_base > context.last_id
+            context.last_id = token_base if is_ahead else context.last_id + _ID_GAP
+        # Without this, a message or lock could go to a dead client before its daemon's JOINED.
+        self._disconnect(
+            (each for each in self.connections if each.node in restarted), may_return=True
+        )
 
     def apply(self, operation: bytes, writer: int = 0) -> None:
         """Apply the next committed operation.
@@ -212,7 +248,13 @@ class State:
             case OperationType.DISCONNECT:
                 self._disconnect(item for item in (origin,) if item in self.context.connections)
             case OperationType.JOINED:
+                if operation.body:
+                    self._on_announcement(origin.node, decode(Announcement, operation.body))
                 self._on_joined(origin)
+            case OperationType.RENEW:
+                for process in decode(tuple[ClientProcess, ...], operation.body):
+                    if process.node == origin.node:
+                        self.context.absent_holders.renew(process, self._grace_deadline())
             case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
@@ -226,16 +268,33 @@ class State:
             case _:
                 raise WireError(f"unknown operation type {operation.input}")
 
+    def _on_announcement(self, node: int, announcement: Announcement) -> None:
+        if not FIRST_LEVEL <= announcement.levels.low <= announcement.levels.high:
+            raise WireError(f"node {node} announced invalid format levels: {announcement.levels}")
+        context = self.context
+        self._rules = announcement.rules  # daemons with different rules exclude each other
+        self.daemons.announcements[node] = announcement
+        self.level = self.daemons.choose_level(self.level)
+        is_trusted = find_rule(node, self._rules).trust == Trust.FULL
+        if is_trusted and node == min(self.daemons.nodes, default=node):
+            wall_time = min(max(announcement.wall_time, 0), _TIME_MAX)
+            if abs(wall_time - context.timestamp) > SECOND:
+                context.wall_offset = wall_time - context.now
+
+    def _grace_deadline(self) -> int:
+        return add_duration(self.context.now, self.context.settings.grace_seconds * SECOND)
+
     def _on_joined(self, daemon: ConnectionId) -> None:
         """Release the clients of absent nodes and of the daemon's earlier incarnations.
 
         The view record cannot do this itself, because it has no timestamp from which retention
         periods could start.
         """
+        members = self.daemons.nodes
         departed = [
             connection
             for connection in self.connections
-            if connection.node not in self.members
+            if connection.node not in members
             or (connection.node == daemon.node and connection.incarnation < daemon.incarnation)
         ]
         self._disconnect(departed, may_return=True)
@@ -259,7 +318,9 @@ class State:
             assert key is not None
             kind, ident, deadline_type, name = key
             try:
-                if obj := self.collections[kind].objects.get(ident):
+                if kind == GRACE_DEADLINE:
+                    self._end_grace_period(name)
+                elif obj := self.collections[kind].objects.get(ident):
                     self.collections[kind].expire(obj, deadline_type, name)
             except Exception:  # noqa: BLE001  # see `apply`; the operation continues
                 self.faults.append(format_exc())
@@ -267,6 +328,12 @@ class State:
             cast("Checkpoints", self.collections[Kind.CHECKPOINT]).notify_expired()
         context.now = time
         self._expire_lost_connections()
+
+    def _end_grace_period(self, name: bytes) -> None:
+        for ident in self.context.absent_holders.expire(name):
+            for collection in self.collections.values():
+                if obj := collection.objects.get(ident):
+                    collection.settle(obj)
 
     def _on_connect(self, ident: ConnectionId, principal: Principal) -> None:
         if principal.node != ident.node:
@@ -293,8 +360,8 @@ class State:
     def _disconnect(self, departed: Iterable[ConnectionId], *, may_return: bool = False) -> None:
         """Remove connections and release everything that they held, atomically.
 
-        If `may_return` is set, only their daemon was lost, and their responses are kept so that the
-        clients can query the outcomes.
+        If `may_return` is set, only their daemon was lost. Their objects are then kept for a grace
+        period, and their responses so that the clients can query the outcomes.
         """
         context = self.context
         leaving = [(ident, context.connections[ident]) for ident in sorted(departed)]
@@ -309,7 +376,11 @@ class State:
             self._end_wait(*wait)
         for ident, connection in leaving:
             for handle in sorted(connection.handles):
-                self._collection_of(handle).close(handle)
+                collection = self._collection_of(handle)
+                if may_return:
+                    process, obj = process_of(connection.principal), collection.by_handle[handle]
+                    context.absent_holders.add(process, obj.ident, self._grace_deadline())
+                collection.close(handle)
             del context.connections[ident]
             context.use(connection.principal, Quota.CONNECTIONS, -1)
             if may_return:
@@ -533,7 +604,15 @@ class State:
         """Yield one record per connection and object. The first byte gives the record type."""
         context = self.context
         shared = _SharedRecord(
-            VERSION, context.now, context.last_id, context.settings, self.members
+            self.level,
+            context.now,
+            context.last_id,
+            context.settings,
+            self.daemons,
+            self._rules,
+            context.state_id,
+            self._token_base,
+            context.wall_offset,
         )
         yield bytes([_COMMON]) + encode(_SharedRecord, shared)
         for ident, connection in context.connections.items():
@@ -544,13 +623,17 @@ class State:
             yield bytes([_LOST_CONNECTION]) + encode(
                 _LostConnectionRecord, _LostConnectionRecord(ident, lost)
             )
+        for absence in context.absent_holders:
+            yield bytes([_ABSENCE]) + encode(Absence, absence)
         for kind, collection in self.collections.items():
             for record in collection.snapshot():
                 yield bytes([kind]) + record
 
     def restore(self, snapshot: "Snapshot") -> None:
         """Replace the state with a complete snapshot."""
-        self.members = snapshot.members
+        if shared := snapshot.shared:
+            self.level, self.daemons, self._rules = shared.level, shared.daemons, shared.rules
+            self._token_base = shared.token_base
         self._install(snapshot.context)
 
     def catch_up(self, node: int) -> list[Output]:
@@ -588,12 +671,18 @@ class State:
 class Snapshot:
     """A state that is being rebuilt from the records of `State.snapshot`."""
 
-    def __init__(self, node: int = 0) -> None:
+    def __init__(self, node: int = 0, levels: Levels = LEVELS) -> None:
         self.context = _create_context(node)
-        self.members: tuple[int, ...] = ()
+        self.shared: _SharedRecord | None = None
+        self._levels = levels
 
     def add(self, record: bytes) -> None:
-        """Add a record and rebuild its indexes. Raises WireError if it is invalid."""
+        """Add a record and rebuild its indexes.
+
+        Raises:
+            UnsupportedLevel: If the snapshot has a format level outside `levels`.
+            WireError: If the record is invalid.
+        """
         try:
             self._add(record[0], record[1:])
         except (WireError, LookupError) as reason:
@@ -602,15 +691,18 @@ class Snapshot:
     def _add(self, kind: int, record: bytes) -> None:
         context = self.context
         if kind == _COMMON:
-            shared = decode(_SharedRecord, record)
-            version, context.now, context.last_id, context.settings, self.members = shared
-            if version != VERSION:
-                raise WireError(f"unsupported snapshot version {version}: expected {VERSION}")
+            self._levels.check(decode(int, record[: NUMBER.size]))
+            shared = self.shared = decode(_SharedRecord, record)
+            context.now, context.wall_offset = shared.now, shared.wall_offset
+            context.last_id, context.state_id = shared.last_id, shared.state_id
+            context.settings = shared.settings
         elif kind == _CONNECTION:
             ident, connection = decode(_ConnectionRecord, record)
             context.connections[ident] = connection
             context.use(connection.principal, Quota.CONNECTIONS)
             context.charge_responses(connection)
+        elif kind == _ABSENCE:
+            context.absent_holders.restore(decode(Absence, record))
         elif kind == _LOST_CONNECTION:
             ident, lost = decode(_LostConnectionRecord, record)
             context.lost_connections[ident] = lost

@@ -11,8 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError, WireError
 from unisono.ais._wire import ckpt, clm, evt, lck, msg, objects
-from unisono.ais._wire.identity import ConnectionId
+from unisono.ais._wire.identity import ConnectionId, NodeRule
 from unisono.ais._wire.records import decode, encode
+from unisono.ais._wire.versions import Levels
 
 MESSAGES: Final[dict[int, type[Any]]] = {
     **dict(enumerate(objects.MESSAGES, 1)),
@@ -26,6 +27,7 @@ _NUMBER: Final = Struct("<H")
 NUMBERS: Final = {kind: _NUMBER.pack(number) for number, kind in MESSAGES.items()}
 """The two-byte prefix of each message type."""
 VERSION: Final = 1
+"""The version of the operation header. What operations mean depends on the format level."""
 _EVENT: Final = Struct("<q")
 """The layout of a `Published` record."""
 _HEAD: Final = Struct("<BBIQQQQq")
@@ -41,7 +43,10 @@ class OperationType(IntEnum):
     """A client has connected. The body is its `Principal`."""
     DISCONNECT = 3
     JOINED = 4
-    """A daemon's first operation in each view. It releases the clients of departed daemons."""
+    """A daemon's first operation in each view. It releases the clients of departed daemons.
+
+    The body is an `Announcement`, or empty.
+    """
     SETTINGS = 5
     """A configuration update. The body is `Settings`."""
     TICK = 6
@@ -52,6 +57,29 @@ class OperationType(IntEnum):
     """A command for all daemons to hash a part of the state. The body is `StatePart`."""
     DIGEST = 9
     """A daemon's response to COMPARE. The body is `Digest`."""
+    RENEW = 10
+    """A new grace period for clients that have not reconnected. The body lists `ClientProcess`."""
+
+
+class Announcement(NamedTuple):
+    """What a daemon tells the others about itself. Its layout is the same at every format level."""
+
+    levels: Levels
+    """The format levels that it accepts."""
+    rules: tuple[NodeRule, ...]
+    """Its node rules. They are logged so that a replay does not depend on the configuration."""
+    settings: bytes
+    """A digest of the cluster-wide settings in its configuration."""
+    wall_time: int
+    """Its wall clock at the time of the operation, in nanoseconds since the epoch."""
+
+
+class ClientProcess(NamedTuple):
+    """A client's process, as in its `Principal`."""
+
+    node: int
+    pid: int
+    process: int
 
 
 class StatePart(NamedTuple):

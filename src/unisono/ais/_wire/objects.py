@@ -20,6 +20,7 @@ from unisono.ais._limits import (
     AIS_BYTES_PER_USER_MAX,
     AIS_CONNECTIONS_MAX,
     AIS_CONNECTIONS_PER_USER_MAX,
+    AIS_GRACE_SECONDS,
     AIS_HANDLES_MAX,
     AIS_HANDLES_PER_USER_MAX,
     AIS_LOCKS_MAX,
@@ -122,6 +123,8 @@ class Settings(NamedTuple):
     finds_deadlocks: bool = True
     version: int = 0
     """The configuration version. Settings with a lower version are ignored."""
+    grace_seconds: int = AIS_GRACE_SECONDS
+    """How long objects count as open after their holder has lost its daemon."""
 
 
 # -- Requests --------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replicated._admin.status import StoreMember, StoreStatus
@@ -14,6 +14,10 @@ from unisono.replicated._storage import maintenance
 
 StrPath: TypeAlias = str | os.PathLike[str]
 Progress: TypeAlias = Callable[[int, int], None]
+
+AIS_LOG_NAME: Final = b"unisono-aisd"
+"""The name of the AIS daemon's log, whose entries only that daemon can execute."""
+NO_OBJECTS: Final = "this is the state of unisono-aisd: use `unisono ais list` to see its objects"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,8 @@ class StoreReport:
     """The objects in all readable logs, sorted by name."""
     problems: tuple[str, ...]
     """The damage that was found, if any."""
+    is_ais: bool = False
+    """Whether this is the state of `unisono-aisd`. Its objects are not listed."""
 
 
 def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
@@ -57,6 +63,8 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
     logs = maintenance.read_logs(Path(path), progress)
     problems = maintenance.list_problems(logs)
     objects: list[ObjectInfo] = []
+    if AIS_LOG_NAME in logs:
+        return StoreReport(_describe(logs), (), tuple(problems), is_ais=True)
     for name, contents in logs.items():
         try:
             objects += [] if contents.damage else _replay(name, contents, progress).describe()
@@ -156,6 +164,8 @@ def force_new_cluster(
 
 
 def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catalog:
+    if name == AIS_LOG_NAME:
+        raise UsageError(NO_OBJECTS)
     catalog = Catalog()
     try:
         maintenance.replay(contents, catalog, progress)

@@ -1,0 +1,73 @@
+"""The part of the daemon's status that tells an operator whether and why it is serving."""
+
+from pathlib import Path
+from typing import Any
+
+from unisono.ais._daemon.shared_state import SharedState
+from unisono.ais._wire import stream
+from unisono.ais._wire.versions import GROUP_PROTOCOL, Levels
+from unisono.replicated._admin.status import describe_cluster
+
+
+def describe_health(
+    shared: SharedState | None,
+    problem: str,
+    state_dir: Path | None,
+    levels: Levels,
+    mismatches: list[str],
+) -> dict[str, Any]:
+    """Return the keys that docs/reference/status.md lists from `ais.reason` onwards.
+
+    Args:
+        shared: The replica, if it has been created.
+        problem: Why the replica is not running, or an empty string.
+        state_dir: The state directory, or None if the state is kept in memory.
+        levels: The format levels that this daemon supports.
+        mismatches: A description of each incompatible daemon in the group.
+    """
+    driver = shared.driver if shared and not problem else None
+    cluster = describe_cluster(driver) if driver else None
+    voters = [each for each in cluster.members if each.role == "voter"] if cluster else []
+    reason = problem or (shared.unavailable_reason if shared else "")
+    announcements = shared.state.daemons.announcements if shared and driver else {}
+    health: dict[str, Any] = {
+        "reason": "; ".join((reason, *mismatches)) if reason else "",
+        "state_id": cluster.cluster if cluster else "",
+        "voters": {
+            "expected": cluster.size if cluster else 0,
+            "present": [each.name for each in voters if each.state == "present"],
+            "missing": [each.name for each in voters if each.state != "present"],
+        },
+        "storage": {
+            "is_durable": state_dir is not None,
+            "directory": str(state_dir or ""),
+            "error": str(driver and driver.storage_error or ""),
+        },
+        "versions": {
+            "client_protocol": stream.VERSION,
+            "group_protocol": GROUP_PROTOCOL,
+            "format_level": shared.state.level if shared and cluster and cluster.cluster else 0,
+            "supported_levels": [*levels],
+            "nodes": {f"node{node}": [*each.levels] for node, each in announcements.items()},
+            "mismatches": mismatches,
+        },
+    }
+    return health | {"warnings": [*mismatches, *_list_warnings(health)]}
+
+
+def _list_warnings(health: dict[str, Any]) -> list[str]:
+    voters, storage = health["voters"], health["storage"]
+    candidates = (
+        (storage["error"], f"the state cannot be written: {storage['error']}"),
+        (
+            not storage["is_durable"],
+            "the state is kept in memory only, and is lost when the last daemon stops",
+        ),
+        (voters["missing"], f"voters are missing: {', '.join(voters['missing'])}"),
+        (
+            voters["expected"] == 2,
+            "with two voters, the services stop if either fails, even with two_node or a quorum "
+            "device",
+        ),
+    )
+    return [text for applies, text in candidates if applies]

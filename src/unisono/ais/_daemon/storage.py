@@ -1,0 +1,112 @@
+"""The daemon's state directory, and the replica that uses it."""
+
+import os
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import StorageError, UsageError
+from unisono._base.inline_calls import run_inline
+from unisono._client.discovery import AIS_RUN_DIR
+from unisono.ais._services.daemons import DaemonProcess, Daemons
+from unisono.ais._services.settings import DaemonSettings
+from unisono.replicated._admin.offline import AIS_LOG_NAME, NO_OBJECTS
+from unisono.replicated._admin.requests import execute_request
+from unisono.replicated._admin.socket_protocol import ListObjects, Request, ShowObject
+from unisono.replicated._admin.socket_server import AdminServer
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.events import Watch
+from unisono.replicated._aio.interfaces import GroupProvider
+from unisono.replicated._aio.replica import settings_for
+from unisono.replicated._aio.store import open_store
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._protocol.executor import StateMachine
+from unisono.replicated._protocol.log import ViewRecord
+from unisono.replicated._storage.layout import create_directory
+
+STATE_DIR: Final = Path("/var/lib/unisono-aisd")
+INSTANCE_STATE_DIR: Final = "ais-state"
+MEMORY_ONLY: Final = "ais.storage is memory: all objects are lost when the last daemon stops"
+
+
+def find_state_dir(settings: DaemonSettings, socket_dir: Path) -> Path | None:
+    """Return the directory in which to store the state, or None to keep it in memory."""
+    if not settings.is_durable:
+        return None
+    if settings.state_dir:
+        return Path(settings.state_dir)
+    return STATE_DIR if socket_dir == AIS_RUN_DIR else socket_dir / INSTANCE_STATE_DIR
+
+
+def check_directory(directory: Path) -> None:
+    """Create the directory if necessary. Raises StorageError if the daemon cannot write to it."""
+    if run_inline.get():  # simulations have their own disks
+        return
+    try:
+        create_directory(directory)
+    except OSError as error:
+        problem = f"cannot be created ({error.strerror})"
+    else:
+        if directory.is_dir() and os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+            return
+        problem = "is not a writable directory"
+    raise StorageError(
+        f"the state directory {directory} {problem}: create it for uid {os.geteuid()}, set "
+        "ais.state_dir, or set ais.storage to memory if the data may be lost"
+    )
+
+
+async def create_driver(
+    node: GroupProvider,
+    size: int | None,
+    state_dir: Path | None,
+    machine: StateMachine,
+    watch: Watch,
+) -> ReplicaDriver:
+    """Return the driver of a replica that is stored in `state_dir`, or in memory if it is None."""
+    store = None if state_dir is None else open_store(state_dir, AIS_LOG_NAME)
+    settings = replace(await settings_for(node, size), is_durable=store is not None)
+    return ReplicaDriver(settings, machine, store=store, watch=watch, needs_ring_quorum=True)
+
+
+def describe_daemons(view: ViewRecord) -> Daemons:
+    """Return the membership in a view record."""
+    processes = {*view.lagging, *(each.process for each in view.participants)}
+    nodes = (voter.name.removeprefix("node") for voter in view.configuration.voters)
+    return Daemons(
+        tuple(DaemonProcess(*each) for each in sorted(processes)),
+        tuple(sorted(int(node) for node in nodes if node.isdecimal())),
+        {},
+    )
+
+
+@dataclass
+class _Member:
+    """The replica, as `unisono store` sees it."""
+
+    data_dir: Path | None
+    driver: ReplicaDriver
+    drivers: dict[bytes, ReplicaDriver]
+    catalogs: list[Catalog] = field(default_factory=list)
+
+
+@asynccontextmanager
+async def serve_admin_socket(
+    state_dir: Path | None, driver: ReplicaDriver
+) -> AsyncGenerator[None, None]:
+    """Let `unisono store` back up the running replica and change its voters."""
+    if state_dir is None or run_inline.get():  # simulations have no real sockets
+        yield
+        return
+    member = _Member(state_dir, driver, {AIS_LOG_NAME: driver})
+    async with AdminServer(state_dir, partial(_execute, member)).run():
+        yield
+
+
+async def _execute(member: _Member, request: Request) -> object:
+    if isinstance(request, ListObjects | ShowObject):
+        raise UsageError(NO_OBJECTS)
+    return await execute_request(member, request)

@@ -1,0 +1,55 @@
+"""The daemons that share the state, and what they have announced in the current view."""
+
+from typing import NamedTuple
+
+from unisono._base.event import event
+from unisono.ais._wire.messages import Announcement
+
+
+class DaemonProcess(NamedTuple):
+    """A daemon's identity in the process group."""
+
+    node: int
+    pid: int
+
+
+@event
+class Daemons:
+    """The membership according to the last view record."""
+
+    processes: tuple[DaemonProcess, ...]
+    """The daemons in the group, even if they are lagging."""
+    voters: tuple[int, ...]
+    """The nodes of the voters, even if they are absent."""
+    announcements: dict[int, Announcement]
+    """The announcements made in this view, by node."""
+
+    @property
+    def nodes(self) -> set[int]:
+        """The nodes whose daemons are in the group."""
+        return {each.node for each in self.processes}
+
+    def find_restarted(self, previous: "Daemons") -> set[int]:
+        """Return the nodes whose daemon has been replaced since the previous view."""
+        unchanged = {each.node for each in self.processes if each in previous.processes}
+        return (self.nodes & previous.nodes) - unchanged
+
+    def choose_level(self, current: int) -> int:
+        """Return the highest format level that all daemons accept.
+
+        An absent voter may still run an older release, so the level rises only once every voter has
+        announced its range. One announcement is enough to lower it, which prepares a rollback.
+        """
+        ranges = [each.levels for each in self.announcements.values()]
+        highest = min(each.high for each in ranges)
+        is_complete = self.announcements.keys() >= {*self.nodes, *self.voters}
+        if highest < max(each.low for each in ranges) or (highest > current and not is_complete):
+            return current
+        return highest
+
+    def agree_on_settings(self, digest: bytes) -> bool:
+        """Return True if every daemon in the group has announced the settings with this digest."""
+        return all(
+            node in self.announcements and self.announcements[node].settings == digest
+            for node in self.nodes
+        )
