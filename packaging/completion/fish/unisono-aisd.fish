@@ -62,4 +62,4 @@ complete -c unisono-aisd -n _shtab_unisono_aisd_using -s c -xka "(__fish_complet
 complete -c unisono-aisd -n _shtab_unisono_aisd_using -s p -xka "(__fish_complete_path (commandline -ct))" -d 'pid file (default /run/unisono-aisd/pid)'
 complete -c unisono-aisd -n _shtab_unisono_aisd_using -s t -d 'check the configuration and exit'
 complete -c unisono-aisd -n _shtab_unisono_aisd_using -s v -d 'print the version and exit'
-complete -c unisono-aisd -n _shtab_unisono_aisd_using -l instance -xka "(__fish_complete_directories)" -d 'socket directory, for running several daemons on one host'
+complete -c unisono-aisd -n _shtab_unisono_aisd_using -l instance -xka "(__fish_complete_directories)" -d 'socket and state directory, for running several daemons on one host'

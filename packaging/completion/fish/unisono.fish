@@ -208,7 +208,7 @@ complete -c unisono -n '_shtab_unisono_using ais' -l follow -d 'audit: keep prin
 complete -c unisono -n '_shtab_unisono_using ais' -l lines -x -d 'audit: number of records to show (default: 20)'
 complete -c unisono -n '_shtab_unisono_using ais' -l json -d 'print the result as JSON'
 complete -c unisono -n '_shtab_unisono_using ais' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
-complete -c unisono -n '_shtab_unisono_using ais; and test $_shtab_unisono_npos -eq 0' -ka "list may audit" -d 'list [PREFIX]: list objects with their owners and permissions; may USER OPERATION OBJECT: check whether a user may perform an operation, and explain why; audit [FILE]: show the audit log (default: /var/log/unisono-aisd/audit.log, or else the journal)'
+complete -c unisono -n '_shtab_unisono_using ais; and test $_shtab_unisono_npos -eq 0' -ka "status list may audit" -d 'status (no arguments): show the local daemon'"'"'s health, voters, storage and versions; list [PREFIX]: list objects with their owners and permissions; may USER OPERATION OBJECT: check whether a user may perform an operation, and explain why; audit [FILE]: show the audit log (default: /var/log/unisono-aisd/audit.log, or else the journal)'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a fence -d 'control virtual machines and diagnose fencing'
 complete -c unisono -n '_shtab_unisono_using fence' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using fence' -l yes -d 'with confirm: do not prompt'

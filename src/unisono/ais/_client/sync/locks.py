@@ -178,8 +178,8 @@ class Lock:
     def token(self) -> int:
         """The fencing token, or 0 if the lock is not held.
 
-        Tokens increase from one exclusive holder to the next. They start again from a low value if
-        all AIS daemons are down at the same time, because the services keep no state on disk.
+        Tokens increase from one exclusive holder to the next, also across a full stop. If the
+        state is lost or restored from a backup, they continue from the wall clock.
 
         Do not use the token of a shared lock for fencing: it may be higher than the token of the
         next exclusive holder.
