@@ -306,7 +306,8 @@ def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: Cluster) -> 
     client.ask(CreateSection(handle, b"s"))
     assert client.ask(Write(handle, (Part(b"s", 98, b"ab"),))) == Done(1)
     for offset in (99, 1 << 40, END, -1, -END):
-        assert client.ask(Write(handle, (Part(b"s", offset, b"ab"),))) == CsError.INVALID_PARAM
+        expected = CsError.INVALID_PARAM if offset < 0 else CsError.NO_RESOURCES
+        assert client.ask(Write(handle, (Part(b"s", offset, b"ab"),))) == expected
     assert data(client, handle) == bytes(98) + b"ab"
 
 
@@ -343,7 +344,7 @@ def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> 
     for chosen, names in (
         (SectionFilter.FOREVER, (b"1", b"9")),
         (SectionFilter.EXPIRING_UNTIL, (b"2", b"4")),
-        (SectionFilter.EXPIRING_FROM, (b"2", b"4")),
+        (SectionFilter.EXPIRING_FROM, (b"1", b"2", b"4", b"9")),
         (SectionFilter.CORRUPTED, ()),
     ):
         assert client.ask(Iterate(handle, chosen, cluster.now + SECOND)) == SectionNames(names)

@@ -260,6 +260,8 @@ class Core:
                 inbox.error = reason
         if isinstance(key, int):
             self.handles.invalidate(key, reason)
+            if self.catch_all is not None:
+                self.catch_all.put(Closed(key, str(reason).encode()))
 
     def requeue(self, handle: int, message: Received) -> None:
         """Keep a message that arrived for an abandoned request, for the queue's next reader."""

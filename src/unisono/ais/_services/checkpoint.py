@@ -122,9 +122,9 @@ def matches_filter(section: Section, selection: SectionFilter, time: int) -> boo
         case SectionFilter.FOREVER:
             return section.expires == END
         case SectionFilter.EXPIRING_UNTIL:
-            return section.expires <= time and section.expires != END
+            return section.expires <= time
         case SectionFilter.EXPIRING_FROM:
-            return time <= section.expires != END
+            return time <= section.expires
         case SectionFilter.CORRUPTED:
             return False
         case _:

@@ -10,11 +10,11 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX
+from unisono.ais._services.arguments import check_open_checkpoint
 from unisono.ais._services.checkpoint import (
     Checkpoint,
     Section,
     bytes_max,
-    check_attributes,
     generate_name_number,
     matches_filter,
 )
@@ -68,18 +68,7 @@ class Checkpoints(Collection[Checkpoint]):
     def open_checkpoint(self, connection: ConnectionId, request: wire.OpenCheckpoint) -> Opened:
         """Open or create a checkpoint. Any attributes must match those of an existing one."""
         name, flags, attributes, policy, _, timeout, _ = request
-        if not flags or flags & ~7:
-            raise RequestError(
-                CsError.BAD_FLAGS,
-                f"invalid open flags {flags:#x}: expected a combination of READ, WRITE and CREATE",
-            )
-        if bool(flags & CheckpointFlag.CREATE) != (attributes is not None):
-            raise RequestError(
-                CsError.INVALID_PARAM,
-                "attributes must be given if and only if the CREATE flag is set",
-            )
-        if attributes is not None:
-            check_attributes(attributes)
+        check_open_checkpoint(flags, attributes)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         rights = Right.OPEN | (flags & 3) << 1  # maps the READ and WRITE flags to their rights
@@ -290,8 +279,9 @@ class Checkpoints(Collection[Checkpoint]):
                 raise RequestError(CsError.NOT_EXIST, "section does not exist", index)
             end = offset + len(data)
             if not data or offset < 0 or end > checkpoint.attributes.section_bytes_max:
+                could_fit = offset >= 0 and 0 < len(data) <= checkpoint.attributes.section_bytes_max
                 raise RequestError(
-                    CsError.INVALID_PARAM,
+                    CsError.NO_RESOURCES if could_fit else CsError.INVALID_PARAM,
                     f"invalid write of {len(data)} bytes at offset {offset}: expected a "
                     f"non-empty range within {checkpoint.attributes.section_bytes_max} bytes",
                     index,

@@ -120,6 +120,16 @@ returns their responses.
 """
 
 
+def check_name(name: bytes) -> None:
+    """Raise `RequestError` if `name` is not a valid object name."""
+    if not 0 < len(name) <= AIS_NAME_BYTES_MAX or b"\0" in name:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"invalid name of {len(name)} bytes: expected 1 to {AIS_NAME_BYTES_MAX} bytes "
+            "without NUL",
+        )
+
+
 class Collection(Generic[O]):
     """The collection of all objects of one kind. Each service subclasses it."""
 
@@ -142,12 +152,7 @@ class Collection(Generic[O]):
 
     def find(self, name: bytes) -> O | None:
         """Return the named object or None. Raise `RequestError` if the name is invalid."""
-        if not 0 < len(name) <= AIS_NAME_BYTES_MAX or b"\0" in name:
-            raise RequestError(
-                CsError.INVALID_PARAM,
-                f"invalid name of {len(name)} bytes: expected 1 to {AIS_NAME_BYTES_MAX} bytes "
-                "without NUL",
-            )
+        check_name(name)
         return self.names.get(name)
 
     def get(

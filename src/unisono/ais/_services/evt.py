@@ -19,6 +19,7 @@ from unisono.ais._limits import (
     AIS_RETENTION_NS_MAX,
     AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
+from unisono.ais._services.arguments import check_open_channel
 from unisono.ais._services.channel import Channel, Retained, Subscription, check_patterns, passes
 from unisono.ais._services.collection import Collection, Handle, Handlers, SeriesHandlers
 from unisono.ais._services.context import RequestError
@@ -72,12 +73,7 @@ class Channels(Collection[Channel]):
     def open_channel(self, connection: ConnectionId, request: wire.OpenChannel) -> Opened:
         """Open or create a channel, provided that the caller has every requested permission."""
         name, flags, policy, _, timeout, _ = request
-        if not flags or flags & ~7:
-            raise RequestError(
-                CsError.BAD_FLAGS,
-                f"invalid open flags {flags:#x}: expected a combination of PUBLISHER, "
-                "SUBSCRIBER and CREATE",
-            )
+        check_open_channel(flags)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         rights: int = Right.OPEN

@@ -106,10 +106,12 @@ class Groups(Collection[Group]):
         self.check_open(connection)
         members = self._members(group) if request.flags & GroupTrack.CURRENT else ()
         if not changes:
-            return wire.GroupMembers(0, members, len(group.members))
+            return wire.GroupMembers(0, members, len(group.members), selection=group.selection)
         self.context.begin_mutation()
         handle = self.open(connection, group, request.flags, Right.STATUS).handle
-        return wire.GroupMembers(handle, members, len(group.members), group.incarnation)
+        return wire.GroupMembers(
+            handle, members, len(group.members), group.incarnation, group.selection
+        )
 
     # -- Interface for `Queues` --------------------------------------------------------------------
 
@@ -177,7 +179,9 @@ class Groups(Collection[Group]):
         unchanged = [member for member in self._members(group) if member.queue != queue]
         for handle, open_handle in trackers:
             others = [] if open_handle.flags & GroupTrack.CHANGES_ONLY else unchanged
-            notification = wire.GroupMembers(handle, (*others, changed), len(group.members))
+            notification = wire.GroupMembers(
+                handle, (*others, changed), len(group.members), selection=group.selection
+            )
             self.context.notify(open_handle.connection, notification)
 
     def _audit(self, connection: ConnectionId, group: Group, action: str) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
+from unisono.ais._services.arguments import check_lock_flags
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Context, Pending, RequestError
 from unisono.ais._services.policy import is_same
@@ -89,11 +90,7 @@ class Resources(Collection[Resource]):
         """Grant, refuse or enqueue a lock request."""
         resource, _ = self.resolve_handle(connection, request.handle)
         handle, mode, flags, signal, timeout = request
-        if flags & ~3:
-            raise RequestError(
-                CsError.BAD_FLAGS,
-                f"invalid lock flags {flags:#x}: expected a combination of NO_QUEUE and ORPHAN",
-            )
+        check_lock_flags(flags)
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         principal, context = self.principal_of(connection), self.context

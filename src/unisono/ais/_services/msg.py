@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError
 from unisono.ais._limits import AIS_MESSAGE_BYTES_MAX, AIS_NAME_BYTES_MAX
+from unisono.ais._services.arguments import check_open_queue, check_send
 from unisono.ais._services.collection import Collection, Handlers
 from unisono.ais._services.context import Context, Pending, RequestError
 from unisono.ais._services.message_queue import (
@@ -21,7 +22,6 @@ from unisono.ais._services.message_queue import (
     Getter,
     Queue,
     buffer_too_small_error,
-    check_attributes,
 )
 from unisono.ais._services.policy import admits, decide, is_same
 from unisono.ais._wire import msg as wire
@@ -68,20 +68,8 @@ class Queues(Collection[Queue]):
     def open_queue(self, connection: ConnectionId, request: wire.OpenQueue) -> Opened:
         """Open or create a queue. Existing messages are kept unless EMPTY is set."""
         name, flags, attributes, policy, _, timeout, _ = request
-        if flags & ~7:
-            raise RequestError(
-                CsError.BAD_FLAGS,
-                f"invalid open flags {flags:#x}: expected a combination of CREATE, "
-                "RECEIVE_CALLBACK and EMPTY",
-            )
-        creates = bool(flags & QueueFlag.CREATE)
-        if creates != (attributes is not None):
-            raise RequestError(
-                CsError.INVALID_PARAM,
-                "attributes must be given if and only if the CREATE flag is set",
-            )
-        if attributes is not None:
-            check_attributes(attributes)
+        check_open_queue(flags, attributes)
+        creates = attributes is not None
         if timeout <= 0:
             raise RequestError(CsError.TIMEOUT)
         queue = self.find_to_open(connection, request, _RIGHTS, creates=creates)
@@ -172,24 +160,7 @@ class Queues(Collection[Queue]):
 
     def send(self, connection: ConnectionId, request: wire.Send) -> object:
         """Send a message to a queue, or to the queues that a group selects."""
-        if not 0 <= request.priority < PRIORITIES:
-            raise RequestError(
-                CsError.INVALID_PARAM,
-                f"invalid priority {request.priority}: expected 0 to {PRIORITIES - 1}",
-            )
-        if max(len(request.data), request.reply_bytes_max) > AIS_MESSAGE_BYTES_MAX:
-            raise RequestError(
-                CsError.TOO_BIG,
-                f"message ({len(request.data)} bytes) or reply limit "
-                f"({request.reply_bytes_max} bytes) exceeds the maximum of "
-                f"{AIS_MESSAGE_BYTES_MAX} bytes",
-            )
-        if len(request.claim) > AIS_NAME_BYTES_MAX or request.reply_bytes_max < wire.NO_REPLY:
-            raise RequestError(
-                CsError.INVALID_PARAM,
-                f"invalid sender name of {len(request.claim)} bytes (maximum "
-                f"{AIS_NAME_BYTES_MAX}) or reply limit {request.reply_bytes_max}",
-            )
+        check_send(request)
         groups = self.context.collections[Kind.GROUP]
         queue = self.find(request.destination)
         if request.timeout <= 0:
@@ -347,7 +318,10 @@ class Queues(Collection[Queue]):
             call.receiver = handle
             self._taken.setdefault(handle, set()).add(first.ident)
         sender = self.redact(first.sender, self.principal_of(open_handle.connection), queue)
-        return first._replace(sender=sender, expects_reply=call is not None)
+        is_abandoned = first.expects_reply and call is None
+        return first._replace(
+            sender=sender, expects_reply=call is not None, is_abandoned=is_abandoned
+        )
 
     def _end_get(self, queue: Queue, getter: Getter, result: object) -> None:
         queue.getters.remove(getter)

@@ -247,6 +247,8 @@ class Received(NamedTuple):
     claim: bytes
     data: bytes
     expects_reply: bool
+    is_abandoned: bool = False
+    """Whether the sender asked for a reply, but had stopped waiting when the message was taken."""
 
 
 class Replied(NamedTuple):
@@ -313,6 +315,8 @@ class GroupMembers(NamedTuple):
     """The current number of queues in the group."""
     incarnation: bytes = b""
     """The group's incarnation, in a response that opens a handle. Otherwise it is empty."""
+    selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
+    """The rule by which the group selects the queue that receives a message."""
 
 
 MESSAGES: Final = (
