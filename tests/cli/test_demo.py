@@ -30,10 +30,10 @@ def _restore_sigint() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def _demo(folder: Path, *arguments: str | Path) -> "subprocess.Popen[str]":
+def start_demo(folder: Path, *arguments: str | Path, **environment: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
         [sys.executable, "-m", "unisono._cli.main", "demo", *arguments],
-        env={**os.environ, "TMPDIR": str(folder)},
+        env={**os.environ, "TMPDIR": str(folder), **environment},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -41,7 +41,7 @@ def _demo(folder: Path, *arguments: str | Path) -> "subprocess.Popen[str]":
     )
 
 
-def _processes_of(folder: Path) -> list[str]:
+def processes_of(folder: Path) -> list[str]:
     """Return the command lines of all processes that mention `folder`."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -60,7 +60,7 @@ def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
     text.write_bytes(b"".join(b"line %d\n" % number for number in range(5_000)))
     folder = tmp_path / "run"
     folder.mkdir()
-    with _demo(folder, "--input", text, "--seconds", "4") as demo:
+    with start_demo(folder, "--input", text, "--seconds", "4") as demo:
         output, _ = demo.communicate()
     assert demo.returncode == 0, output
     assert "All replicas are equal, nothing was lost" in output
@@ -68,7 +68,7 @@ def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
     assert len(digests) == 4
     assert len(set(digests)) == 1
     assert not list(folder.iterdir())
-    assert not _processes_of(folder)
+    assert not processes_of(folder)
 
 
 @pytest.mark.long
@@ -99,7 +99,7 @@ def test_demo_display_fits_80_columns(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_interrupted_demo_cleans_up(tmp_path: Path) -> None:
-    with _demo(tmp_path, "--seconds", "20") as demo:
+    with start_demo(tmp_path, "--seconds", "20") as demo:
         assert demo.stdout is not None
         for line in demo.stdout:
             if "three nodes formed a cluster" in line:
@@ -108,7 +108,7 @@ def test_interrupted_demo_cleans_up(tmp_path: Path) -> None:
         demo.communicate(timeout=STOP_SECONDS_MAX)
     assert demo.returncode == 130
     assert not list(tmp_path.iterdir())
-    assert not _processes_of(tmp_path)
+    assert not processes_of(tmp_path)
 
 
 def test_missing_input_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

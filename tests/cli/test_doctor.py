@@ -13,8 +13,9 @@ from tests.engine.net.knet.network import CLEAR, Network
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import Nanos
-from unisono._cli import doctor
-from unisono._cli.diagnosis import examine
+from unisono._cli.doctor import daemons
+from unisono._cli.doctor.daemons import RING, check_daemon
+from unisono._cli.doctor.ring_rules import examine
 from unisono._cli.main import main
 from unisono._client.discovery import cpg_endpoint
 
@@ -152,14 +153,17 @@ def test_causes_are_listed_before_consequences() -> None:
 def test_config_error_is_reported_with_line_number(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doctor, "check_file", cache(doctor.check_file))  # start unisonod only once
+    monkeypatch.setattr(daemons, "check_file", cache(daemons.check_file))  # start unisonod once
     file = tmp_path / "corosync.conf"
     file.write_text("totem {\n    version: 3\n}\n")
     arguments = ["doctor", "-c", str(file), "--instance", str(tmp_path)]
     assert main(arguments) == 1
     assert "corosync.conf:2: totem.version" in capsys.readouterr().out
     assert main([*arguments, "--json"]) == 1
-    findings = json.loads(capsys.readouterr().out)
+    result = json.loads(capsys.readouterr().out)
+    findings = result["daemons"]["unisonod"]["findings"]
+    assert (result["ok"], result["daemons"]["unisonod"]["state"]) == (False, "not running")
+    assert findings
     assert all(finding["text"] and finding["remedy"] for finding in findings)
 
 
@@ -180,10 +184,10 @@ def test_config_check_reports_errors_and_timeouts_but_not_warnings(
     program = tmp_path / "unisonod"
     program.write_text(f"#!/bin/sh\n{check}\n")
     program.chmod(0o755)
-    monkeypatch.setattr(doctor, "find_program", lambda _name: str(program))
+    monkeypatch.setattr(daemons, "find_program", lambda _name: str(program))
     if "sleep" in check:
-        monkeypatch.setattr(doctor, "CHECK_TIMEOUT_SECONDS", 0.01)
-    (finding,) = doctor.diagnose(None, tmp_path)
+        monkeypatch.setattr(daemons, "CHECK_TIMEOUT_SECONDS", 0.01)
+    finding, _ = check_daemon(RING, tmp_path, tmp_path / "corosync.conf").findings
     assert finding.text == expected
 
 
@@ -196,8 +200,8 @@ def test_unresponsive_daemon_skips_config_check(
     def refuse(_instance: object, _seconds: float) -> None:
         raise ClusterError(code)
 
-    monkeypatch.setattr(doctor, "sample", refuse)
-    (finding,) = doctor.diagnose(str(tmp_path / "missing.conf"), tmp_path)
+    monkeypatch.setattr(daemons, "sample", refuse)
+    (finding,) = check_daemon(RING, tmp_path, tmp_path / "missing.conf").findings
     assert remedy in finding.remedy
 
 
@@ -207,6 +211,6 @@ def test_running_corosync_is_detected(
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(cpg_endpoint(tmp_path).address)
         listener.listen()
-        (finding,) = doctor.diagnose(None, tmp_path)
+        (finding,) = check_daemon(RING, tmp_path).findings
     assert "running Corosync" in finding.text
     assert "systemctl" not in finding.remedy

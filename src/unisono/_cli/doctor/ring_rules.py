@@ -7,9 +7,10 @@ only on what the daemon has reported.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
+from unisono._cli.doctor.report import Finding
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus, RejectionStatus, Status, TransportStatus
@@ -17,14 +18,6 @@ if TYPE_CHECKING:
 _WAIT_FOR_ALL: Final = "wait_for_all"
 CLOCK_OFFSET_MS_MIN: Final = 1_000
 """Clock offset worth reporting. It exceeds network latency enough to reorder merged log lines."""
-
-
-class Finding(NamedTuple):
-    """A problem and its remedy."""
-
-    text: str
-    remedy: str
-    """The suggested fix, including a command where possible."""
 
 
 def examine(status: Status) -> Iterator[Finding]:

@@ -1,0 +1,82 @@
+"""The arguments and output of `unisono doctor`."""
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from unisono._cli.doctor.daemons import AIS, FENCING, RING, check_daemon
+from unisono._cli.doctor.report import Finding, Report, State
+from unisono._client.discovery import find_instance
+from unisono._runtime.cli_arguments import CommandParser, add_instance
+from unisono._runtime.printable import printable
+
+EXIT_PROBLEMS_FOUND: Final = 1
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = CommandParser(
+        "doctor",
+        "Check unisonod, unisono-aisd and unisono-fenced on this host, and suggest a fix for each "
+        "problem. If a daemon is running, its status is analysed. Otherwise its configuration "
+        "file is checked. A daemon that is not configured is no problem, unless none is.",
+        {
+            0: "every configured daemon is healthy",
+            EXIT_PROBLEMS_FOUND: "a problem was found, or a daemon could not be checked",
+        },
+    )
+    add_instance(parser)
+    parser.add_argument(
+        "-c", dest="config", type=Path, metavar="FILE", help="configuration file of unisonod"
+    )
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    return parser
+
+
+def diagnose(config: Path | None, instance: Path | None) -> dict[str, Report]:
+    """Return the report of each daemon, by name."""
+    reports = {
+        RING.name: check_daemon(RING, instance, config),
+        AIS.name: check_daemon(AIS, instance),
+        FENCING.name: check_daemon(FENCING, instance),
+    }
+    if all(report.state is State.NOT_CONFIGURED for report in reports.values()):
+        place = f"in {instance}" if instance else "on this host"
+        finding = Finding(
+            f"No daemon is running or configured {place}",
+            f"Write {RING.config_file()}, select another --instance, or try `unisono run`",
+        )
+        reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
+    return reports
+
+
+def _format_text(reports: Mapping[str, Report]) -> Iterator[str]:
+    for name, report in reports.items():
+        yield f"{name:<16}{report.state}"
+    yield ""
+    findings = [finding for report in reports.values() for finding in report.findings]
+    for number, finding in enumerate(findings, 1):
+        yield f"{number}. {printable(finding.text)}.\n   {printable(finding.remedy)}."
+    for name, report in reports.items():
+        for note in report.notes:
+            yield f"Note on {name}: {printable(note)}."
+    if not findings:
+        yield "No problems found."
+
+
+def _format_json(reports: Mapping[str, Report], *, is_ok: bool) -> str:
+    daemons = {
+        name: report._asdict() | {"findings": [finding._asdict() for finding in report.findings]}
+        for name, report in reports.items()
+    }
+    return json.dumps({"ok": is_ok, "daemons": daemons}, indent=2)
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print the findings and return the exit status."""
+    options = parser().parse_args(arguments)
+    reports = diagnose(options.config, find_instance(options.instance))
+    is_ok = not any(report.findings for report in reports.values())
+    print(_format_json(reports, is_ok=is_ok) if options.json else "\n".join(_format_text(reports)))
+    return 0 if is_ok else EXIT_PROBLEMS_FOUND

@@ -1,0 +1,175 @@
+"""Determine the condition of each daemon, including one that does not report its status."""
+
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
+from unisono._cli.doctor.report import Finding, Report, State
+from unisono._cli.doctor.ring_rules import examine
+from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
+from unisono._cli.local_config import configuration_file
+from unisono._cli.main import find_program
+from unisono._cli.status import sample
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import (
+    ais_status_endpoint,
+    connect_stream,
+    cpg_endpoint,
+    fenced_endpoint,
+)
+from unisono._linux.process import lock_holder
+
+CHECK_TIMEOUT_SECONDS: Final = 60
+"""Time limit for checking a configuration file, which may block on name resolution."""
+NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
+"""Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
+_NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
+
+
+class Daemon(NamedTuple):
+    """How to find and examine one kind of daemon."""
+
+    name: str
+    unit: str
+    config_option: str
+    config_file: Callable[[], Path]
+    """Returns the system-wide configuration file."""
+    pid_files: tuple[str, ...]
+    """The possible PID files of the system-wide daemon."""
+    examine: Callable[[Path | None], Report]
+    """Fetches and analyses the status of an instance. Raises UnisonoError if there is none."""
+
+
+def _examine_ring(instance: Path | None) -> Report:
+    status = sample(instance, 0)
+    findings = list(examine(status))
+    if not status.get("quorate", True):
+        return Report(State.NOT_SERVING, findings)
+    return Report(State.DEGRADED if findings else State.HEALTHY, findings)
+
+
+RING: Final = Daemon("unisonod", "unisono", "-c", configuration_file, (), _examine_ring)
+AIS: Final = Daemon(
+    "unisono-aisd",
+    "unisono-aisd",
+    "-c",
+    lambda: Path("/etc/unisono-aisd.conf"),
+    ("/run/unisono-aisd/pid",),
+    lambda instance: examine_ais(read_status(ais_status_endpoint(instance))),
+)
+FENCING: Final = Daemon(
+    "unisono-fenced",
+    "unisono-fenced",
+    "-f",
+    lambda: Path("/etc/fence_virt.conf"),
+    ("/run/unisono-fenced/pid", "/run/unisono-fenced.pid"),
+    lambda instance: examine_fencing(read_status(fenced_endpoint(instance))),
+)
+
+
+def check_daemon(daemon: Daemon, instance: Path | None, config: Path | None = None) -> Report:
+    """Return the condition of a daemon. Passing `config` implies that it should be running."""
+    try:
+        try:
+            return daemon.examine(instance)
+        except ConnectionLost:
+            return _check_absent(daemon, instance, config)
+    except (UnisonoError, OSError) as error:
+        return _explain_failure(daemon, error)
+    except (KeyError, TypeError):
+        text = f"{daemon.name} reports its status in an unknown format"
+        remedy = f"If it was upgraded, run `systemctl restart {daemon.unit}`"
+        return Report(State.UNKNOWN, [Finding(text, remedy)])
+
+
+def _explain_failure(daemon: Daemon, error: Exception) -> Report:
+    code = error.code if isinstance(error, ClusterError) else None
+    if code in (CsError.TIMEOUT, CsError.TRY_AGAIN):  # the latter: its listen backlog is full
+        text = f"{daemon.name} is running but does not respond"
+        remedy = f"If it remains unresponsive, run `systemctl restart {daemon.unit}`"
+        return Report(State.FROZEN, [Finding(text, remedy)])
+    remedy = f"Check `journalctl -u {daemon.unit}` for details"
+    if code in (CsError.ACCESS, CsError.SECURITY) or isinstance(error, PermissionError):
+        remedy = _NEEDS_PRIVILEGES
+    return Report(State.UNKNOWN, [Finding(f"{daemon.name} cannot be checked: {error}", remedy)])
+
+
+def _check_absent(daemon: Daemon, instance: Path | None, config: Path | None) -> Report:
+    """Examine a daemon whose socket accepts no connections."""
+    if finding := _find_other_program(daemon, instance):
+        return Report(State.UNKNOWN, [finding])
+    pid_files = [str(instance / f"{daemon.name}.pid")] if instance else daemon.pid_files
+    if pid := next(filter(None, map(lock_holder, pid_files)), None):
+        text = f"{daemon.name} is running as process {pid}, but has not opened its socket"
+        remedy = f"Check `journalctl -u {daemon.unit}` for what it is waiting for"
+        return Report(State.NOT_SERVING, [Finding(text, remedy)])
+    default = instance / daemon.config_file().name if instance else daemon.config_file()
+    config = config or (default if default.exists() else None)
+    if config is None and not (instance and _has_run_in(daemon, instance)):
+        return Report(State.NOT_CONFIGURED)
+    errors = check_file(daemon, config, instance) if config else []
+    findings = [_explain_config_error(daemon, error) for error in errors]
+    start = f"{daemon.name} --instance {instance} ..." if instance else f"systemctl start {daemon.unit}"
+    log = "its log" if instance else f"`journalctl -u {daemon.unit}`"
+    remedy = f"Run `{start}`; if it exits again, check {log}"
+    findings.append(Finding(f"{daemon.name} is configured but not running", remedy))
+    return Report(State.NOT_RUNNING, findings)
+
+
+def _has_run_in(daemon: Daemon, instance: Path) -> bool:
+    """Return True if a daemon has left files in an instance directory."""
+    if daemon is RING:
+        return any(instance.glob("ringid_*"))
+    return any(instance.glob(f"{daemon.name}.*"))  # its PID file or its blackbox directory
+
+
+def _explain_config_error(daemon: Daemon, error: str) -> Finding:
+    error = error.removeprefix(f"{daemon.name}: ")
+    if "Permission denied" in error:
+        return Finding(f"The configuration cannot be checked: {error}", _NEEDS_PRIVILEGES)
+    return Finding(error, "Fix this error, then start the daemon")
+
+
+def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]:
+    """Run the daemon with `-t` and return the errors that it reports."""
+    program = find_program(daemon.name)
+    if program is None:
+        return [f"{daemon.name} is not installed"]
+    command = [program, "-t", daemon.config_option, str(config)]
+    command += ["--instance", str(instance)] if instance else []
+    try:
+        result = subprocess.run(
+            command, capture_output=True, text=True, timeout=CHECK_TIMEOUT_SECONDS, check=False
+        )
+    except subprocess.TimeoutExpired:
+        return [
+            f"`{daemon.name} -t` timed out after {CHECK_TIMEOUT_SECONDS} s; check the name server"
+        ]
+    lines = [line for line in result.stderr.splitlines() if not line.endswith(NON_ERROR_SUFFIXES)]
+    return lines if result.returncode else []
+
+
+def _find_other_program(daemon: Daemon, instance: Path | None) -> Finding | None:
+    """Report that the program which a daemon replaces is running in its place."""
+    if daemon is RING and _is_corosync(instance):
+        return Finding(
+            "This node is running Corosync, not unisonod",
+            "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
+        )
+    if daemon is FENCING and instance is None and Path("/run/fence_virtd.pid").exists():
+        return Finding(
+            "This host seems to run fence_virtd (/run/fence_virtd.pid), not unisono-fenced",
+            "Test it from a VM with `unisono fence check`",
+        )
+    return None
+
+
+def _is_corosync(instance: Path | None) -> bool:
+    """Return True if the libqb CPG socket accepts connections."""
+    try:
+        connect_stream(cpg_endpoint(instance)).close()
+    except UnisonoError:
+        return False
+    return True

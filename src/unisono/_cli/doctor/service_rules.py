@@ -1,0 +1,66 @@
+"""Rules that explain why unisono-aisd or unisono-fenced cannot serve, based on its status."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from unisono._cli.doctor.report import Finding, Report, report_running
+
+
+def examine_ais(status: dict[str, Any]) -> Report:
+    """Return the condition of unisono-aisd."""
+    ais = status["ais"]
+    problems = list(_check_ais_cluster(ais))
+    if ais["serves"]:
+        return report_running([], problems, [] if problems else ais["warnings"])
+    text = f"unisono-aisd cannot serve requests: {ais['reason']}"
+    return report_running([Finding(text, _ais_remedy(ais["reason"]))], problems)
+
+
+def _ais_remedy(reason: str) -> str:
+    if "ring" in reason.split() or "quorum" in reason:
+        return "Fix the ring first: run `unisono doctor` on each node"
+    return (
+        "Run `unisono ais status` on each node and start the daemons that are missing; if all are "
+        "running, compare their keys and check `journalctl -u unisono-aisd`"
+    )
+
+
+def _check_ais_cluster(ais: dict[str, Any]) -> Iterator[Finding]:
+    if error := ais["storage"]["error"]:
+        yield Finding(
+            f"The AIS state cannot be written: {error}",
+            f"Check the free space and permissions of {ais['storage']['directory']}, then run "
+            "`systemctl restart unisono-aisd`",
+        )
+    for mismatch in ais["versions"]["mismatches"]:
+        yield Finding(
+            f"The AIS daemons are incompatible: {mismatch}",
+            "Upgrade the older daemons; `unisono ais status` shows the versions",
+        )
+    if missing := ais["voters"]["missing"]:
+        yield Finding(
+            f"The AIS daemons of these nodes are missing: {', '.join(missing)}",
+            "Run `unisono doctor` on those nodes",
+        )
+
+
+def examine_fencing(status: dict[str, Any]) -> Report:
+    """Return the condition of unisono-fenced."""
+    fencing = status["fencing"]
+    blockers = list(_check_host(fencing))
+    return report_running(blockers, [])
+
+
+def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:
+    for location, is_connected in fencing["hypervisors"].items():
+        if not is_connected:
+            yield Finding(
+                f"unisono-fenced cannot reach the hypervisor at {location}",
+                "Check that libvirtd or QEMU is running and responsive; `journalctl -u "
+                "unisono-fenced` shows the error",
+            )
+    for listener, reason in fencing["listeners_waiting"].items():
+        yield Finding(
+            f"The listener {listener} of unisono-fenced receives no requests: {reason}",
+            "Bring the interface up (see `ip link`), or correct the listener in fence_virt.conf",
+        )

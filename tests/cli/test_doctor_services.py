@@ -1,0 +1,219 @@
+"""Tests for `unisono doctor` and `unisono blackbox` with unisono-aisd and unisono-fenced."""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from unisono._base.errors import ClusterError, CsError
+from unisono._cli.child_process import ChildProcess, stop_all
+from unisono._cli.doctor import daemons
+from unisono._cli.doctor.command import diagnose
+from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
+from unisono._cli.doctor.report import State
+from unisono._cli.local_cluster import (
+    await_members,
+    await_service,
+    free_network,
+    make_ais_daemons,
+    make_daemons,
+)
+from unisono._cli.main import main
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import ais_status_endpoint, fenced_endpoint
+from unisono._linux.process import lock_holder
+
+HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
+both_daemons = pytest.mark.parametrize("daemon", [AIS, FENCING], ids=["ais", "fencing"])
+
+
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+def states(instance: Path) -> list[State]:
+    return [report.state for report in diagnose(None, instance).values()]
+
+
+def start_fenced(
+    stack: ExitStack, directory: Path, listener: str = "", backend: str = "", extra: str = ""
+) -> ChildProcess:
+    key = directory / "key"
+    key.write_bytes(os.urandom(4096))
+    key.chmod(0o600)
+    listener = listener or f'tcp {{ address = "{free_network(1)}1";'
+    backend = backend or 'null { machines = "web1";'
+    config = directory / "fence_virt.conf"
+    config.write_text(
+        f'fence_virtd {{ listener = "{listener.split()[0]}"; backend = "{backend.split()[0]}"; }}\n'
+        f'listeners {{ {listener} key_file = "{key}"; }} }}\nbackends {{ {backend} }} }}\n{extra}\n'
+    )
+    command: list[str | Path] = ["unisono-fenced", "-F", "-f", config, "--instance", directory]
+    daemon = ChildProcess("unisono-fenced", command, directory / "fenced.log")
+    stack.callback(daemon.stop)
+    daemon.start()
+    daemon.wait_until((directory / "fenced-status.sock").exists, "start")
+    return daemon
+
+
+def crash_and_read_dump(
+    daemon: ChildProcess, name: str, instance: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    pid = daemon.pid
+    daemon.send_signal(signal.SIGSEGV)
+    daemon.wait(60)
+    daemon.kill()
+    dumps = instance / f"{name}.blackbox"
+    daemon.wait_until(lambda: any(dumps.glob("*.qb")), "leave a dump")
+    capsys.readouterr()
+    assert main(["blackbox", "--daemon", name, "--instance", str(instance), "--json"]) == 0
+    dump = json.loads(capsys.readouterr().out)
+    assert (dump["pid"], dump["signal"]) == (pid, "SIGSEGV")
+    assert re.fullmatch(f"{name} .* starting up", dump["entries"][0]["text"])
+
+
+def test_host_without_any_daemon_is_not_healthy(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert states(tmp_path) == [State.NOT_CONFIGURED] * 3
+    assert main(["doctor", "--instance", str(tmp_path)]) == 1
+    assert "No daemon is running or configured" in capsys.readouterr().out
+
+
+@both_daemons
+def test_silent_daemon_is_frozen(
+    daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(daemons, "read_status", lambda endpoint: read_status(endpoint, 0.01))
+    endpoint = (ais_status_endpoint if daemon is AIS else fenced_endpoint)(tmp_path)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(endpoint.address)
+        listener.listen(0)
+        for _ in range(3):  # later attempts find the backlog full
+            assert check_daemon(daemon, tmp_path).state is State.FROZEN
+
+
+@both_daemons
+@pytest.mark.parametrize(
+    "error", [ClusterError(CsError.ACCESS), ClusterError(CsError.SECURITY), PermissionError()]
+)
+def test_lack_of_permission_is_a_finding(
+    daemon: Daemon, error: Exception, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_endpoint: object) -> None:
+        raise error
+
+    monkeypatch.setattr(daemons, "read_status", refuse)
+    state, (finding,), _ = check_daemon(daemon, tmp_path)
+    assert state is State.UNKNOWN
+    assert "as root" in finding.remedy
+
+
+@both_daemons
+def test_unknown_status_format_is_a_finding(
+    daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(daemons, "read_status", lambda _endpoint: {"ais": {}, "fencing": {}})
+    assert check_daemon(daemon, tmp_path).state is State.UNKNOWN
+
+
+@pytest.mark.long
+def test_host_with_only_the_fencing_daemon(
+    tmp_path: Path, stack: ExitStack, capsys: pytest.CaptureFixture[str]
+) -> None:
+    daemon = start_fenced(stack, tmp_path)
+    assert states(tmp_path) == [State.NOT_CONFIGURED, State.NOT_CONFIGURED, State.HEALTHY]
+    assert main(["doctor", "--instance", str(tmp_path)]) == 0
+    daemon.stop()
+    assert not any((tmp_path / "unisono-fenced.blackbox").iterdir())
+
+    crash_and_read_dump(start_fenced(stack, tmp_path), "unisono-fenced", tmp_path, capsys)
+    (tmp_path / "key").unlink()
+    state, (cause, consequence), _ = check_daemon(FENCING, tmp_path)
+    assert state is State.NOT_RUNNING
+    assert str(tmp_path / "key") in cause.text
+    assert "configured but not running" in consequence.text
+
+
+@pytest.mark.long
+def test_fencing_daemon_that_cannot_serve_reports_each_reason(
+    tmp_path: Path, stack: ExitStack
+) -> None:
+    monitor = stack.enter_context(socket.socket(socket.AF_UNIX))
+    monitor.bind(str(tmp_path / "silent.qmp"))
+    monitor.listen()
+    daemon = start_fenced(
+        stack,
+        tmp_path,
+        'multicast { interface = "absent0"; port = "41229";',
+        f'qmp {{ path = "{tmp_path / "silent.qmp"}";',
+        f'cluster {{ instance = "{tmp_path}"; pacemaker = "no"; }}',
+    )
+
+    def names_all_reasons() -> bool:
+        report = check_daemon(FENCING, tmp_path)
+        assert report.state is State.NOT_SERVING
+        text = " ".join(finding.text for finding in report.findings)
+        return all(reason in text for reason in ("absent0", "silent.qmp", "unisonod"))
+
+    daemon.wait_until(names_all_reasons, "report all reasons")
+
+
+@pytest.mark.long
+def test_ais_daemon_in_each_state(
+    tmp_path: Path, stack: ExitStack, capsys: pytest.CaptureFixture[str]
+) -> None:
+    nodes = make_daemons(tmp_path, 2)
+    first, second = make_ais_daemons(tmp_path, nodes)
+    instance = first.directory
+    stack.callback(stop_all, [first, second, *nodes])
+    for node in nodes:
+        node.start()
+    await_members(nodes)
+    assert states(instance) == [State.HEALTHY, State.NOT_RUNNING, State.NOT_CONFIGURED]
+
+    first.start()
+    first.wait_until((instance / "ais.sock").exists, "start")
+    assert check_daemon(AIS, instance).state is State.NOT_SERVING
+    assert main(["doctor", "--instance", str(instance)]) == 1
+
+    second.start()
+    await_service([first, second])
+    first.wait_until(lambda: main(["doctor", "--instance", str(instance)]) == 0, "become healthy")
+
+    crash_and_read_dump(second, "unisono-aisd", second.directory, capsys)
+    first.wait_until(lambda: not first.is_serving(), "lose its majority")
+    report = check_daemon(AIS, instance)
+    assert report.state is State.NOT_SERVING
+    assert check_daemon(AIS, second.directory).state is State.NOT_RUNNING
+
+
+@pytest.mark.long
+def test_how_to_tries_fencing_without_root(tmp_path: Path) -> None:
+    block = re.search(r"## Try it without root.*?```console\n(.*?)```", HOW_TO.read_text(), re.S)
+    assert block is not None
+    address = f"{free_network(1)}1"  # so that concurrent test runs do not collide
+    text = block[1].replace("--listener tcp", "--listener tcp --address 127.0.0.1")
+    lines = text.replace("127.0.0.1", address).splitlines()
+    script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    try:
+        result = subprocess.run(
+            ["sh", "-ec", script], cwd=tmp_path, env=environment, capture_output=True, text=True
+        )
+    finally:
+        if pid := lock_holder(str(tmp_path / "trial" / "unisono-fenced.pid")):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert all(line in result.stdout for line in lines if not line.startswith("$ "))
