@@ -119,7 +119,9 @@ def test_interrupted_demo_stops_even_frozen_processes(name: str, number: int, fo
 def test_claim_that_never_holds_fails_and_stops_the_processes(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    child = ChildProcess("child", [sys.executable, "-c", "import time; time.sleep(60)"], tmp_path / "log")
+    child = ChildProcess(
+        "child", [sys.executable, "-c", "import time; time.sleep(60)"], tmp_path / "log"
+    )
 
     def script(run: scenario.Scenario) -> None:
         run.start(child)

@@ -200,7 +200,9 @@ def test_ais_daemon_in_each_state(
 
 @pytest.mark.long
 def test_how_to_tries_fencing_without_root(tmp_path: Path) -> None:
-    block = re.search(r"## Try it without root.*?```console\n(.*?)```", HOW_TO.read_text(), re.S)
+    block = re.search(
+        r"## Try it without root.*?```console\n(.*?)```", HOW_TO.read_text(), re.DOTALL
+    )
     assert block is not None
     address = f"{free_network(1)}1"  # so that concurrent test runs do not collide
     text = block[1].replace("--listener tcp", "--listener tcp --address 127.0.0.1")

@@ -3,7 +3,7 @@
 import json
 from typing import Any, Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._client.discovery import AIS_RUN_DIR, connect_stream
 from unisono._linux.qb.endpoint import Endpoint
@@ -16,8 +16,8 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
 
     Raises:
         ConnectionLost: If no daemon is listening.
-        ClusterError: With code TIMEOUT if the daemon is silent for `timeout` seconds, or as in
-            `connect_stream`.
+        ClusterTimeout: If the daemon is silent for `timeout` seconds.
+        ClusterError: As in `connect_stream`.
         WireError: If the response is not a JSON object.
     """
     with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
@@ -26,7 +26,8 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
             with stream.makefile("rb") as reader:
                 status = json.loads(reader.read(STREAM_FRAME_BYTES_MAX))
         except TimeoutError:
-            raise ClusterError(CsError.TIMEOUT) from None
+            text = f"{endpoint.name} did not report its status within {timeout:g} s"
+            raise ClusterTimeout(text) from None
         except OSError as error:
             raise ConnectionLost(f"cannot read from {endpoint.path}: {error.strerror}") from error
         except ValueError:

@@ -82,7 +82,7 @@ def ais_endpoint(directory: Path | None) -> Endpoint:
 
 def ais_status_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd serves its status."""
-    return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais-status.sock")
+    return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:
@@ -124,15 +124,13 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
     return stream
 
 
-def connect_ais(directory: Path | None, *, status: bool = False) -> socket.socket:
-    """Connect to the AIS daemon's client or status socket like `connect_stream`.
+def connect_ais(directory: Path | None) -> socket.socket:
+    """Connect to the AIS daemon like `connect_stream`.
 
     The system-wide daemon runs as a dedicated user. The owner of its runtime directory is trusted,
     because only root can create a directory in /run.
     """
     endpoint = ais_endpoint(directory)
-    if status:
-        endpoint = Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
     if directory is not None:
         return connect_stream(endpoint)
     try:

@@ -111,7 +111,9 @@ def _check_absent(daemon: Daemon, instance: Path | None, config: Path | None) ->
         return Report(State.NOT_CONFIGURED)
     errors = check_file(daemon, config, instance) if config else []
     findings = [_explain_config_error(daemon, error) for error in errors]
-    start = f"{daemon.name} --instance {instance} ..." if instance else f"systemctl start {daemon.unit}"
+    start = (
+        f"{daemon.name} --instance {instance} ..." if instance else f"systemctl start {daemon.unit}"
+    )
     log = "its log" if instance else f"`journalctl -u {daemon.unit}`"
     remedy = f"Run `{start}`; if it exits again, check {log}"
     findings.append(Finding(f"{daemon.name} is configured but not running", remedy))

@@ -17,7 +17,7 @@ def examine_ais(status: dict[str, Any]) -> Report:
 
 
 def _ais_remedy(reason: str) -> str:
-    if "ring" in reason.split() or "quorum" in reason:
+    if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"
     return (
         "Run `unisono ais status` on each node and start the daemons that are missing; if all are "
@@ -48,7 +48,27 @@ def examine_fencing(status: dict[str, Any]) -> Report:
     """Return the condition of unisono-fenced."""
     fencing = status["fencing"]
     blockers = list(_check_host(fencing))
-    return report_running(blockers, [])
+    cluster = fencing.get("cluster")
+    if cluster is None:
+        return report_running(blockers, [])
+    if not cluster["answers"]:  # its view of the other hosts is stale
+        reason = cluster["reason"] or "it receives no messages from the cluster"
+        remedy = (
+            "Make sure that the ring has quorum and that unisono-fenced is running on every host: "
+            "run `unisono doctor` on each"
+        )
+        finding = Finding(f"unisono-fenced does not answer requests: {reason}", remedy)
+        return report_running([*blockers, finding], [])
+    return report_running(blockers, list(_check_other_hosts(cluster)))
+
+
+def _check_other_hosts(cluster: dict[str, Any]) -> Iterator[Finding]:
+    if count := cluster["hosts_lost"]:
+        yield Finding(
+            f"Hosts that are lost and may still be running VMs: {count}; those VMs cannot be fenced",
+            "Bring each host back, or power it off and run `unisono fence confirm HOST`; "
+            "`journalctl -u unisono-fenced` names them",
+        )
 
 
 def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:
@@ -59,8 +79,9 @@ def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:
                 "Check that libvirtd or QEMU is running and responsive; `journalctl -u "
                 "unisono-fenced` shows the error",
             )
-    for listener, reason in fencing["listeners_waiting"].items():
+    for listener, interface in fencing["listeners_waiting"].items():
         yield Finding(
-            f"The listener {listener} of unisono-fenced receives no requests: {reason}",
+            f"The listener {listener} of unisono-fenced is waiting for "
+            f"{f'interface {interface}' if interface else 'a network interface'} to come up",
             "Bring the interface up (see `ip link`), or correct the listener in fence_virt.conf",
         )

@@ -80,6 +80,7 @@ class ClusterMode:
         hosts = self._group.cluster.records.hosts.values()
         return {
             "answers": self._group.is_available,
+            "reason": self._group.unavailable_reason,
             "hosts": sum(host.is_present for host in hosts),
             "hosts_lost": sum(not (host.is_present or host.is_clear) for host in hosts),
         }

@@ -73,7 +73,8 @@ class MulticastListener(SignedListener):
         self._latest: dict[tuple[str, int], RequestKey] = {}
         """The latest request from each (address, callback port), in LRU order."""
         self._timer: asyncio.TimerHandle | None = None
-        self._is_waiting = False
+        self.is_waiting = False
+        """Whether no interface is up on which requests could arrive."""
         self.reconfigure(settings, keys)
 
     def reconfigure(self, settings: MulticastSettings, keys: KeyRing) -> None:
@@ -116,8 +117,8 @@ class MulticastListener(SignedListener):
                         f"{error.strerror}{_HINT}"
                     )
             self._joined.add(index)
-        if bool(available) == self._is_waiting:
-            self._is_waiting = not available
+        if bool(available) == self.is_waiting:
+            self.is_waiting = not available
             interface_name = self.settings.interface or "network"
             state = (
                 "is waiting for interface {} to come up" if not available else "is listening on {}"

@@ -149,6 +149,11 @@ class FencingService:
         fencing = {
             "sessions": len(self._context.sessions),
             "listeners": len(self._listeners),
+            "listeners_waiting": {
+                listener.settings.name: listener.settings.interface
+                for listener in self._listeners.values()
+                if isinstance(listener, MulticastListener) and listener.is_waiting
+            },
             "hypervisors": {
                 location: not e.error_message for (_, location), e in self._hypervisors.items()
             },

@@ -1,16 +1,13 @@
-"""`unisono ais status`: the health of the local daemon, which it reports even without a majority."""
+"""`unisono ais status`: the local daemon's health, which it reports even without a majority."""
 
-import json
 import os
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
-from unisono._base.errors import ClusterTimeout, WireError
-from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._client.discovery import connect_ais, find_instance
+from unisono._base.errors import WireError
+from unisono._client import daemon_status
+from unisono._client.discovery import ais_status_endpoint, find_instance
 from unisono.ais._wire.versions import Levels
-
-TIMEOUT_SECONDS: Final = 5.0
 
 
 def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any]:
@@ -21,16 +18,7 @@ def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any
         ClusterTimeout: If it does not respond.
         WireError: If its response is invalid, or it is a build that reports no versions.
     """
-    with connect_ais(find_instance(instance), status=True) as stream:
-        stream.settimeout(TIMEOUT_SECONDS)
-        try:
-            with stream.makefile("rb") as file:
-                status: dict[str, Any] = json.loads(file.read(STREAM_FRAME_BYTES_MAX))
-        except TimeoutError:
-            text = f"unisono-aisd did not report its status within {TIMEOUT_SECONDS:g} s"
-            raise ClusterTimeout(text) from None
-        except (OSError, ValueError) as error:
-            raise WireError(f"invalid status from unisono-aisd: {error}") from None
+    status = daemon_status.read_status(ais_status_endpoint(find_instance(instance)))
     if "versions" not in status.get("ais", ()):
         raise WireError("unisono-aisd is an earlier build without format versions: upgrade it")
     return status

@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -33,6 +34,8 @@ from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.status_server import StatusServer
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais._daemon.service import AisService
+from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
+from unisono.replicated._storage.layout import create_directory
 
 NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(
@@ -92,7 +95,11 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     assert socket is not None
     daemon.detach(str(socket.parent), option="--instance")
     serve = partial(_serve, configuration, read, socket)
-    return daemon.serve(serve, configuration.settings.logging)
+    settings = configuration.settings
+    state_dir = daemon.instance.directory or find_state_dir(settings, socket.parent) or STATE_DIR
+    with suppress(OSError):  # the service reports this if it needs the directory
+        create_directory(state_dir)
+    return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
 async def _serve(
