@@ -23,6 +23,18 @@ def count_configured_nodes(instance: Path | None) -> int:
     return count
 
 
+def read_node_addresses(instance: str | None) -> dict[int, list[str]]:
+    """Return the ring addresses of each node in the node list, by node ID. The call blocks."""
+    with CmapClient(instance) as cmap:
+        addresses: dict[int, list[str]] = {}
+        for key in list(cmap.keys("nodelist.")):
+            if (found := _NODE_KEY.match(key)) and key.endswith("_addr"):
+                node, address = cmap.number(f"{found[0]}nodeid"), cmap.text(key)
+                if node and address:
+                    addresses.setdefault(node, []).append(address)
+        return addresses
+
+
 def read_failure_detection_ms(instance: Path | None) -> int:
     """Return the token timeout plus the consensus timeout, or 0 if unknown. The call blocks."""
     with CmapClient(None if instance is None else str(instance)) as cmap:

@@ -70,9 +70,9 @@ def fenced_endpoint(directory: Path | None) -> Endpoint:
     return Endpoint("unisono-fenced", path)
 
 
-def confirmation_endpoint(directory: Path | None) -> Endpoint:
-    """Return the endpoint on which unisono-fenced accepts fencing confirmations."""
-    return Endpoint("unisono-fenced", (directory or FENCED_RUN_DIR) / "fenced-confirm.sock")
+def fenced_control_path(directory: Path | None) -> Path:
+    """Return the socket on which unisono-fenced serves its administrator and the libvirt hook."""
+    return (directory or FENCED_RUN_DIR) / "fenced-control.sock"
 
 
 def ais_endpoint(directory: Path | None) -> Endpoint:

@@ -53,7 +53,7 @@ FENCING_MACHINES_MAX: Final = 16_384
 
 # -- Cluster mode ----------------------------------------------------------------------------------
 FENCING_HOSTS_MAX: Final = NODES_MAX
-"""Maximum number of host records. Hosts that are known to run no VMs are evicted first."""
+"""Maximum number of host records. Retired hosts are evicted first."""
 FENCING_HOST_MACHINES_MAX: Final = 2_048
 """Maximum number of VMs per host, so that its inventory fits in one message."""
 FENCING_TRACKED_REQUESTS_MAX: Final = 1_024
@@ -64,6 +64,8 @@ FENCING_SOURCE_SECONDS_MAX: Final = 10
 """Timeout for a program that reports when a host was fenced."""
 FENCING_SOURCE_BYTES_MAX: Final = MIB
 """Maximum output size of a fencing history program. Pacemaker keeps 500 entries."""
-FENCING_CONFIRMATION_SECONDS_MAX: Final = 15
-"""Timeout for handling one `unisono fence confirm` request."""
-FENCING_CONFIRMATION_BYTES_MAX: Final = 4 * KIB
+FENCING_CONTROL_SECONDS_MAX: Final = 15
+"""Timeout for handling one request on the control socket."""
+FENCING_CONTROL_BYTES_MAX: Final = 4 * KIB
+FENCING_CONTROL_CLIENTS_MAX: Final = 64
+"""Maximum number of concurrent requests on the control socket. Further ones wait."""

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from unisono._fencing.daemon.confirmation_server import ConfirmationServer
 
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import StorageError, UsageError
@@ -37,7 +38,6 @@ from unisono._fencing.daemon import (
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.daemon.confirmation_server import ConfirmationServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.local_backend import LocalBackend

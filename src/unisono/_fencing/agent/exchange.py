@@ -14,6 +14,8 @@ from _operator import _compare_digest as compare_digest
 
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
+    EXPLANATION,
+    EXPLANATION_BYTES_MAX,
     FLAG_UUID,
     HOST_BYTES,
     HOST_LIST,
@@ -69,7 +71,7 @@ class Exchange:
 
     __slots__ = (
         "_auth", "_buffer", "_challenge", "_key", "_steps", "host", "is_complete",
-        "is_authenticated", "machines", "result",
+        "is_authenticated", "machines", "result", "explanation",
     )  # fmt: skip
 
     def __init__(self, auth: int, key: bytes, challenge: bytes) -> None:
@@ -87,6 +89,7 @@ class Exchange:
         """Result code from the host, or -1 until it has arrived."""
         self.machines: list[tuple[str, str, bool]] = []
         """The (name, UUID, is running) entries of a list response."""
+        self.explanation = ""
         self.is_complete = False
 
     def begin(self) -> bytes:
@@ -131,8 +134,16 @@ class Exchange:
     def _take_result(self) -> bytes:
         if result := self._take(1):
             self.result = result[0]
-            self.is_complete = self.result != HOST_LIST
-            self._steps[0] = self._take_host
+            self.is_complete = self.result not in (HOST_LIST, EXPLANATION)
+            self._steps[0] = self._take_host if self.result == HOST_LIST else self._take_explanation
+        return b""
+
+    def _take_explanation(self) -> bytes:
+        if line := self._take(self._buffer.find(b"\n") + 1):
+            self.explanation = line.decode(errors="replace").strip()
+            self.is_complete = True
+        elif len(self._buffer) >= EXPLANATION_BYTES_MAX:
+            raise ValueError(f"explanation is too long: more than {EXPLANATION_BYTES_MAX} bytes")
         return b""
 
     def _take_host(self) -> bytes:

@@ -47,7 +47,7 @@ AF_VSOCK: Final = 40
 class Response:
     """The outcome of a request: a result code (-1 if there is none) and an error message."""
 
-    __slots__ = ("host", "machines", "failure_reason", "result")
+    __slots__ = ("explanation", "host", "machines", "failure_reason", "result")
 
     def __init__(
         self, result: int, failure_reason: str = "", exchange: Exchange | None = None
@@ -55,6 +55,7 @@ class Response:
         self.result = result
         self.failure_reason = failure_reason
         self.machines = exchange.machines if exchange else []
+        self.explanation = exchange.explanation if exchange else ""
         self.host = exchange.host if exchange else ""
         """Address of the responding host, if it called back."""
 

@@ -22,6 +22,7 @@ from unisono._fencing.cli.machines import QUERY_SECONDS_MAX, HostError, Hosts
 from unisono._fencing.wire.protocol import (
     DENIED,
     DEVSTATUS,
+    EXPLAIN,
     HASH_NAMES,
     KEY_BYTES_MAX,
     STATUS,
@@ -239,7 +240,14 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
         yield Stage("rights", False, f"this node is not permitted to fence {target}", (
             "Add a group to the host's fence_virt.conf with this node's ip and the VM's uuid",
         ))  # fmt: skip
-    elif known is None or response.result not in (SUCCESS, STATUS_OFF):
+    elif known is not None and response.result not in (SUCCESS, STATUS_OFF):
+        reason = hosts.send(EXPLAIN, target, known.host).explanation
+        text = f"the hosts cannot vouch for {target}"
+        yield Stage("machine", False, f"{text}: {reason}" if reason else text, (
+            "Check the host daemons' logs",
+            "In cluster mode, a lost host blocks requests until `unisono fence confirm HOST`",
+        ))  # fmt: skip
+    elif known is None:
         yield Stage("machine", False, f"no host lists {target}; known VMs: {names}", (
             "Use one of these names, and map cluster node names to them with pcmk_host_map",
         ))  # fmt: skip

@@ -12,8 +12,9 @@ from unisono._fencing.agent.main import read_key, select_transport
 from unisono._fencing.agent.manual import PARAMETERS, default_of
 from unisono._fencing.agent.options import ALL_KEYS, FLAGS, OptionError, Options
 from unisono._fencing.agent.transports import AUTHENTICATED_TRANSPORTS
+from unisono._fencing.cli import hook
 from unisono._fencing.cli.check import Stage, check
-from unisono._fencing.cli.confirm import confirm
+from unisono._fencing.cli.confirm import QUESTIONS, vouch
 from unisono._fencing.cli.machines import HostError, Hosts, Report
 from unisono._fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
 from unisono._runtime.cli_arguments import CommandParser, report_error
@@ -45,6 +46,8 @@ ACTIONS: Final = {
     "reboot": "power-cycle a VM",
     "check": "diagnose the path to the hosts without affecting any VM",
     "confirm": "confirm that a lost host is powered off (as root, on a host in cluster mode)",
+    "retire": "declare that a lost host will stay powered off (likewise)",
+    "hook": "install, remove or show the status of the libvirt hook (likewise)",
 }
 POWER_ACTIONS: Final = {"off": OFF, "on": ON, "reboot": REBOOT}
 
@@ -65,14 +68,20 @@ def parser() -> CommandParser:
     parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=meanings)
     parser.add_argument(
         "machine", metavar="MACHINE", nargs="?",
-        help="name or UUID of the VM; for confirm, the name of the host",
+        help="name or UUID of the VM; for confirm and retire, the name of the host; "
+        "for hook, one of install, remove and status",
     )  # fmt: skip
-    parser.add_argument("--yes", action="store_true", help="with confirm: do not prompt")
+    parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="with confirm and retire: do not prompt; with hook remove: proceed even if the "
+        "cluster cannot be told",
+    )
     parser.add_argument(
         "--instance",
         type=Path,
         metavar="DIR",
-        help="with confirm: instance directory of unisono-fenced",
+        help="with confirm, retire and hook: instance directory of unisono-fenced",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     letters = {key: flag for flag, key in FLAGS.items()}
@@ -108,14 +117,20 @@ def run(arguments: Sequence[str]) -> int:
     """Run `unisono fence` and return the exit status."""
     arguments_parser = parser()
     namespace = arguments_parser.parse_intermixed_args(arguments)  # allow options before MACHINE
+    if namespace.action == "hook" and namespace.machine not in hook.OPERATIONS:
+        arguments_parser.error(f"hook requires one of: {', '.join(hook.OPERATIONS)}")
     if (namespace.action == "list" and namespace.machine) or (
         namespace.action not in ("list", "check") and not namespace.machine
     ):
         verb = "takes no" if namespace.machine else "requires a"
         arguments_parser.error(f"{namespace.action} {verb} MACHINE argument")
     try:
-        if namespace.action == "confirm":
-            text = confirm(namespace.machine, namespace.instance, is_sure=namespace.yes)
+        if namespace.action == "hook":
+            return _manage_hook(namespace)
+        if namespace.action in QUESTIONS:
+            text = vouch(
+                namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes
+            )
             print(json.dumps({"text": text}, indent=2) if namespace.json else printable(text))
             return 0
         options = read_options(namespace)
@@ -126,6 +141,17 @@ def run(arguments: Sequence[str]) -> int:
         return _ACTIONS[namespace.action](Hosts(options, transport, key), namespace)
     except (UnisonoError, OptionError) as error:
         return report_error("fence", error, as_json=namespace.json)
+
+
+def _manage_hook(namespace: argparse.Namespace) -> int:
+    if namespace.machine == "install":
+        state = hook.install(namespace.instance)
+    elif namespace.machine == "remove":
+        state = hook.remove(namespace.instance, is_forced=namespace.yes)
+    else:
+        state = hook.status(namespace.instance)
+    print(json.dumps(state._asdict(), indent=2) if namespace.json else printable(state.describe()))
+    return EXIT_FAILED if namespace.machine == "status" and not state.is_active else 0
 
 
 def _list(hosts: Hosts, namespace: argparse.Namespace) -> int:

@@ -35,6 +35,8 @@ class Inventory(NamedTuple):
 
     Unlike a process, an image does not suggest that the VM is running nowhere else.
     """
+    migrating: frozenset[str] = frozenset()
+    """UUIDs of the VMs that are paused at either end of a migration, or are about to start."""
 
 
 class Outcome(Enum):

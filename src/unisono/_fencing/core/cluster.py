@@ -12,26 +12,34 @@ reply. Queries from views without this daemon, which it replays to catch up, are
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ids import SECOND, Nanos
+from unisono._base.ids import MS, SECOND, Nanos
+from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.heartbeats import Heartbeats
-from unisono._fencing.core.inquiry import Inquiry
+from unisono._fencing.core.inquiry import Inquiry, KnownHost
 from unisono._fencing.core.operations import (
     CommandResult,
+    ConfirmationEnded,
+    Heartbeat,
     HostFenced,
     HostInventory,
     HostLeaving,
     HostLost,
+    HostRetired,
+    Operation,
+    PlacementClaims,
     PowerCommand,
     StatusQuery,
     StatusReply,
+    VersionMismatch,
     decode_operation,
 )
-from unisono._fencing.core.records import HostRecord, Records
+from unisono._fencing.core.records import HostRecord, Records, unannounced_name
+from unisono._fencing.core.witness import Witness
 from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
 
 COMMAND_AGE_NS_MAX: Final = 5 * SECOND
@@ -44,7 +52,7 @@ class QueryJob(NamedTuple):
     node: int
     """Node ID of the querying host."""
     query_id: int
-    target: str
+    identity: str
 
 
 class PowerJob(NamedTuple):
@@ -78,6 +86,15 @@ class Cluster:
         """Requests coordinated by this host, keyed by the ID of their latest query."""
         self.malformed = 0
         """Number of messages that could not be decoded."""
+        self.incompatible: dict[int, str] = {}
+        """The decoding error for each node whose latest message was in another format."""
+        self.has_claimed = False
+        """Whether the records include the placements that this daemon has stored."""
+        self.witness = Witness()
+        self.configured: frozenset[int] = frozenset()
+        """The nodes in the ring's node list."""
+        self.ignored: frozenset[int] = frozenset()
+        """Nodes that run no VMs, according to the configuration."""
         self.members: frozenset[int] = frozenset()
         """Nodes whose daemon is currently in the group."""
         self.ring = 0
@@ -88,6 +105,11 @@ class Cluster:
         """Arrival times of the queries that may still be followed by a command."""
         self._is_participant = False
         """Whether this daemon took part in the view whose entries are being applied."""
+        self._participants: frozenset[int] = frozenset()
+        self._failed: frozenset[int] = frozenset()
+        """The nodes whose daemons have left the group with their node since the last ring."""
+        self._expiry: dict[int, Nanos] = {}
+        """The time at which each host's fencing confirmation expires, if it is known."""
         self._departures: dict[int, Nanos] = {}
         """The times at which daemons left the group since the replica was last in sync."""
         self._query_ids = count(incarnation)
@@ -98,13 +120,21 @@ class Cluster:
         """Install a new view. `failed` lists the daemons that left because their node went down."""
         previous, self.members = self.members, frozenset(members)
         self._departures |= dict.fromkeys(previous - self.members, wall)
+        failed = frozenset(failed)
         self.heartbeats.on_view(self.members, failed, wall)
+        if failed:
+            self._failed |= failed
+            self.witness.on_partition(self.ring_nodes - self._failed)
         self._queries.clear()
 
     def on_ring(self, ring: int, nodes: Iterable[int], wall: Nanos) -> None:
         """Record a new ring and the nodes that have rejoined with it."""
         previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
         self.heartbeats.on_ring(self.ring_nodes, wall)
+        hosts = self.records.hosts.values()
+        if self._failed or any(not (host.is_present or host.has_stopped) for host in hosts):
+            self.witness.on_partition((previous & self.ring_nodes) - self._failed)
+        self._failed = frozenset()
         if previous:  # the first ring that we see does not show which nodes are new
             self._rejoined |= dict.fromkeys(self.ring_nodes - previous, ring)
 
@@ -112,6 +142,8 @@ class Cluster:
         """Record that the connection to the cluster was lost and events may have been missed."""
         self.on_view((), (), wall)
         self.heartbeats.on_gap(wall)
+        self.witness.reset()
+        self._expiry.clear()
 
     def on_synced(self) -> None:
         """Record that the replica has caught up, so that no heartbeat is missing."""
@@ -121,32 +153,51 @@ class Cluster:
         """Record that log entries were skipped, which may have included heartbeats."""
         self._is_participant = False
         self._queries.clear()
+        self._expiry.clear()
         for node, last_seen in (self._departures | dict.fromkeys(self.members, wall)).items():
             self.heartbeats.record(node, last_seen)
 
     # -- Log entries -------------------------------------------------------------------------------
 
-    def start_view(self, replicas: Iterable[tuple[int, str]], *, is_participant: bool) -> None:
-        """Apply a view record. See `Records.start_view`."""
-        self.records.start_view(replicas)
+    def start_view(
+        self, participants: Iterable[int], lagging: Iterable[int] = (), *, is_participant: bool
+    ) -> None:
+        """Apply a view record, given the nodes of its participants and of the lagging daemons."""
+        self._participants = frozenset(participants)
+        self.records.start_view(sorted({*self._participants, *lagging}))
         self._is_participant = is_participant
         if not is_participant:
             self._queries.clear()
 
+    @property
+    def lagging(self) -> frozenset[int]:
+        """The daemons in the group that do not receive what is being committed."""
+        return self.members - self._participants
+
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
         """Apply a message from `node`; return True if it concerns host state or inventories."""
+        self.heartbeats.record(node, wall)
         try:
             operation = decode_operation(data)
-        except WireError:
+        except WireError as reason:
             self.malformed += 1
+            if isinstance(reason, VersionMismatch):
+                self.incompatible[node] = str(reason)
             return False
+        self.incompatible.pop(node, None)
         self.records.apply(operation, node)
-        self.heartbeats.record(node, wall)
+        if self._is_participant:
+            self._observe(operation, node, now)
         match operation:
-            case HostInventory() | HostLeaving() | HostLost() | HostFenced():
+            case ConfirmationEnded(other, _, is_up):
+                if is_up:  # the same entry of a fencing history must not confirm it again
+                    self.heartbeats.record(other, wall)
                 return True
-            case StatusQuery(query_id, key, target) if self._is_participant:
-                self._on_query(query_id, key, target, node, now)
+            case PlacementClaims():
+                self.has_claimed |= node == self.node and self._is_participant
+                return True
+            case HostInventory() | HostLeaving() | HostLost() | HostFenced() | HostRetired():
+                return True
             case PowerCommand(query_id, other, action, target) if other == self.node:
                 received_at = self._queries.pop((node, query_id), None)
                 if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
@@ -158,25 +209,52 @@ class Cluster:
                 inquiry = self.inquiries.get(query_id)
                 if inquiry is not None and host is not None:
                     inquiry.on_reply(node, host.incarnation, operation)
-        return False
+        return isinstance(operation, CommandResult)
 
-    def _on_query(self, query_id: int, key: str, target: str, node: int, now: Nanos) -> None:
+    def _observe(self, operation: Operation, node: int, now: Nanos) -> None:
+        """Draw the conclusions that hold only for an operation that is not being replayed."""
+        match operation:
+            case StatusQuery(query_id, key, identity):
+                self._on_query(query_id, key, identity, node, now)
+            case HostInventory(ring=ring) if ring == self.ring and node in self.members:
+                self.witness.add([node])
+            case Heartbeat(ring, witnessed) if ring == self.ring and node in self.members:
+                self.witness.add(self.records.hosts.keys() & {node, *witnessed})
+            case HostFenced(node=other, milliseconds=milliseconds):
+                host = self.records.hosts.get(other)
+                if host is not None and host.fenced == self.records.index:
+                    self._expiry[other] = Nanos(now + milliseconds * MS)
+                    self.witness.add([other])
+
+    def _on_query(self, query_id: int, key: str, identity: str, node: int, now: Nanos) -> None:
         if not self.records.is_coordinator(key, node):
             return  # another host coordinates this request
         if len(self._queries) >= FENCING_PENDING_QUERIES_MAX:
             del self._queries[next(iter(self._queries))]
         self._queries[node, query_id] = now
-        self.jobs.append(QueryJob(node, query_id, target))
+        self.jobs.append(QueryJob(node, query_id, identity))
 
     # -- Lost hosts --------------------------------------------------------------------------------
 
-    def find_losses(self) -> Iterator[HostLost]:
-        """Yield a report for each lost daemon and each node that rejoined without one."""
+    def find_losses(self, now: Nanos) -> Iterator[HostLost | ConfirmationEnded]:
+        """Yield what the records still lack: nodes without a daemon, and expired confirmations.
+
+        A confirmation of unknown age, which this daemon has not seen being committed, is expired.
+        """
+        for node in sorted(self._expected_nodes() - self.records.hosts.keys()):
+            yield HostLost(node, 0, self.ring)
         for node, host in self.records.hosts.items():
-            has_rejoined = self._rejoined.get(node, 0) > host.ring
+            # A daemon that has just started cannot tell when a node joined its first ring.
+            is_back = node in self.ring_nodes and host.is_confirmed and self.ring > host.ring
+            has_rejoined = is_back or self._rejoined.get(node, 0) > host.ring
             is_change = host.is_present and self.ring >= host.ring
             if node not in self.members and (is_change or has_rejoined):
                 yield HostLost(node, host.incarnation, self.ring)
+            elif host.is_confirmed and not host.is_retired and now >= self._expiry.get(node, 0):
+                yield ConfirmationEnded(node, host.fenced)
+
+    def _expected_nodes(self) -> frozenset[int]:
+        return (self.configured | self.ring_nodes) - self.ignored
 
     @property
     def is_recorded(self) -> bool:
@@ -185,10 +263,40 @@ class Cluster:
         return host is not None and host.is_present and host.incarnation == self.incarnation
 
     def find_lost(self) -> Iterator[HostRecord]:
-        """Yield the lost hosts outside the ring that still need a fencing confirmation."""
+        """Yield the hosts outside the ring that block requests until they are confirmed as off."""
         for node, host in self.records.hosts.items():
-            if not (host.is_present or host.is_clear or node in self.members | self.ring_nodes):
+            is_outside = not host.is_present and node not in self.members | self.ring_nodes
+            if is_outside and self.is_blocking(host):
                 yield host
+
+    def is_blocking(self, host: HostRecord) -> bool:
+        """Return True if a host has no daemon in the group and may be running VMs."""
+        if host.is_present or host.is_confirmed:
+            return False
+        return not self.is_guarded(host) or bool(self.records.machines.list_on(host.node))
+
+    def is_guarded(self, host: HostRecord) -> bool:
+        """Return True if the host can run no VMs other than those in the records."""
+        is_witnessed = host.node in self.witness.nodes
+        return host.is_guarded and is_witnessed and host.node not in self.incompatible
+
+    def known_hosts(self, virtd_nodes: Collection[int] = ()) -> dict[int, KnownHost]:
+        """Return every host on which a VM could be. The hosts in `virtd_nodes` run fence_virtd."""
+        nodes = {*self.records.hosts, *self.members, *self._expected_nodes(), *virtd_nodes}
+        return {node: self._describe(node, node in virtd_nodes) for node in sorted(nodes)}
+
+    def _describe(self, node: int, is_virtd: bool) -> KnownHost:
+        host = self.records.hosts.get(node) or HostRecord(node, unannounced_name(node), 0)
+        if is_virtd:
+            return KnownHost(host.name, Presence.MEMBER, False, 0, 0)
+        if node in self.members and node not in self.incompatible:
+            presence = Presence.MEMBER
+        elif node in self.members | self.ring_nodes:
+            presence = Presence.NO_DAEMON
+        else:
+            presence = Presence.CONFIRMED if host.is_confirmed else Presence.LOST
+        version = max(host.announced_at, host.lost_at, host.fenced)
+        return KnownHost(host.name, presence, self.is_guarded(host), host.incarnation, version)
 
     # -- Requests ----------------------------------------------------------------------------------
 
@@ -197,7 +305,7 @@ class Cluster:
         self.forget(inquiry)
         query_id = next(self._query_ids)
         self.inquiries[query_id] = inquiry
-        return inquiry.start_query(query_id)
+        return inquiry.start_query(query_id, self.records.machines, self.members)
 
     def forget(self, inquiry: Inquiry) -> None:
         """Stop tracking a request that has been answered or abandoned."""

@@ -267,6 +267,11 @@ class _Reader:
             is_command = False
         if not is_command:
             block.error("confirm_command", f"found {printable(command)}; allowed: a command line")
+        ignored = block.text("ignore_nodes").replace(",", " ").split()
+        if not all(word.isdecimal() and len(word) <= len(str(2**32)) for word in ignored):
+            found = printable(block.text("ignore_nodes"))
+            block.error("ignore_nodes", f"found {found}; allowed: a list of node IDs")
+            ignored = []
         return ClusterSettings(
             host_name=block.text("host_name"),
             hosts=block.number("hosts"),
@@ -274,6 +279,8 @@ class _Reader:
             instance=block.text("instance"),
             uses_pacemaker=block.text("pacemaker") == "yes",
             confirm_command=command,
+            confirmation_seconds=block.number("confirmation_seconds"),
+            ignore_nodes=frozenset(map(int, ignored)),
             fence_virtd_group=block.text("fence_virtd_group"),
         )
 

@@ -1,11 +1,12 @@
 """The pure decision function of cluster mode.
 
-`decide` is the only code that concludes that a VM is off in the cluster. It does so only if every
-host has just reported that the VM is not running, has left with no VMs running, or was fenced after
-it was lost. An unresponsive host is assumed to be able to run the VM, and nothing is done without
+`decide` is the only code that concludes that a VM is off in the cluster. It requires evidence from
+every host in two consecutive queries, with no change on any host in between (a double collect).
+Having powered the VM off on one host proves nothing about the others, and nothing is done without
 quorum.
 """
 
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -17,6 +18,10 @@ class PowerState(Enum):
     """A host's reply to a status query. The values are sent on the wire."""
 
     ON = "on"
+    MIGRATING = "migrating"
+    """The VM is paused at either end of a migration, or is about to start."""
+    SAVED = "saved"
+    """The VM has no process, but it can resume from an image of its memory."""
     OFF = "off"
     """The VM is defined on the host but not running."""
     ABSENT = "absent"
@@ -24,33 +29,48 @@ class PowerState(Enum):
     """The host's daemon or hypervisor did not respond."""
 
 
+class Presence(Enum):
+    """A host's relation to the group of host daemons."""
+
+    MEMBER = auto()
+    NO_DAEMON = auto()
+    """The host is in the ring, but its daemon is not in the group."""
+    LOST = auto()
+    CONFIRMED = auto()
+    """The host is retired, or it is lost and its fencing confirmation is still valid."""
+
+
 class HostState(NamedTuple):
-    """The state of one host with respect to one VM. Indexes refer to the total order."""
+    """The state of one host with respect to one VM."""
 
     node: int
     name: str
     power_state: PowerState = PowerState.NONE
-    """The reply of the host's current daemon; replies of earlier incarnations are ignored."""
-    was_running: bool = False
-    """Whether the host's last inventory, possibly from an earlier daemon, had the VM running."""
-    lost_at: int = 0
-    """Index at which the daemon left, or the node rejoined without one; 0 while it is present."""
-    left_empty: bool = False
-    """Whether the daemon shut down cleanly with no VMs running."""
-    fenced: int = 0
-    """Index of the latest fencing confirmation for this host, or 0 if there is none."""
+    """The host's reply to the latest query. It is NONE unless the host is a member."""
+    presence: Presence = Presence.MEMBER
+    was_on: bool = False
+    """Whether the records say that the host may have the VM's memory, running or saved."""
+    is_guarded: bool = False
+    """Whether the libvirt hook guarantees that the records list every VM that the host runs."""
+    is_unchanged: bool = False
+    """Whether the previous query gave the same evidence, and the host has not changed since."""
 
     @property
     def is_running_vm(self) -> bool:
-        """Whether the host reports that it is running the VM."""
-        return not self.lost_at and self.power_state is PowerState.ON
+        """Whether the host reports that the VM has a process."""
+        return self.power_state in (PowerState.ON, PowerState.MIGRATING)
+
+    @property
+    def has_memory(self) -> bool:
+        """Whether the host reports a copy of the VM that can continue."""
+        return self.is_running_vm or self.power_state is PowerState.SAVED
 
     @property
     def is_clear(self) -> bool:
-        """Whether the VM is known not to be running on this host."""
-        if self.lost_at:
-            return self.left_empty or self.fenced > self.lost_at
-        return self.power_state in (PowerState.OFF, PowerState.ABSENT)
+        """Whether there is evidence that the VM cannot continue on this host."""
+        if self.power_state is PowerState.NONE:
+            return not self.was_on and (self.is_guarded or self.presence is Presence.CONFIRMED)
+        return not self.has_memory
 
 
 class Situation(NamedTuple):
@@ -61,14 +81,14 @@ class Situation(NamedTuple):
     is_quorate: bool = True
     is_known: bool = True
     """Whether any host has ever reported the VM."""
-    is_ambiguous: bool = False
-    """Whether the target matches more than one VM."""
-    was_stopped_everywhere: bool = False
-    """Whether the previous query also found the VM running on no host."""
-    was_stopped: bool = False
-    """Whether a host has stopped or restarted the running VM for this request."""
-    restarted: frozenset[int] = frozenset()
-    """Hosts that have restarted the VM for this request."""
+    target_error: str = ""
+    """The reason why the target does not identify one VM, or ""."""
+    placement: tuple[int, ...] = ()
+    """The hosts on which the VM has run, most recent first."""
+    must_restart: bool = False
+    """For REBOOT: whether to start the VM if it is found off."""
+    started_on: int = 0
+    """The host that has started or restarted the VM for this request, or 0."""
     unknown_is_off: bool = False
     """Whether to report unknown VMs as off, as fence_virtd does."""
 
@@ -81,7 +101,7 @@ class Step(Enum):
     EXECUTE = auto()
     """Send a power command, then query all hosts again."""
     QUERY = auto()
-    """Query all hosts again, because one round can miss a migrating VM."""
+    """Query all hosts again, because the replies so far are not a consistent snapshot."""
     WAIT = auto()
     """Withhold the response until the situation changes."""
 
@@ -100,74 +120,127 @@ class Decision(NamedTuple):
 
 
 UNKNOWN_TEXT: Final = "no host in this cluster has ever reported this VM: check the name"
-AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
+OFF_TEXT: Final = "the VM is off on all hosts"
 
 
 def decide(situation: Situation) -> Decision:
     """Return the next step for a request. The order of the checks is significant."""
     if not situation.is_quorate:
         return Decision(Step.WAIT, "this partition has no quorum")
-    if situation.is_ambiguous:
-        return Decision(Step.RESPOND, AMBIGUOUS_TEXT, Outcome.FAILED)
-    running = [host for host in situation.hosts if host.is_running_vm]
-    if running:
-        return _decide_on(situation, running)
-    if not situation.is_known and not situation.unknown_is_off:
-        return Decision(Step.RESPOND, UNKNOWN_TEXT, Outcome.FAILED)
-    wait_reason = _wait_for_unknown_host(situation)
-    if wait_reason is not None:
-        return wait_reason
-    if not (situation.was_stopped_everywhere or situation.was_stopped):
-        return Decision(Step.QUERY, "no host reports the VM running")
-    return _decide_off(situation)
+    if situation.target_error:
+        return Decision(Step.RESPOND, situation.target_error, Outcome.FAILED)
+    if situation.action == ON:
+        return _decide_start(situation)
+    copies = [host for host in situation.hosts if host.has_memory]
+    if not copies:
+        return _require_evidence(situation.hosts) or _decide_off(situation)
+    if situation.action == STATUS:
+        return Decision(Step.RESPOND, _locate(copies), Outcome.DONE)
+    if situation.action == REBOOT:
+        return _decide_reboot(situation, copies)
+    return _execute(OFF, copies)
 
 
-def _decide_on(situation: Situation, running: list[HostState]) -> Decision:
-    """Decide for a running VM, which may be on two hosts during a migration or after a fault."""
-    where = f"the VM is running on {' and '.join(host.name for host in running)}"
-    if situation.action in (STATUS, ON):
-        return Decision(Step.RESPOND, where, Outcome.DONE)
-    old = tuple(host.node for host in running if host.node not in situation.restarted)
-    if not old:
-        return _wait_for_unknown_host(situation) or Decision(
-            Step.RESPOND, f"restarted: {where}", Outcome.DONE
-        )
-    is_restart = situation.action == REBOOT and len(running) == 1
-    return Decision(Step.EXECUTE, where, action=REBOOT if is_restart else OFF, hosts=old)
+def _require_evidence(hosts: Sequence[HostState]) -> Decision | None:
+    """Return None if, at one instant, the VM was on none of the hosts that do not report it."""
+    if waiting := _wait_for_unknown_host(hosts):
+        return waiting
+    if not all(host.is_unchanged for host in hosts if not host.is_running_vm):
+        return Decision(Step.QUERY, "the hosts' VMs changed during every query")
+    return None
 
 
-def _wait_for_unknown_host(situation: Situation) -> Decision | None:
-    """Return a WAIT decision if a host in an unknown state may be running the VM.
-
-    Once a host has stopped the VM for this request, the VM cannot have migrated, so only hosts that
-    were last seen running it still matter.
-    """
-    for host in situation.hosts:
-        is_relevant = host.was_running or not situation.was_stopped
-        if is_relevant and not (host.is_clear or host.is_running_vm):
-            return Decision(Step.WAIT, f"the VM may be running on {host.name}, {describe(host)}")
+def _wait_for_unknown_host(hosts: Sequence[HostState]) -> Decision | None:
+    for host in hosts:
+        if not (host.is_clear or host.has_memory):
+            return Decision(Step.WAIT, describe(host))
     return None
 
 
 def _decide_off(situation: Situation) -> Decision:
     """Decide for a VM that is known to be off everywhere."""
-    if situation.action == STATUS:
-        return Decision(Step.RESPOND, "the VM is off on all hosts", Outcome.IS_OFF)
-    if situation.action != ON:
-        return Decision(Step.RESPOND, "the VM is off on all hosts", Outcome.DONE)
-    for host in situation.hosts:
-        if not host.lost_at and host.power_state is PowerState.OFF:
-            return Decision(
-                Step.EXECUTE, "the VM is off on all hosts", action=ON, hosts=(host.node,)
-            )
+    if not (situation.is_known or situation.unknown_is_off):
+        return Decision(Step.RESPOND, UNKNOWN_TEXT, Outcome.FAILED)
+    if situation.action == REBOOT and situation.must_restart:
+        return _start(situation)
+    outcome = Outcome.IS_OFF if situation.action == STATUS else Outcome.DONE
+    return Decision(Step.RESPOND, OFF_TEXT, outcome)
+
+
+def _decide_start(situation: Situation) -> Decision:
+    if running := [host for host in situation.hosts if host.is_running_vm]:
+        return Decision(Step.RESPOND, _locate(running), Outcome.DONE)
+    return _require_evidence(situation.hosts) or _start(situation)
+
+
+def _start(situation: Situation) -> Decision:
+    """Start the VM where it last ran, because another host's disks may hold a stale copy."""
+    if not situation.is_known:
+        return Decision(Step.RESPOND, UNKNOWN_TEXT, Outcome.FAILED)
+    for host in _by_placement(situation, situation.hosts):
+        if host.power_state in (PowerState.OFF, PowerState.SAVED):
+            return Decision(Step.EXECUTE, "the VM is not running", action=ON, hosts=(host.node,))
+        if host.power_state is PowerState.NONE and host.node in situation.placement:
+            reason = f"the VM last ran on {host.name}, which is unavailable: start it manually"
+            return Decision(Step.RESPOND, reason, Outcome.FAILED)
     return Decision(Step.RESPOND, "the VM is not defined on any available host", Outcome.FAILED)
 
 
+def _decide_reboot(situation: Situation, copies: list[HostState]) -> Decision:
+    """Restart one copy of the VM and remove all others, unless the result could not be verified."""
+    if waiting := _wait_for_unknown_host(situation.hosts):
+        return waiting
+    running = [host for host in _by_placement(situation, copies) if host.is_running_vm]
+    if not running:
+        return _execute(OFF, copies)
+    kept = min(
+        running,
+        key=lambda host: (host.node != situation.started_on, host.power_state is not PowerState.ON),
+    )
+    others = [host for host in copies if host is not kept]
+    is_duplicate = any(host.power_state is PowerState.ON for host in others)
+    if is_duplicate and not all(host.is_unchanged for host in running):
+        return Decision(Step.QUERY, _locate(copies))  # the replies may span the end of a migration
+    if kept.node != situation.started_on:
+        # Only the host that runs the VM can end a migration without losing a transient VM.
+        others = [host for host in others if host.power_state is not PowerState.MIGRATING]
+        return _execute(OFF, others) if others else _execute(REBOOT, [kept])
+    if others:
+        return _execute(OFF, others)
+    return _require_evidence(situation.hosts) or Decision(
+        Step.RESPOND, f"restarted: {_locate([kept])}", Outcome.DONE
+    )
+
+
+def _by_placement(situation: Situation, hosts: Sequence[HostState]) -> list[HostState]:
+    """Sort hosts by how recently they have run the VM."""
+    ranks = {node: rank for rank, node in enumerate(situation.placement)}
+    return sorted(hosts, key=lambda host: ranks.get(host.node, len(ranks)))
+
+
+def _execute(action: int, hosts: Sequence[HostState]) -> Decision:
+    nodes = tuple(host.node for host in hosts)
+    return Decision(Step.EXECUTE, _locate(hosts), action=action, hosts=nodes)
+
+
+def _locate(hosts: Sequence[HostState]) -> str:
+    places = (f"{'running' if host.is_running_vm else 'saved'} on {host.name}" for host in hosts)
+    return f"the VM is {' and '.join(places)}"
+
+
 def describe(host: HostState) -> str:
-    """Return a relative clause that explains why the host's state is unknown, with a remedy."""
-    if not host.lost_at:
-        return "which has not replied: check its unisono-fenced log (fence_virtd never replies)"
-    confirm = f"run `unisono fence confirm {host.name}` if it is off"
-    if host.fenced:
-        return f"which has not been fenced since it was last lost: {confirm}"
-    return f"which is lost and not confirmed as fenced: {confirm}"
+    """Explain why there is no evidence from a host, and name the remedy."""
+    if host.presence is Presence.CONFIRMED:
+        return (
+            f"the VM can resume from a saved image on {host.name}, which is off: start that host, "
+            f"or run `unisono fence retire {host.name}` if it is gone for good"
+        )
+    clause = {
+        Presence.MEMBER: "has not replied: check its hypervisor and its unisono-fenced log",
+        Presence.NO_DAEMON: "is up without a compatible unisono-fenced: start the daemon there",
+        Presence.LOST: (
+            "is lost and has no current fencing confirmation: "
+            f"run `unisono fence confirm {host.name}` on a remaining host if it is off"
+        ),
+    }[host.presence]
+    return f"the VM may be running on {host.name}, which {clause}"

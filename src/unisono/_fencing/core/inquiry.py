@@ -1,48 +1,89 @@
 """Tracks one request on its coordinating host through successive rounds of queries.
 
 Each round starts with `start_query` and collects replies with `on_reply`; `decide` then chooses the
-next step. A reply counts only for its own query, and a host that has not replied is assumed to be
-able to run the VM.
+next step. A reply counts only for its own query. The hosts are asked about a VM's identity, never
+about a name: a host announces changes to its inventory before it replies, so the target is resolved
+again after each round, and a round that asked about the wrong VM is discarded.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.decision import Decision, HostState, PowerState, Situation, Step, decide
+from unisono._fencing.core.decision import (
+    Decision,
+    HostState,
+    PowerState,
+    Presence,
+    Situation,
+    Step,
+    decide,
+)
+from unisono._fencing.core.machine_records import MachineRecords
 from unisono._fencing.core.operations import CommandResult, PowerCommand, StatusQuery, StatusReply
-from unisono._fencing.core.records import Records
-from unisono._fencing.wire.protocol import REBOOT
+from unisono._fencing.wire.protocol import ON, REBOOT
+
+AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
+COMMAND_FAILURES_MAX: Final = 2
+"""A command can fail because it raced with an administrator, so the hosts get a second attempt."""
+
+
+class KnownHost(NamedTuple):
+    """A host on which VMs may run, as the coordinator sees it before any reply."""
+
+    name: str
+    presence: Presence
+    is_guarded: bool
+    incarnation: int
+    version: int
+    """A log index that advances whenever the host's record changes."""
 
 
 class Inquiry:
-    """The coordinator's state for one request."""
+    """The coordinator's state for one request. An empty `target` concerns all VMs."""
 
-    def __init__(self, key: str, action: int, target: str, *, unknown_is_off: bool = False) -> None:
+    def __init__(
+        self,
+        key: str,
+        action: int,
+        target: str,
+        *,
+        unknown_is_off: bool = False,
+        start_on_reboot: bool = False,
+    ) -> None:
         self.key = key
         self.action = action
         self.target = target
+        self.identity = ""
+        """The VM that the latest query asks about, or "" if the target matches none."""
         self.query_id = 0
         """ID of the latest status query."""
-        self._unknown_is_off = unknown_is_off
-        self._replies: dict[int, tuple[StatusReply, int]] = {}
-        """The reply from each node, with the incarnation of the daemon that sent it."""
-        self._last_step: Step | None = None
-        self._was_stopped_everywhere = False
-        self._was_stopped = False
-        self._restarted: set[int] = set()
-        self._pending_commands: dict[int, PowerCommand] = {}
-        self.failure = ""
-        """The error from a failed power command, or ""."""
+        self.failures: list[str] = []
+        """The errors from failed power commands."""
         self.wait_reason = "the hosts have not been queried yet"
         """The reason for the latest decision, which is logged if the request times out."""
+        self._unknown_is_off = unknown_is_off
+        self._must_restart = start_on_reboot
+        self._started_on = 0
+        self._has_commanded = False
+        self._replies: dict[int, tuple[StatusReply, int]] = {}
+        """The reply from each node, with the incarnation of the daemon that sent it."""
+        self._evidence: dict[int, object] = {}
+        """For each host, a value that the next round reproduces only if nothing has changed."""
+        self._previous_evidence: dict[int, object] = {}
+        self._pending_commands: dict[int, PowerCommand] = {}
 
-    def start_query(self, query_id: int) -> StatusQuery:
+    def start_query(
+        self, query_id: int, machines: MachineRecords, members: Collection[int]
+    ) -> StatusQuery:
         """Discard the previous round's replies and return a new status query."""
-        self.query_id = query_id
-        self._was_stopped_everywhere = self._last_step is Step.QUERY
+        candidates = self._resolve(machines, self._responsive() or members)
+        identity = candidates[0] if len(candidates) == 1 else self.identity
+        self._previous_evidence = self._evidence if identity == self.identity else {}
+        self.query_id, self.identity, self._evidence = query_id, identity, {}
         self._replies.clear()
         self._pending_commands.clear()
-        return StatusQuery(query_id, self.key, self.target)
+        return StatusQuery(query_id, self.key, identity)
 
     def on_reply(self, node: int, incarnation: int, operation: StatusReply | CommandResult) -> None:
         """Record a host's reply or command result, unless it belongs to an earlier query."""
@@ -53,11 +94,6 @@ class Inquiry:
         elif node in self._pending_commands:
             self._finish(self._pending_commands.pop(node), operation)
 
-    @property
-    def is_running(self) -> bool:
-        """Whether any host has reported the VM running in this round."""
-        return any(reply.power_state is PowerState.ON for reply, _ in self._replies.values())
-
     def has_all_replies(self, nodes: Collection[int]) -> bool:
         """Return True if all of `nodes` have replied to the latest query."""
         return self._replies.keys() >= {*nodes}
@@ -66,62 +102,89 @@ class Inquiry:
         """Return True if none of `nodes` has a power command outstanding."""
         return self._pending_commands.keys().isdisjoint(nodes)
 
-    def is_off_everywhere(self, records: Records, members: Iterable[int]) -> bool:
-        """Return True if the VM is known not to run on any host, including lost ones."""
-        return all(host.is_clear for host in self._host_states(records, members))
-
-    def _host_states(self, records: Records, members: Iterable[int]) -> tuple[HostState, ...]:
-        """Return the state of each host, ignoring replies from earlier incarnations."""
-        states = {
-            node: reply.power_state
-            for node, (reply, incarnation) in self._replies.items()
-            if records.is_current_incarnation(node, incarnation)
-        }
-        return records.host_states(self.target, states, members)
-
-    def decide(self, records: Records, members: Collection[int], *, is_quorate: bool) -> Decision:
-        """Return the next step, given the replies so far and the current group `members`."""
-        replies = {node: reply for node, (reply, _) in self._replies.items()}
-        known = {reply.uuid or reply.name for reply in replies.values() if reply.name}
-        candidates = known | records.find_lost(self.target, members)
-        without_uuid = [
-            reply
-            for reply in replies.values()
-            if reply.power_state is PowerState.ON and not reply.uuid
-        ]
-        decision = decide(
-            Situation(
+    def decide(
+        self, machines: MachineRecords, hosts: Mapping[int, KnownHost], *, is_quorate: bool
+    ) -> Decision:
+        """Return the next step, given the replies so far."""
+        states = self.host_states(machines, hosts)
+        candidates = self._resolve(machines, self._responsive())
+        record = machines.records.get(self.identity)
+        if is_quorate and len(candidates) == 1 and candidates != [self.identity]:
+            decision = Decision(Step.QUERY, "the target kept changing its UUID")
+        else:
+            situation = Situation(
                 self.action,
-                self._host_states(records, members),
+                states,
                 is_quorate=is_quorate,
-                is_known=bool(known) or records.is_known(self.target),
-                is_ambiguous=len(candidates) > 1
-                or len(without_uuid) > 1  # without UUIDs, two VMs look like one that is migrating
-                or any(reply.is_ambiguous for reply in replies.values()),
-                was_stopped_everywhere=self._was_stopped_everywhere,
-                was_stopped=self._was_stopped,
-                restarted=frozenset(self._restarted),
+                is_known=bool(candidates),
+                target_error=self._check_target(machines, candidates, states),
+                placement=tuple(record.placement) if record else (),
+                must_restart=self._must_restart,
+                started_on=self._started_on,
                 unknown_is_off=self._unknown_is_off,
             )
-        )
-        self._last_step = decision.step
+            decision = decide(situation)
         self.wait_reason = decision.reason
         return decision
 
+    def host_states(
+        self, machines: MachineRecords, hosts: Mapping[int, KnownHost]
+    ) -> tuple[HostState, ...]:
+        """Return the state of each host, and keep the evidence for comparison in the next round."""
+        record = machines.records.get(self.identity)
+        copies = record.copies if record else {}
+        self._evidence = {}
+        return tuple(self._assess(node, host, node in copies) for node, host in hosts.items())
+
+    def _assess(self, node: int, host: KnownHost, was_on: bool) -> HostState:
+        state = HostState(node, host.name, PowerState.NONE, host.presence, was_on, host.is_guarded)
+        before: object = host
+        after: object = host
+        reply, incarnation = self._replies.get(node, (None, 0))
+        is_current = host.presence is Presence.MEMBER and incarnation == host.incarnation
+        if reply is not None and is_current and reply.power_state is not PowerState.NONE:
+            state = state._replace(power_state=reply.power_state)
+            before = incarnation, reply.power_state, reply.changes_before
+            after = incarnation, reply.power_state, reply.changes_after
+        if state.is_clear or state.has_memory:
+            self._evidence[node] = before
+        return state._replace(is_unchanged=self._previous_evidence.get(node) == after)
+
+    def _responsive(self) -> set[int]:
+        replies = self._replies.items()
+        return {node for node, (reply, _) in replies if reply.power_state is not PowerState.NONE}
+
+    def _resolve(self, machines: MachineRecords, responsive: Collection[int]) -> list[str]:
+        """Return the matching VMs. A VM that has received a command remains one of them."""
+        candidates = machines.resolve(self.target, responsive) if self.target else []
+        if self._has_commanded and self.identity not in candidates:
+            candidates.append(self.identity)
+        return candidates
+
+    def _check_target(
+        self, machines: MachineRecords, candidates: list[str], states: Iterable[HostState]
+    ) -> str:
+        if not candidates:
+            renamed = machines.find_renamed(self.target)
+            return f"the VM has been renamed to {renamed.name} ({renamed.uuid})" if renamed else ""
+        record = machines.records.get(self.identity)
+        # Without UUIDs, two VMs with the same name look like one that is migrating.
+        are_namesakes = record and not record.uuid and sum(host.has_memory for host in states) > 1
+        return AMBIGUOUS_TEXT if len(candidates) > 1 or are_namesakes else ""
+
     def start_commands(self, decision: Decision) -> list[PowerCommand]:
         """Return the power commands for an EXECUTE decision and mark them as outstanding."""
+        self._has_commanded = self._must_restart = True
         for node in decision.hosts:
-            reply, _ = self._replies[node]
-            self._pending_commands[node] = PowerCommand(
-                self.query_id, node, decision.action, reply.uuid or reply.name
-            )
+            command = PowerCommand(self.query_id, node, decision.action, self.identity)
+            self._pending_commands[node] = command
         return list(self._pending_commands.values())
 
     def _finish(self, command: PowerCommand, result: CommandResult) -> None:
         """Record a command's result. It is not a failure if the host no longer has the VM."""
-        if result.was_stopped:
-            self._was_stopped = True
-            if command.action == REBOOT:
-                self._restarted.add(command.node)
-        elif result.outcome in (Outcome.FAILED, Outcome.DENIED):
-            self.failure = result.reason
+        if result.outcome in (Outcome.FAILED, Outcome.DENIED):
+            self.failures.append(result.reason)
+        elif result.outcome is Outcome.DONE and (
+            command.action == ON or (command.action == REBOOT and result.was_stopped)
+        ):
+            self._started_on = command.node

@@ -1,7 +1,7 @@
 """Operations that host daemons multicast in total order, and their JSON encoding.
 
 An operation does not name its sender. The process group supplies that, so no daemon can impersonate
-another. Decoding raises only WireError, even for messages from other versions.
+another. Every message starts with the format's version, and decoding raises only WireError.
 
 Names may contain surrogate escapes, which `json` can represent and msgspec's encoders cannot.
 """
@@ -13,8 +13,28 @@ from typing import Final, NamedTuple, TypeAlias, get_args
 from msgspec import convert
 
 from unisono._base.errors import WireError
-from unisono._fencing.core.backend import Machine, Outcome
+from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.decision import PowerState
+
+VERSION: Final = 2
+"""The version of the operations and snapshots. Increase it whenever either of them changes."""
+
+
+class VersionMismatch(WireError):
+    """A message is in another version's format."""
+
+
+class Listing(NamedTuple):
+    """A VM in a host's inventory."""
+
+    name: str
+    uuid: str
+    power_state: PowerState
+
+    @property
+    def identity(self) -> str:
+        """The VM's UUID, or else its name."""
+        return self.uuid or self.name
 
 
 class HostInventory(NamedTuple):
@@ -26,27 +46,43 @@ class HostInventory(NamedTuple):
     """Sequence number of the sender's current ring."""
     name: str
     """The host's name in its cluster manager."""
-    machines: list[Machine]
+    machines: list[Listing]
     is_complete: bool = True
     """Whether all of the host's hypervisors responded."""
+    is_guarded: bool = False
+    """Whether the libvirt hook is active, so that no other VM starts without an announcement."""
+
+
+class VirtdInventory(NamedTuple):
+    """Relays the VMs that a host with fence_virtd has just announced."""
+
+    node: int
+    machines: list[Listing]
+
+
+class PlacementClaims(NamedTuple):
+    """Lists the VMs that last ran on the sender's host, according to its state directory."""
+
+    claims: dict[str, int]
+    """The value of `MachineRecord.moves` for each VM."""
 
 
 class Heartbeat(NamedTuple):
     """Shows that the sender's daemon is alive and its inventory is unchanged."""
+
+    ring: int
+    witnessed: list[int]
+    """The hosts whose records the sender knows to be complete; see `Witness`."""
 
 
 class HostLeaving(NamedTuple):
     """Announces that the sender's daemon is shutting down."""
 
     incarnation: int
-    is_empty: bool
-    """True if all hypervisors responded and no VM is running."""
-    replica: str = ""
-    """The client ID of the sender's replica, in hex, which identifies it in view records."""
 
 
 class HostLost(NamedTuple):
-    """Reports that a daemon left without notice, or that its node rejoined without a daemon."""
+    """Reports that a daemon left without notice, or that a node has no daemon in the group."""
 
     node: int
     incarnation: int
@@ -61,8 +97,27 @@ class HostFenced(NamedTuple):
     incarnation: int
     lost_at: int
     """Index of the loss, so that a delayed confirmation cannot apply to a later one."""
-    source: str
-    """The origin of the confirmation, such as Pacemaker or an administrator."""
+    milliseconds: int
+    """How much longer the confirmation is valid."""
+    was_reachable: bool = False
+    """Whether the host's address responded nevertheless."""
+
+
+class ConfirmationEnded(NamedTuple):
+    """Reports that a fencing confirmation has expired, or that the host is up again."""
+
+    node: int
+    fenced: int
+    """Index of the confirmation."""
+    is_up: bool = False
+
+
+class HostRetired(NamedTuple):
+    """Declares that a lost host will run no VMs unless it rejoins the ring."""
+
+    node: int
+    incarnation: int
+    lost_at: int
 
 
 class StatusQuery(NamedTuple):
@@ -72,7 +127,8 @@ class StatusQuery(NamedTuple):
     """An ID that no other query of any daemon has."""
     key: str
     """Identifies the agent's request on all hosts that received it."""
-    target: str
+    identity: str
+    """The VM's UUID, its name if it has none, or "" to refresh the inventories only."""
 
 
 class ReleaseRequest(NamedTuple):
@@ -88,10 +144,9 @@ class StatusReply(NamedTuple):
     """Node ID of the querying host."""
     query_id: int
     power_state: PowerState
-    name: str = ""
-    uuid: str = ""
-    is_ambiguous: bool = False
-    """Whether the target matches several VMs on the replying host."""
+    changes_before: int = 0
+    """The number of hypervisor events that the daemon had seen before it took the inventory."""
+    changes_after: int = 0
 
 
 class PowerCommand(NamedTuple):
@@ -113,14 +168,19 @@ class CommandResult(NamedTuple):
     reason: str
     was_stopped: bool = False
     """True if the command stopped a VM that was running on the host and had not migrated."""
+    identity: str = ""
 
 
 Operation: TypeAlias = (
     HostInventory
+    | VirtdInventory
+    | PlacementClaims
     | Heartbeat
     | HostLeaving
     | HostLost
     | HostFenced
+    | ConfirmationEnded
+    | HostRetired
     | StatusQuery
     | ReleaseRequest
     | StatusReply
@@ -132,16 +192,19 @@ _CLASSES: Final[dict[str, type[Operation]]] = {cls.__name__: cls for cls in get_
 
 
 def encode_operation(operation: Operation) -> bytes:
-    """Encode an operation as a JSON array that starts with its wire tag."""
-    values = [type(operation).__name__, *operation]
+    """Encode an operation as a JSON array that starts with the version and its wire tag."""
+    values = [VERSION, type(operation).__name__, *operation]
     return json.dumps(values, separators=(",", ":"), default=attrgetter("value")).encode()
 
 
 def decode_operation(data: bytes) -> Operation:
-    """Decode an operation; raise WireError if it is malformed or unknown."""
+    """Decode an operation; raise VersionMismatch, or WireError if it is malformed."""
     try:
         found = json.loads(data)
-        operation: Operation = convert(found[1:], _CLASSES[found[0]])
-    except (ValueError, TypeError, LookupError, RecursionError) as reason:
+        version = 1 if isinstance(found[0], str) else int(found[0])  # format 1 began with the tag
+        if version == VERSION:
+            operation: Operation = convert(found[2:], _CLASSES[found[1]])
+            return operation
+    except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as reason:
         raise WireError(f"malformed or unknown cluster operation: {reason!r}") from reason
-    return operation
+    raise VersionMismatch(f"message format {version}, expected {VERSION}")

@@ -10,6 +10,7 @@ from typing import Final
 from unisono._fencing.core.backend import Machine, Outcome
 from unisono._fencing.wire.protocol import (
     DENIED,
+    EXPLANATION_BYTES_MAX,
     FAIL,
     HOSTS_END,
     NAME_BYTES_MAX,
@@ -40,6 +41,11 @@ def encode_result(outcome: Outcome, action: int, unknown: str) -> int | None:
     if outcome is not Outcome.UNKNOWN:
         return _RESULTS[outcome]
     return STATUS_OFF if unknown == "off" and action == STATUS else FAIL
+
+
+def encode_explanation(reason: str) -> bytes:
+    """Encode the text that follows the result code EXPLANATION."""
+    return reason.replace("\n", " ").encode(errors="replace")[: EXPLANATION_BYTES_MAX - 1] + b"\n"
 
 
 def encode_machines(machines: Iterable[Machine]) -> bytes:

@@ -165,13 +165,19 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         text("confirm_command",
             "Program that confirms fencing. It is called with a host's name and node ID, and "
             "prints the Unix time at which the host was last fenced, or nothing."),
+        number("confirmation_seconds", 60,
+            "How long a fenced host counts as off, unless the libvirt hook guards it. Keep this "
+            "below the time that a host needs to boot and start a VM.", low=1, high=86_400),
+        text("ignore_nodes",
+            "IDs of cluster nodes that never run VMs, such as a node that only votes. Any other "
+            "node without unisono-fenced prevents VMs from being reported as off."),
         text("instance", "Instance directory of the unisonod to connect to.",
             derived_default="the system-wide daemon"),
         text("group", "Name of the hosts' process group.", default="unisono-fenced"),
         text("fence_virtd_group",
             "Process group of hosts that still run fence_virtd with the cpg backend, such as "
-            "fence-agents. While any are present, requests for the VMs of a lost host are not "
-            "answered."),
+            "fence-agents. Their lists of VMs are trusted, although they omit saved images and "
+            "can miss a VM that migrates repeatedly."),
     ),
     section("keys", "Per-VM keys."),
     section(

@@ -112,6 +112,10 @@ class ClusterSettings:
     """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False
     confirm_command: str = ""
+    confirmation_seconds: int = 60
+    """How long a fencing confirmation covers a host that the libvirt hook does not guard."""
+    ignore_nodes: frozenset[int] = frozenset()
+    """Nodes of the ring that never run VMs."""
     fence_virtd_group: str = ""
     """Process group of fence_virtd hosts; empty to disable interoperation."""
 

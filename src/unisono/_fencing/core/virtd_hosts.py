@@ -1,22 +1,24 @@
 """Sans-I/O implementation of fence_virtd's cpg backend protocol, for rolling migrations.
 
 Group events enter through `on_view` and `receive`, and `drain` returns the messages to send. Local
-requests use `find_owner` and `forward`; requests from other hosts appear in `jobs`.
+requests use `start_survey` and `forward`; requests from other hosts appear in `jobs`.
 
 A VM's owner is the sender of its announcement, whatever the message claims, and a reply is accepted
-only from the host that was asked. An unknown VM is never reported as off. fence_virtd does not
-report whether a lost host was fenced, so nothing is concluded about such a host's VMs.
+only from the host that was asked. fence_virtd's own verdicts are never taken as evidence, because
+it reports a VM as off if it is merely defined, or unknown.
 
 Corresponds to cpg-virt.c and cpg.c in fence-agents' agents/virt/server.
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.decision import PowerState
+from unisono._fencing.core.operations import Listing
 from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX, FENCING_PENDING_QUERIES_MAX
 from unisono._fencing.wire.cpg_messages import (
     CpgRequest,
@@ -24,9 +26,12 @@ from unisono._fencing.wire.cpg_messages import (
     decode_message,
     encode_message,
 )
-from unisono._fencing.wire.protocol import DENIED, FAIL, ON, STATUS_OFF, SUCCESS
+from unisono._fencing.wire.protocol import DENIED, FAIL, ON, STATUS, STATUS_OFF, SUCCESS
 
 RUNNING = 1
+SHUT_OFF = 5
+SURVEY_TARGET: Final = "unisono-fenced/survey"
+"""The target of requests that only make fence_virtd list its VMs. No VM can have this name."""
 OUTCOMES = {SUCCESS: Outcome.DONE, STATUS_OFF: Outcome.IS_OFF, DENIED: Outcome.DENIED}
 RESULTS = {outcome: result for result, outcome in OUTCOMES.items()}
 
@@ -36,6 +41,32 @@ class Job(NamedTuple):
 
     node: int
     request: CpgRequest
+
+
+class Survey:
+    """The current VM lists of the hosts with fence_virtd.
+
+    fence_virtd announces all of its VMs whenever it receives a request, but does not mark the end
+    of the list. A survey therefore sends two requests, and a list is complete once a VM repeats.
+    """
+
+    def __init__(self) -> None:
+        self.complete: dict[int, list[Listing]] = {}
+        self.has_started = False
+        """Whether the first request has been delivered. Earlier announcements are out of date."""
+        self._partial: dict[int, dict[str, Listing]] = {}
+
+    def add(self, node: int, announcement: VmAnnouncement) -> None:
+        """Record an announcement."""
+        known = self._partial.setdefault(node, {})
+        if not self.has_started or node in self.complete or len(known) > FENCING_HOST_MACHINES_MAX:
+            return
+        state = PowerState.OFF if announcement.state == SHUT_OFF else PowerState.ON
+        listing = Listing(announcement.name, announcement.uuid.lower(), state)
+        is_repeated = listing.identity in known
+        known[listing.identity] = listing
+        if is_repeated:
+            self.complete[node] = list(known.values())
 
 
 class VirtdHosts:
@@ -56,6 +87,7 @@ class VirtdHosts:
         """Nodes that have left the group and may still be running VMs."""
         self._pending: dict[int, int] = {}
         """The owner of each outstanding request, by sequence number."""
+        self._surveys: dict[int, Survey] = {}
         self._numbers = count(1)
         self._output: deque[bytes] = deque()
 
@@ -83,8 +115,12 @@ class VirtdHosts:
             self.malformed += 1
             return
         if node == self.node:
+            if isinstance(message, CpgRequest) and not message.is_reply:
+                self._surveys.get(message.sequence, Survey()).has_started = True
             return
         if isinstance(message, VmAnnouncement):
+            for survey in self._surveys.values():
+                survey.add(node, message)
             known = self._machines.setdefault(node, {})
             if len(known) < FENCING_HOST_MACHINES_MAX or message.uuid in known:
                 machine = Machine(message.name, message.uuid.lower(), message.state == RUNNING)
@@ -97,6 +133,8 @@ class VirtdHosts:
 
     def _on_request(self, request: CpgRequest, node: int) -> None:
         """Queue a request for a local VM. If no host has the VM, the highest node replies FAIL."""
+        if request.machine == SURVEY_TARGET:
+            return
         self._announce()
         machine = find(self._local, request.machine)
         if isinstance(machine, Machine):
@@ -143,16 +181,13 @@ class VirtdHosts:
 
     # -- Local requests ----------------------------------------------------------------------------
 
-    def find_owner(self, target: str, clear: Collection[int] | None = ()) -> int | None:
-        """Return the other host that runs the VM or can reliably report it as off, or None.
-
-        fence_virtd reports a VM as off if it is defined but not running on that host. This is
-        reliable only if the VM cannot be running on a lost host or on one of ours. `clear` lists
-        our hosts, including lost ones, if the VM is known to run on none of them, and is None
-        otherwise.
-        """
-        is_on, node = max(self._find(target), default=(False, None))
-        return node if is_on or (clear is not None and self._lost <= {*clear}) else None
+    def start_survey(self) -> tuple[int, Survey]:
+        """Ask for the hosts' VM lists, and return the survey with the key for `forget`."""
+        first, second = next(self._numbers), next(self._numbers)
+        self._surveys[first] = Survey()
+        for sequence in (first, second):
+            self._output.append(encode_message(CpgRequest(sequence, SURVEY_TARGET, STATUS, 0)))
+        return first, self._surveys[first]
 
     def _find(self, target: str) -> list[tuple[bool, int]]:
         """Return (is running, node) for each other host that has announced the VM."""
@@ -171,7 +206,8 @@ class VirtdHosts:
         return sequence
 
     def forget(self, sequence: int) -> None:
-        """Stop tracking a forwarded request and discard its result."""
+        """Stop tracking a survey or a forwarded request, and discard its result."""
+        self._surveys.pop(sequence, None)
         self._pending.pop(sequence, None)
         self.results.pop(sequence, None)
 

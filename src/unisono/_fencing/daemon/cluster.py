@@ -12,14 +12,22 @@ from typing import Final
 
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result
+from unisono._fencing.core.backend import Inventory, Outcome, Result
 from unisono._fencing.core.decision import Decision, Step
-from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.operations import ReleaseRequest
+from unisono._fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost
+from unisono._fencing.core.machine_records import combine
+from unisono._fencing.core.operations import (
+    CommandResult,
+    PowerCommand,
+    ReleaseRequest,
+    StatusReply,
+    VirtdInventory,
+)
+from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
 from unisono._fencing.limits import FENCING_TRACKED_REQUESTS_MAX
-from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
+from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON, REBOOT, STATUS
 
 QUERY_SECONDS_MAX: Final = 3.0
 """Timeout for the hosts' replies to a status query."""
@@ -30,35 +38,57 @@ REQUEST_SECONDS_MAX: Final = 25.0
 PREVIEW_SECONDS_MAX: Final = 8.0
 """Timeout for a preview. The agent's next retransmission then starts again with a fresh request."""
 RETRY_SECONDS: Final = 1.0
-VM_ACTIONS: Final = (OFF, REBOOT, ON, STATUS)
+VM_ACTIONS: Final = (OFF, REBOOT, ON, STATUS, EXPLAIN)
 """The actions that target a single VM."""
+HANDLING: Final = Result(Outcome.DONE, "this host is handling the request")
 
 
 class ClusterBackend:
     """A `Backend` that answers for the VMs of all hosts in the cluster."""
 
-    def __init__(self, local: Backend, group: HostGroup, virtd: VirtdPeer | None = None) -> None:
-        """Wrap the `local` backend; `virtd`, if given, reaches hosts that run fence_virtd."""
+    def __init__(
+        self, group: HostGroup, confirmer: Confirmer, virtd: VirtdPeer | None = None
+    ) -> None:
+        """Create the backend; `virtd`, if given, reaches hosts that run fence_virtd."""
         self.unknown_is_off = False
         """Whether to report unknown VMs as off, as fence_virtd does."""
         self.start_on_reboot = False
         """Whether a reboot starts a VM that is off."""
-        self._local = local
+        self._confirmer = confirmer
         self._virtd = virtd
         self._group = group
         self._released: dict[str, int] = {}
         """Released requests, with the number of retransmissions still left to other hosts."""
 
     async def inventory(self) -> Inventory:
-        """Return the VMs of all hosts, after catching up with the group."""
+        """Return the VMs of all hosts. A VM is off only if a status request would say so."""
+        inquiry = Inquiry(secrets.token_hex(16), HOSTLIST, "")
+        cluster, is_snapshot = self._group.cluster, False
         try:
-            async with asyncio.timeout(QUERY_SECONDS_MAX):
-                await self._group.commit()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(QUERY_SECONDS_MAX):
+                    is_snapshot = await self._take_snapshot(inquiry)
+            if not is_snapshot:
+                async with asyncio.timeout(RETRY_SECONDS):
+                    await self._group.commit()
         except (TimeoutError, CommitUnknown, UsageError):
-            return Inventory(
-                (), (self._group.unavailable_reason or "the other hosts are not responding",)
-            )
-        return Inventory(self._group.cluster.records.list_machines())
+            reason = self._group.unavailable_reason or "the other hosts are not responding"
+            return Inventory((), (reason,))
+        finally:
+            cluster.forget(inquiry)
+        return Inventory(cluster.records.machines.list_all(is_snapshot=is_snapshot))
+
+    async def _take_snapshot(self, inquiry: Inquiry) -> bool:
+        """Refresh the records until they are consistent; return False if a host is unknown."""
+        while True:
+            await self._query(inquiry)
+            await self._confirmer.check_for_returns()
+            await self._group.commit()
+            hosts = inquiry.host_states(self._group.cluster.records.machines, self._known_hosts())
+            if not all(host.is_clear for host in hosts):
+                return False
+            if self._is_current() and all(host.is_unchanged for host in hosts):
+                return True
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Return SILENT if another host coordinates the request or no response is possible yet."""
@@ -99,11 +129,23 @@ class ClusterBackend:
         self, action: int, target: str, request: str, *, is_preview: bool = False
     ) -> Result:
         key = request or secrets.token_hex(16)
-        inquiry = Inquiry(key, action, target, unknown_is_off=self.unknown_is_off)
+        inquiry = Inquiry(
+            key,
+            STATUS if action == EXPLAIN else action,
+            target,
+            unknown_is_off=self.unknown_is_off,
+            start_on_reboot=self.start_on_reboot,
+        )
         try:
             async with asyncio.timeout(PREVIEW_SECONDS_MAX if is_preview else REQUEST_SECONDS_MAX):
-                return await self._coordinate(inquiry, is_preview=is_preview)
+                if action not in VM_ACTIONS or (is_preview and action == EXPLAIN):
+                    return await self._claim(inquiry, is_preview=is_preview)
+                return await self._coordinate(
+                    inquiry, is_preview=is_preview, may_wait=action != EXPLAIN
+                )
         except TimeoutError:
+            if inquiry.failures:
+                return Result(Outcome.FAILED, inquiry.failures[-1])
             reason = self._group.unavailable_reason or inquiry.wait_reason
             return Result(Outcome.SILENT, "" if is_preview else reason)  # already logged
         except (CommitUnknown, UsageError) as reason:
@@ -111,64 +153,85 @@ class ClusterBackend:
         finally:
             self._group.cluster.forget(inquiry)
 
-    async def _coordinate(self, inquiry: Inquiry, *, is_preview: bool) -> Result:
+    async def _coordinate(self, inquiry: Inquiry, *, is_preview: bool, may_wait: bool) -> Result:
         """Alternate between queries and commands until the outcome is known."""
         group, last_logged = self._group, ""
-        while True:
-            if not await self._query(inquiry):
-                return Result(
-                    Outcome.SILENT, "" if is_preview else "another host is handling the request"
-                )
-            if inquiry.action not in VM_ACTIONS:
-                return await self._monitor_status(is_preview=is_preview)
+        while await self._query(inquiry):
             decision = self._decide(inquiry)
-            owner = self._find_virtd(inquiry)
-            if is_preview and (owner is not None or decision.step is not Step.WAIT):
-                return Result(Outcome.DONE, "this host is handling the request")
-            if owner is not None and self._virtd is not None:
-                return await self._virtd.execute(owner, inquiry.action, inquiry.target)
-            if decision.step is Step.RESPOND:
+            if self._relies_on_evidence(decision, is_preview=is_preview):
+                await self._confirmer.check_for_returns()
                 await group.commit()
                 decision = self._decide(inquiry)
-                if decision.step is not Step.RESPOND:
-                    continue
-                is_off = decision.outcome is Outcome.DONE and not inquiry.is_running
-                if not (inquiry.action == REBOOT and is_off and self.start_on_reboot):
-                    return Result(decision.outcome, decision.reason)
-                inquiry.action = ON
-            elif decision.step is Step.EXECUTE:
+            if is_preview and decision.step is not Step.WAIT:
+                return HANDLING
+            if decision.step is Step.RESPOND:
+                return Result(decision.outcome, decision.reason)
+            if decision.step is Step.EXECUTE:
                 await self._send_commands(inquiry, decision)
-                if inquiry.failure:
-                    return Result(Outcome.FAILED, inquiry.failure)
+                if len(inquiry.failures) >= COMMAND_FAILURES_MAX:
+                    return Result(Outcome.FAILED, inquiry.failures[-1])
             elif decision.step is Step.WAIT:
+                if not may_wait:
+                    return Result(Outcome.FAILED, decision.reason)
                 if last_logged != decision.reason:
-                    last_logged = decision.reason
-                    group.log(
-                        f"delaying the response for {printable(inquiry.target)}: {last_logged}"
-                    )
+                    last_logged, target = decision.reason, printable(inquiry.target)
+                    group.log(f"delaying the response for {target}: {last_logged}")
                 await group.next_change(RETRY_SECONDS)
+        return Result(Outcome.SILENT, "" if is_preview else "another host is handling the request")
 
-    async def _monitor_status(self, *, is_preview: bool) -> Result:
-        """Handle a request that targets no VM, using only the local backend."""
-        if is_preview:
-            return Result(Outcome.DONE, "this host is handling the request")
-        return await self._local.execute(DEVSTATUS, "")
+    @staticmethod
+    def _relies_on_evidence(decision: Decision, *, is_preview: bool) -> bool:
+        """Return True if the decision must first be checked against the latest state."""
+        is_start = decision.step is Step.EXECUTE and decision.action == ON
+        return not is_preview and (is_start or decision.step is Step.RESPOND)
+
+    async def _claim(self, inquiry: Inquiry, *, is_preview: bool) -> Result:
+        """Choose a coordinator for a request that needs no replies from the other hosts."""
+        cluster = self._group.cluster
+        await self._group.commit(cluster.start_query(inquiry))
+        if not cluster.records.is_coordinator(inquiry.key, cluster.node):
+            return Result(Outcome.SILENT)
+        return HANDLING if is_preview else await self._group.local.backend.execute(DEVSTATUS, "")
 
     async def _query(self, inquiry: Inquiry) -> bool:
         """Query all hosts and wait for replies; return False if another host is the coordinator."""
-        cluster, targets_vm = self._group.cluster, inquiry.action in VM_ACTIONS
+        cluster = self._group.cluster
         await self._group.commit(cluster.start_query(inquiry))
-        if targets_vm and cluster.records.is_coordinator(inquiry.key, cluster.node):
+        if cluster.records.is_coordinator(inquiry.key, cluster.node):
+            await self._query_virtd(inquiry)
             await self._wait(inquiry.has_all_replies, QUERY_SECONDS_MAX)
         return cluster.records.is_coordinator(inquiry.key, cluster.node)
 
+    async def _query_virtd(self, inquiry: Inquiry) -> None:
+        """Reply on behalf of the hosts with fence_virtd, from the lists that they announce."""
+        if self._virtd is None or not (nodes := self._virtd_nodes()):
+            return
+        for node, machines in (await self._virtd.survey(nodes)).items():
+            await self._group.commit(VirtdInventory(node, machines))
+            state = combine(vm for vm in machines if vm.identity == inquiry.identity)
+            inquiry.on_reply(node, 0, StatusReply(node, inquiry.query_id, state))
+
     async def _send_commands(self, inquiry: Inquiry, decision: Decision) -> None:
         """Send the decision's power commands and wait for their results."""
-        await self._group.commit(*inquiry.start_commands(decision))
+        commands, virtd_nodes = inquiry.start_commands(decision), self._virtd_nodes()
+        await self._group.commit(*(each for each in commands if each.node not in virtd_nodes))
+        for command in commands:
+            if command.node in virtd_nodes:
+                await self._forward(inquiry, command)
         if not await self._wait(inquiry.has_all_results, COMMAND_SECONDS_MAX):
-            inquiry.failure = (
+            inquiry.failures.append(
                 f"a host did not report the result within {COMMAND_SECONDS_MAX:g} s: check its log"
             )
+
+    async def _forward(self, inquiry: Inquiry, command: PowerCommand) -> None:
+        """Pass a command to fence_virtd, which accepts either names or UUIDs, as the agent does."""
+        assert self._virtd is not None
+        record = self._group.cluster.records.machines.records[command.target]
+        is_uuid = inquiry.target.lower() == record.uuid
+        target = record.uuid if is_uuid else record.names.get(command.node, inquiry.target)
+        outcome, reason, _ = await self._virtd.execute(command.node, command.action, target)
+        result = CommandResult(command.node, command.query_id, outcome, reason, was_stopped=True)
+        inquiry.on_reply(command.node, 0, result)
 
     async def _wait(self, is_done: Callable[[Collection[int]], bool], seconds: float) -> bool:
         """Wait until `is_done` holds for the current members; return False on timeout."""
@@ -180,18 +243,16 @@ class ClusterBackend:
             await self._group.next_message(remaining)
         return is_done(self._group.cluster.members)
 
-    def _find_virtd(self, inquiry: Inquiry) -> int | None:
-        """Return the fence_virtd host to forward the request to, or None."""
-        if self._virtd is None or self._group.unavailable_reason or inquiry.is_running:
-            return None
-        records, members = self._group.cluster.records, self._group.cluster.members
-        clear = records.hosts if inquiry.is_off_everywhere(records, members) else None
-        return self._virtd.find_owner(inquiry.target, members, clear)
+    def _virtd_nodes(self) -> frozenset[int]:
+        nodes = frozenset() if self._virtd is None else self._virtd.nodes
+        return nodes - self._group.cluster.members
+
+    def _known_hosts(self) -> dict[int, KnownHost]:
+        return self._group.cluster.known_hosts(self._virtd_nodes())
+
+    def _is_current(self) -> bool:
+        return not (self._group.unavailable_reason or self._group.find_losses())
 
     def _decide(self, inquiry: Inquiry) -> Decision:
-        group = self._group
-        is_quorate = not (group.unavailable_reason or any(group.cluster.find_losses()))
-        members = group.cluster.members
-        if self._virtd is not None:
-            members |= self._virtd.nodes  # these never reply, so they count as unknown
-        return inquiry.decide(group.cluster.records, members, is_quorate=is_quorate)
+        machines = self._group.cluster.records.machines
+        return inquiry.decide(machines, self._known_hosts(), is_quorate=self._is_current())

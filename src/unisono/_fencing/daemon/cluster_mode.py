@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
@@ -11,54 +12,68 @@ from unisono._fencing.core.backend import Backend
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer, Source
-from unisono._fencing.daemon.confirmation_server import ConfirmationServer
+from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
+from unisono._fencing.daemon.hook_monitor import HookMonitor
+from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.node_list import read_addresses
+from unisono._fencing.daemon.placement_file import PlacementFile
+from unisono._fencing.daemon.reachability import is_reachable
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
 from unisono._linux.listen_socket import ListenError
-from unisono._linux.qb.endpoint import Endpoint
 
 CLOSE_SECONDS_MAX: Final = 5.0
 
 
 class ClusterMode:
-    """Owns the host group, the cluster backend, fencing confirmation and the fence_virtd peer."""
+    """Owns the host group, the cluster backend, the hook, confirmations and the virtd peer."""
 
     def __init__(
         self,
         local: Backend,
         settings: ClusterSettings,
-        endpoint: Endpoint,
+        control_socket: Path,
+        state_dir: Path,
         log: Callable[[str], None],
     ) -> None:
-        """Create the components. `endpoint` is the confirmation socket; `log` takes log lines."""
+        """Create the components. `log` takes log lines."""
         name = settings.host_name or os.uname().nodename
         settings = replace(settings, host_name=name)
         self._instance = settings.instance or None
         self._log_message = log
-        assert endpoint.path is not None
-        self._socket = endpoint.path
-        self._group = HostGroup(local, settings, log)
-        self._confirmer = Confirmer(self._group, _make_sources(settings))
+        self._socket = control_socket
+        self.hook = HookMonitor(log)
+        self._group = HostGroup(local, settings, log, hook=self.hook.active_version)
+        self.hook.on_change = self._group.local.is_stale.set
+        self._confirmer = Confirmer(
+            self._group, _make_sources(settings), settings.confirmation_seconds, self._is_reachable
+        )
+        self._placement = PlacementFile(state_dir, self._group)
         self._tasks: list[asyncio.Task[None]] = []
-        self._server: ConfirmationServer | None = None
+        self._server: ControlServer | None = None
         name = settings.fence_virtd_group
-        self._virtd = VirtdPeer(local, name, log) if name else None
-        self.backend = ClusterBackend(local, self._group, self._virtd)
+        self._virtd = VirtdPeer(self._group, name) if name else None
+        self.backend = ClusterBackend(self._group, self._confirmer, self._virtd)
+
+    async def _is_reachable(self, node: int) -> bool:
+        return await is_reachable(await read_addresses(node, self._instance))
 
     def start(self) -> None:
         """Start the background tasks, which keep trying until they can join the group."""
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
+        coroutines += [self.hook.run(), self._placement.run()]
         if self._virtd is not None:
-            coroutines.append(self._virtd.run(self._instance))
+            coroutines.append(self._virtd.run(self._instance, self.backend))
         try:
             self._socket.parent.mkdir(mode=0o755, exist_ok=True)
-            self._server = ConfirmationServer(self._socket, self._confirmer)
+            hook_service = HookService(self._group, self.hook)
+            self._server = ControlServer(self._socket, self._confirmer, hook_service)
             coroutines.append(self._server.run())
         except (OSError, ListenError) as reason:
             self._log_message(
-                "cannot open the confirmation socket; `unisono fence confirm` will not work "
-                f"here: {reason}"
+                "cannot open the control socket; `unisono fence confirm` and the libvirt hook will "
+                f"not work here: {reason}"
             )
         self._tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
         for task in self._tasks:
@@ -72,6 +87,7 @@ class ClusterMode:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._placement.save()
         if self._server is not None:
             self._server.close()
 
@@ -82,7 +98,8 @@ class ClusterMode:
             "answers": self._group.is_available,
             "reason": self._group.unavailable_reason,
             "hosts": sum(host.is_present for host in hosts),
-            "hosts_lost": sum(not (host.is_present or host.is_clear) for host in hosts),
+            "hosts_lost": sum(map(self._group.cluster.is_blocking, hosts)),
+            "hosts_guarded": sum(map(self._group.cluster.is_guarded, hosts)),
         }
 
     def _on_end(self, task: "asyncio.Task[None]") -> None:

@@ -3,16 +3,20 @@
 Confirmations come from the configured history sources or from an administrator, and are never
 accepted for a host that is present. A source's timestamp is compared only with this host's clock;
 the other hosts rely on the confirmation's log index. See `unisono._fencing.core.heartbeats`.
+
+A confirmation shows that the host was off at one moment. It ends when the host may have booted
+again: after a fixed time, or as soon as the host's address responds.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.ids import SECOND
 from unisono._fencing.core.heartbeats import is_after_heartbeat
-from unisono._fencing.core.operations import HostFenced
+from unisono._fencing.core.operations import ConfirmationEnded, HostFenced, HostRetired
 from unisono._fencing.core.records import HostRecord
 from unisono._fencing.daemon.host_group import HostGroup
 
@@ -37,7 +41,16 @@ class Source(Protocol):
 class Confirmer:
     """Polls the history sources for lost hosts and handles manual confirmations."""
 
-    def __init__(self, group: HostGroup, sources: Sequence[Source]) -> None:
+    def __init__(
+        self,
+        group: HostGroup,
+        sources: Sequence[Source],
+        seconds: int,
+        is_reachable: Callable[[int], Awaitable[bool]],
+    ) -> None:
+        """Create a confirmer. `seconds` is the validity; `is_reachable` takes a node ID."""
+        self._seconds = seconds
+        self._is_reachable = is_reachable
         self._group = group
         self._sources = sources
         self._known: dict[tuple[str, int], int] = {}
@@ -53,36 +66,65 @@ class Confirmer:
                 await self._check()
             await asyncio.sleep(CHECK_SECONDS)
 
-    def explain(self, name: str) -> str:
+    def explain(self, name: str, *, is_retiring: bool = False) -> str:
         """Describe the consequences of confirming a host; raise UsageError if ineligible."""
-        host, records = self._find(name), self._group.cluster.records
-        machines = [vm.name for vm in records.machines.values() if host.node in vm.running]
+        machines = self._group.cluster.records.machines.list_on(self._find(name).node)
+        duration = " until it rejoins the cluster" if is_retiring else ""
         return (
             f"{name} is lost. If you confirm, requests will be answered as if no VM were running "
-            f"there. VMs last seen running on it: {', '.join(machines) or 'none'}. If one of them "
-            "is still running, it may be started a second time and corrupt its data."
+            f"there{duration}. VMs last seen running on it: {', '.join(machines) or 'none'}. If a "
+            "VM runs there nevertheless, it may be started a second time and corrupt its data."
         )
 
-    async def confirm(self, name: str) -> None:
-        """Commit an administrator's confirmation that the host is off.
+    async def confirm(self, name: str) -> str:
+        """Commit an administrator's confirmation that the host is off, and describe its effect.
 
         Raises:
             UsageError: If the host is not eligible, or its state changed in the meantime.
             CommitUnknown: If the outcome of the commit is unknown.
             TimeoutError: If the commit takes too long.
         """
+        host = await self._commit(name, await self._fenced(self._find(name), self._seconds))
+        if self._group.cluster.is_guarded(host):
+            return f"{name} is confirmed as off"
+        return (
+            f"{name} is confirmed as off for {self._seconds} s. No libvirt hook keeps it from "
+            f"starting VMs after that; if it will stay off, run `unisono fence retire {name}`"
+        )
+
+    async def retire(self, name: str) -> str:
+        """Commit an administrator's promise that the host will stay off. See `confirm`."""
         host = self._find(name)
+        await self._commit(name, HostRetired(host.node, host.incarnation, host.lost_at))
+        return f"{name} is retired until it rejoins the cluster"
+
+    async def check_for_returns(self) -> None:
+        """End the confirmation of each unguarded host that has become reachable again."""
+        cluster = self._group.cluster
+        reports = [
+            ConfirmationEnded(host.node, host.fenced, is_up=True)
+            for host in cluster.records.hosts.values()
+            if host.is_confirmed
+            and not (host.is_retired or host.was_reachable or cluster.is_guarded(host))
+        ]
+        found = await asyncio.gather(*(self._is_reachable(report.node) for report in reports))
+        if returned := [report for report, is_up in zip(reports, found, strict=True) if is_up]:
+            await self._group.commit(*returned)
+
+    async def _fenced(self, host: HostRecord, seconds: float) -> HostFenced:
+        loss = host.node, host.incarnation, host.lost_at  # the record may change during the probe
+        return HostFenced(*loss, int(seconds * 1000), await self._is_reachable(host.node))
+
+    async def _commit(self, name: str, operation: HostFenced | HostRetired) -> HostRecord:
         async with asyncio.timeout(CONFIRM_SECONDS_MAX):
-            await self._group.commit(
-                HostFenced(host.node, host.incarnation, host.lost_at, "an administrator")
-            )
-        if not self._group.cluster.records.hosts[host.node].is_clear:
-            raise UsageError(
-                f"{name} rejoined or was lost again during the confirmation: check its state again"
-            )
+            await self._group.commit(operation)
+        host = self._group.cluster.records.hosts[operation.node]
+        if host.lost_at != operation.lost_at:
+            raise UsageError(f"the state of {name} changed meanwhile: check it and try again")
+        return host
 
     def _find(self, name: str) -> HostRecord:
-        """Return the named host's record; raise UsageError unless it awaits confirmation."""
+        """Return the named host's record; raise UsageError unless it is lost."""
         cluster = self._group.cluster
         if self._group.unavailable_reason:
             raise UsageError(
@@ -103,8 +145,6 @@ class Confirmer:
             )
         if host.is_present:
             raise UsageError(f"the loss of {name} has not been recorded yet: try again")
-        if host.is_clear:
-            raise UsageError(f"{name} needs no confirmation: it is already known to run no VMs")
         return host
 
     async def _check(self) -> None:
@@ -115,16 +155,24 @@ class Confirmer:
             return
         for host in list(cluster.find_lost()):
             for source in self._sources:
-                if self._known.get((source.name, host.node)) != host.incarnation:
-                    continue
-                fenced = await self._query(source, host)
-                if fenced is not None and is_after_heartbeat(
-                    fenced, cluster.heartbeats.get(host.node)
-                ):
-                    await self._group.commit(
-                        HostFenced(host.node, host.incarnation, host.lost_at, source.name)
-                    )
+                if await self._confirm_from(source, host):
                     break
+
+    async def _confirm_from(self, source: Source, host: HostRecord) -> bool:
+        """Confirm a host if the source has fenced it since its last heartbeat."""
+        cluster = self._group.cluster
+        if self._known.get((source.name, host.node)) != host.incarnation:
+            return False
+        fenced = await self._query(source, host)
+        heartbeat = cluster.heartbeats.get(host.node)
+        if fenced is None or not is_after_heartbeat(fenced, heartbeat):
+            return False
+        remaining = self._seconds - max(0, self._group.wall_time() / SECOND - fenced)
+        if remaining <= 0 and not host.is_guarded:
+            return False
+        await self._group.commit(await self._fenced(host, max(0, remaining)))
+        self._group.log(f"{source.name} confirms that {host.name} was fenced")
+        return True
 
     async def _invalidate_old_fencings(self, source: Source) -> None:
         """Invalidate fencings that predate each host's current daemon, whichever clock dated them.

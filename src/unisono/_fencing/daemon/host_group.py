@@ -20,21 +20,22 @@ from unisono._base.errors import ClusterError, CommitUnknown, StorageError, Usag
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result, find
+from unisono._fencing.core.backend import Backend
 from unisono._fencing.core.cluster import Cluster, Job, QueryJob
-from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.operations import (
     CommandResult,
     Heartbeat,
     HostInventory,
     HostLeaving,
     Operation,
+    PlacementClaims,
     StatusReply,
     encode_operation,
 )
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
-from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
+from unisono._fencing.daemon.local_host import LocalHost, Report
+from unisono._fencing.daemon.node_list import read_node_ids
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
@@ -48,8 +49,8 @@ POLL_INTERVAL_SECONDS: Final = 2.0
 Not every hypervisor reports new VMs, and a VM that was never announced is unknown once its host is
 lost.
 """
-INVENTORY_SECONDS_MAX: Final = 2.0
-"""Time after which a hypervisor is reported as unresponsive."""
+NODE_LIST_SECONDS: Final = 10.0
+"""Interval between readings of the ring's node list, which a reload can change."""
 CONNECT_SECONDS: Final = 1.0
 """Delay between attempts to connect to the cluster daemon."""
 SILENT_SECONDS: Final = 5.0
@@ -61,6 +62,7 @@ NO_PROVIDER: Final = (
     "the cluster has no quorum provider, so every partition will answer requests: set "
     "quorum.provider (see corosync.conf(5))"
 )
+UPGRADE: Final = "run the same version on all hosts"
 ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on"}
 
 
@@ -73,10 +75,18 @@ class HostGroup:
         settings: ClusterSettings,
         log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
+        hook: Callable[[], object] = lambda: None,
     ) -> None:
-        """Create the member. `log` takes log lines; `clock` returns wall-clock nanoseconds."""
+        """Create the member. `clock` returns wall-clock nanoseconds; for `hook`, see LocalHost."""
         self.cluster = Cluster(1 + secrets.randbits(62), Nanos(clock()))
+        self.cluster.ignored = settings.ignore_nodes
         self.log = log
+        self.local = LocalHost(local, hook)
+        self.claims: dict[str, int] = {}
+        """The VMs that last ran here; see `PlacementClaims`. It is replaced, never modified."""
+        self._sent_claims = False
+        self._announced: Report | None = None
+        self._logged_incompatible: set[int] = set()
         self._error = SYNCHRONIZING
         """The reason why there is no replicated state, or "" if there is."""
         self._last_logged = SYNCHRONIZING
@@ -84,7 +94,6 @@ class HostGroup:
         self._quorum: QuorumWatch | None = None
         """Quorum tracker for Corosync, whose group views do not include quorum."""
         self._has_provider = True
-        self._local = local
         self._settings = settings
         self._clock = clock
         self._replica: ReplicaDriver | None = None
@@ -92,11 +101,9 @@ class HostGroup:
         self._tasks: asyncio.TaskGroup | None = None
         self._message = asyncio.Event()
         self._change = asyncio.Event()
-        self._inventory_stale = asyncio.Event()
         self._is_stopping = asyncio.Event()
         self._watchers: list[Callable[[], None]] = []
         self._last_message_at = float("-inf")
-        local.watch(self._inventory_stale.set)
 
     @property
     def unavailable_reason(self) -> str:
@@ -136,6 +143,37 @@ class HostGroup:
         await replica.wait_for_space()
         await commit(replica, *map(encode_operation, operations))
 
+    async def announce_to_all(self) -> None:
+        """Wait until every daemon in a quorate group has this host's current report.
+
+        A daemon that lags behind could later vouch for this host with outdated records.
+
+        Raises:
+            CommitUnknown: If the outcome is unknown.
+            UsageError: If the daemon is shutting down.
+        """
+        while not self._is_stopping.is_set():
+            if self._reaches_all():
+                await self.commit(*self._announcement(is_forced=True))
+                if self._reaches_all():
+                    return
+            await self.next_change(HEARTBEAT_INTERVAL_SECONDS)
+        raise UsageError("unisono-fenced is shutting down")
+
+    def _reaches_all(self) -> bool:
+        return not (self.unavailable_reason or self.cluster.lagging)
+
+    @property
+    def announcement_obstacle(self) -> str:
+        """The reason why `announce_to_all` has not returned."""
+        nodes = ", ".join(map(str, sorted(self.cluster.lagging)))
+        lagging = nodes and f"unisono-fenced is not responding on node {nodes}"
+        return self.unavailable_reason or lagging or "the cluster daemon is not responding"
+
+    def find_losses(self) -> list[Operation]:
+        """Return the losses and expiries that must be committed before anything is decided."""
+        return [*self.cluster.find_losses(_now())]
+
     async def next_message(self, seconds: float) -> None:
         """Wait for the next message or group event, for at most `seconds`."""
         await _wait(self._message, seconds)
@@ -164,6 +202,8 @@ class HostGroup:
         self._message.set()
         self._message = asyncio.Event()
         if is_change:
+            if self.cluster.has_claimed and not unavailable_reason:
+                self.claims = self.cluster.records.machines.claims_of(self.cluster.node)
             self._change.set()
             self._change = asyncio.Event()
             for changed in self._watchers:
@@ -185,9 +225,12 @@ class HostGroup:
     async def _participate(self, node: unisono.Node, instance: Any) -> None:
         cluster, settings = self.cluster, self._settings
         cluster.node = node.node_id
-        cluster.records = Records()
+        cluster.records, cluster.has_claimed = Records(), False
+        self._sent_claims = False
+        cluster.on_gap(self.wall_time())
         if node.protocol != "qb":
             self._check_provider("votes" in await node.status())
+        await self._read_node_list(node, instance)
         replica = ReplicaDriver(
             await settings_for(node, settings.hosts or None, is_mergeable=True),
             self,
@@ -202,21 +245,38 @@ class HostGroup:
             try:
                 async with asyncio.TaskGroup() as tasks:
                     self._tasks = tasks
-                    running = [self._report(), self._announce_losses()]
+                    running = [
+                        self._report(),
+                        self._announce_losses(),
+                        self._follow_node_list(node, instance),
+                    ]
                     if node.protocol == "qb":
                         self._quorum = QuorumWatch(instance, self._on_quorum_change)
                         running.append(self._quorum.run())
                     started = [tasks.create_task(coroutine) for coroutine in running]
                     await self._is_stopping.wait()
-                    await self._announce_leaving()
                     for task in started:
                         task.cancel()
+                    await self._announce_leaving()
             finally:
                 self._replica = self._tasks = self._quorum = None
+
+    async def _read_node_list(self, node: unisono.Node, instance: Any) -> None:
+        self.cluster.configured = await read_node_ids(node, instance)
+        self._check_provider(self._has_provider)
+
+    async def _follow_node_list(self, node: unisono.Node, instance: Any) -> None:
+        while True:
+            await asyncio.sleep(NODE_LIST_SECONDS)
+            with suppress(ClusterError):
+                await self._read_node_list(node, instance)
 
     def _on_quorum_change(self) -> None:
         """Handle a quorum notification from Corosync."""
         if self._quorum is not None:
+            ring = self.cluster.ring
+            if self._quorum.is_known(ring) and not self._quorum.is_quorate(ring):
+                self.cluster.witness.reset()
             self._check_provider(self._quorum.has_provider)
         self._notify(is_change=True)
 
@@ -224,24 +284,32 @@ class HostGroup:
         if self._has_provider and not has_provider:
             self.log(NO_PROVIDER)
         self._has_provider = has_provider
+        self.cluster.witness.cluster_size = len(self.cluster.configured) if has_provider else 0
 
     # -- Replicated state --------------------------------------------------------------------------
 
     def apply(self, entry: Entry) -> None:
         """Apply an operation and start the jobs that it creates."""
         self._last_message_at = asyncio.get_running_loop().time()
-        now = Nanos(int(self._last_message_at * SECOND))
-        is_change = self.cluster.apply(entry.data, entry.sender[0], now, self._wall())
+        is_change = self.cluster.apply(entry.data, entry.sender[0], _now(), self.wall_time())
+        self._log_incompatible()
         while self.cluster.jobs:
             self._spawn(self._run_job(self.cluster.jobs.popleft()))
         self._notify(is_change=is_change)
 
+    def _log_incompatible(self) -> None:
+        incompatible = self.cluster.incompatible
+        for node in incompatible.keys() - self._logged_incompatible:
+            self.log(f"ignoring unisono-fenced on node {node}: {incompatible[node]}; {UPGRADE}")
+        self._logged_incompatible = {*incompatible}
+
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Apply a view record."""
-        replicas = [(each.process[0], each.client.hex()) for each in view.participants]
-        replicas += [(node, "") for node, _ in view.lagging]
-        is_participant = any(each.client == self._client_id for each in view.participants)
-        self.cluster.start_view(replicas, is_participant=is_participant)
+        self.cluster.start_view(
+            (each.process[0] for each in view.participants),
+            (node for node, _ in view.lagging),
+            is_participant=any(each.client == self._client_id for each in view.participants),
+        )
 
     def snapshot(self) -> Iterator[bytes]:
         """Serialise the records for a state transfer."""
@@ -259,9 +327,10 @@ class HostGroup:
         try:
             absorb(records)
         except WireError as reason:  # the log has moved on, so the transfer cannot be retried
-            self.log(f"not answering requests: {reason}")
+            others = ", ".join(map(str, sorted(self.cluster.members - {self.cluster.node})))
+            self.log(f"cannot join unisono-fenced on nodes {others}: {reason}; {UPGRADE}")
             raise StorageError(str(reason)) from reason
-        self.cluster.on_snapshot(self._wall())
+        self.cluster.on_snapshot(self.wall_time())
 
     def _watch(self, event: object) -> None:
         """Handle a membership or replication event."""
@@ -270,13 +339,17 @@ class HostGroup:
                 failed = [
                     member.node_id for member, reason in left.items() if reason is Reason.NODEDOWN
                 ]
-                self.cluster.on_view({member.node_id for member in members}, failed, self._wall())
+                self.cluster.on_view(
+                    {member.node_id for member in members}, failed, self.wall_time()
+                )
                 self._quorate = quorate
+                if quorate is False:
+                    self.cluster.witness.reset()
                 self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
-                self.cluster.on_ring(ring_id.seq, nodes, self._wall())
+                self.cluster.on_ring(ring_id.seq, nodes, self.wall_time())
             case unisono.Gap():
-                self.cluster.on_gap(self._wall())
+                self.cluster.on_gap(self.wall_time())
                 self._error = "the connection to the cluster daemon was lost"
             case unisono.Waiting(nodes=nodes):
                 self._error = f"waiting for {nodes} more hosts to join"
@@ -285,7 +358,8 @@ class HostGroup:
                 self._error = ""
         self._notify(is_change=True)
 
-    def _wall(self) -> Nanos:
+    def wall_time(self) -> Nanos:
+        """Return the time by which heartbeats and fencings are dated."""
         return Nanos(self._clock())
 
     # -- Local work --------------------------------------------------------------------------------
@@ -305,93 +379,66 @@ class HostGroup:
     async def _run_job(self, job: Job) -> None:
         """Execute a job and commit its result."""
         if isinstance(job, QueryJob):
-            await self.commit(await self._find(job))
+            scan = await self.local.scan()
+            state, changes = scan.state_of(job.identity), (scan.changes_before, scan.changes_after)
+            await self.commit(
+                *self._announcement(), StatusReply(job.node, job.query_id, state, *changes)
+            )
             return
-        result = await self._local.execute(job.action, job.target)
+        result = await self.local.backend.execute(job.action, job.target)
         self.log(
             f"{ACTIONS[job.action]} {job.target} requested by node {job.node}: "
             f"{result.outcome.value}"
         )
-        self._inventory_stale.set()
-        await self.commit(CommandResult(job.node, job.query_id, *result))
-
-    async def _find(self, query: QueryJob) -> StatusReply:
-        """Build the reply to a status query from a fresh inventory."""
-        inventory = await self._read_inventory()
-        found = find(inventory, query.target)
-        if isinstance(found, Result):
-            is_absent = found.outcome is Outcome.UNKNOWN
-            power_state = PowerState.ABSENT if is_absent else PowerState.NONE
-            return StatusReply(
-                query.node,
-                query.query_id,
-                power_state,
-                is_ambiguous=not (is_absent or inventory.errors),
-            )
-        off = PowerState.NONE if inventory.errors else PowerState.OFF
-        power_state = PowerState.ON if found.is_on else off
-        return StatusReply(query.node, query.query_id, power_state, found.name, found.uuid)
-
-    async def _read_inventory(self) -> Inventory:
-        """Return the local inventory, marked as incomplete if it timed out or was truncated."""
-        try:
-            async with asyncio.timeout(INVENTORY_SECONDS_MAX):
-                inventory = await self._local.inventory()
-        except TimeoutError:
-            return Inventory(
-                (), (f"the hypervisor did not respond within {INVENTORY_SECONDS_MAX:g} s",)
-            )
-        if len(inventory.machines) <= FENCING_HOST_MACHINES_MAX:
-            return inventory
-        error_text = (
-            f"too many VMs: {len(inventory.machines)} (maximum {FENCING_HOST_MACHINES_MAX})"
+        await self.local.scan()
+        await self.commit(
+            *self._announcement(), CommandResult(job.node, job.query_id, *result, job.target)
         )
-        return Inventory(inventory.machines[:FENCING_HOST_MACHINES_MAX], (error_text,))
 
     async def _report(self) -> None:
         """Announce the inventory whenever it changes, and send heartbeats in between."""
-        loop = asyncio.get_running_loop()
-        announced = inventory = Inventory(())
+        loop, local, cluster = asyncio.get_running_loop(), self.local, self.cluster
         next_poll = 0.0
         while True:
-            if self._inventory_stale.is_set() or loop.time() >= next_poll:
-                self._inventory_stale.clear()
+            if local.is_stale.is_set() or loop.time() >= next_poll:
+                local.is_stale.clear()
                 next_poll = loop.time() + POLL_INTERVAL_SECONDS
-                inventory = await self._read_inventory()
-            if inventory != announced or not self.cluster.is_recorded:
-                await self.commit(self._make_announcement(inventory))
-                announced = inventory
-            else:
-                await self.commit(Heartbeat())
-            await _wait(self._inventory_stale, HEARTBEAT_INTERVAL_SECONDS)
+                await local.scan()
+            heartbeat = Heartbeat(cluster.ring, sorted(cluster.witness.nodes))
+            await self.commit(*self._announcement(), heartbeat)
+            await _wait(local.is_stale, HEARTBEAT_INTERVAL_SECONDS)
 
-    def _make_announcement(self, inventory: Inventory) -> HostInventory:
-        cluster = self.cluster
-        machines = list(inventory.machines)
+    def _announcement(self, *, is_forced: bool = False) -> list[Operation]:
+        """Return this host's inventory if the cluster lacks it. The caller must commit it."""
+        cluster, report = self.cluster, self.local.report()
+        if report == self._announced and cluster.is_recorded and not is_forced:
+            return []
+        self._announced = report
         name = self._settings.host_name
-        return HostInventory(
-            cluster.incarnation, cluster.ring, name, machines, not inventory.errors
-        )
+        inventory = HostInventory(cluster.incarnation, cluster.ring, name, *report)
+        if self._sent_claims or not report.is_complete:
+            return [inventory]
+        self._sent_claims = True
+        return [inventory, PlacementClaims(self.claims)]
 
     async def _announce_losses(self) -> None:
         """Announce lost hosts. Every host that observes a loss does so."""
         while True:
-            if not self.unavailable_reason and (losses := [*self.cluster.find_losses()]):
+            if not self.unavailable_reason and (losses := self.find_losses()):
                 await self.commit(*losses)
             else:
-                await self.next_change()
+                await self.next_change(HEARTBEAT_INTERVAL_SECONDS)
 
     async def _announce_leaving(self) -> None:
-        """Announce the shutdown, and whether any VM may still be running here."""
+        """Announce the final inventory and the shutdown."""
         with suppress(TimeoutError, CommitUnknown, UsageError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
-                inventory = await self._read_inventory()
-                is_empty = not (
-                    inventory.errors or any(machine.is_on for machine in inventory.machines)
-                )
-                await self.commit(
-                    HostLeaving(self.cluster.incarnation, is_empty, self._client_id.hex())
-                )
+                await self.local.scan()
+                await self.commit(*self._announcement(), HostLeaving(self.cluster.incarnation))
+
+
+def _now() -> Nanos:
+    return Nanos(int(asyncio.get_running_loop().time() * SECOND))
 
 
 async def _wait(event: asyncio.Event, seconds: float | None) -> None:

@@ -19,7 +19,7 @@ from unisono._fencing.limits import (
     FENCING_MACHINES_MAX,
     FENCING_POWER_SECONDS_MAX,
 )
-from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
+from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, OFF, ON, REBOOT, STATUS
 
 MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
 ONLY_DEFINED: Final = "the VM is not running here, and another host may be running it"
@@ -39,6 +39,7 @@ class _Scan(NamedTuple):
     machines: Sequence[Machine]
     errors: tuple[str, ...] = ()
     saved: frozenset[str] = frozenset()
+    migrating: frozenset[str] = frozenset()
 
 
 class _LocatedVm(NamedTuple):
@@ -117,7 +118,7 @@ class LocalBackend:
         if action == DEVSTATUS:
             errors = (await self.inventory()).errors
             return Result(Outcome.FAILED, "; ".join(errors)) if errors else Result(Outcome.DONE)
-        if action == STATUS:
+        if action in (STATUS, EXPLAIN):
             vm = await self._find(target)
             return vm if isinstance(vm, Result) else await self._status(vm)
         if action not in self._actions:
@@ -417,13 +418,14 @@ def _merge(scans: Sequence[_Scan]) -> Inventory:
         vm.uuid for scan in scans for vm in scan.machines if vm.is_on and vm.uuid not in scan.saved
     )
     errors = tuple(error_text for scan in scans for error_text in scan.errors)
-    return Inventory(tuple(machines), errors, saved)
+    migrating = frozenset(uuid for scan in scans for uuid in scan.migrating)
+    return Inventory(tuple(machines), errors, saved, migrating)
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
     try:
         async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
-            machines, errors, saved = await hypervisor.inventory()
+            machines, errors, saved, migrating = await hypervisor.inventory()
     except HypervisorError as error:
         return _Scan(hypervisor, (), (str(error),))
     except TimeoutError:
@@ -437,4 +439,4 @@ async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
             f"(maximum {FENCING_MACHINES_MAX})"
         )
         return _Scan(hypervisor, (), (error_message,))
-    return _Scan(hypervisor, machines, errors, saved)
+    return _Scan(hypervisor, machines, errors, saved, migrating)

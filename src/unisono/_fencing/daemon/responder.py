@@ -13,11 +13,13 @@ from unisono._base.ids import SECOND
 from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.backend import Backend, Machine, Outcome, Result, find
 from unisono._fencing.core.replays import POWER_ACTIONS
-from unisono._fencing.core.responses import encode_machines, encode_result
+from unisono._fencing.core.responses import encode_explanation, encode_machines, encode_result
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_REQUEST_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
     DEVSTATUS,
+    EXPLAIN,
+    EXPLANATION,
     HOST_LIST,
     HOSTLIST,
     NULL,
@@ -33,7 +35,7 @@ from unisono._runtime.logs.log_messages import Level
 SUBSYSTEM: Final = "FENCE"
 ACTION_NAMES: Final = {
     NULL: "null", OFF: "off", REBOOT: "reboot", ON: "on", STATUS: "status", DEVSTATUS: "monitor",
-    HOSTLIST: "list",
+    HOSTLIST: "list", EXPLAIN: "explain",
 }  # fmt: skip
 
 
@@ -94,6 +96,8 @@ class Responder:
         self._log_message(request, source, listener, result, self._clock() - started_at)
         if request.action == HOSTLIST and result.outcome is Outcome.DONE:
             return Response(HOST_LIST, encode_machines(machines))
+        if request.action == EXPLAIN and result.outcome is not Outcome.SILENT:
+            return Response(EXPLANATION, encode_explanation(result.reason))
         return Response(encode_result(result.outcome, request.action, self.unknown))
 
     async def _serve(
@@ -115,7 +119,7 @@ class Responder:
             return Result(Outcome.FAILED, f"{text}: check the hypervisor's log"), []
 
     async def _list(self, source: Source) -> tuple[Result, list[Machine]]:
-        machines, errors, _ = await self.backend.inventory()
+        machines, errors, *_ = await self.backend.inventory()
         if errors and not machines:
             return Result(Outcome.FAILED, "; ".join(errors)), []
         reason = f"the list may be incomplete: {'; '.join(errors)}" if errors else ""
@@ -125,7 +129,7 @@ class Responder:
         action, target, name = request.action, request.domain, _request_key(request)
         if action == DEVSTATUS:
             return await self.backend.execute(action, "", name)
-        if action not in (OFF, REBOOT, ON, STATUS):
+        if action not in (OFF, REBOOT, ON, STATUS, EXPLAIN):
             return Result(Outcome.FAILED, f"unsupported action {action}")
         if not target:
             return Result(Outcome.FAILED, "the request does not name a VM")

@@ -16,7 +16,7 @@ from unisono._base.errors import AddressUnavailable, ConfigError
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._base.version import VERSION
-from unisono._client.discovery import confirmation_endpoint
+from unisono._client.discovery import fenced_control_path
 from unisono._fencing.core.access import Access
 from unisono._fencing.core.admission import Admission
 from unisono._fencing.core.auth import Challenges, KeyRing
@@ -269,6 +269,8 @@ class FencingService:
         ]
         previous = self._hypervisors
         self._hypervisors = {key: previous.get(key) or self._connect(*key) for key in configured}
+        if self._cluster is not None:
+            self._cluster.hook.backends = configured
         # In cluster mode the coordinator starts the VM, once it is known to be off on all hosts.
         self._backend.start_on_reboot = settings.start_on_reboot and self._cluster is None
         self._spawn(self._backend.replace(list(self._hypervisors.values())))
@@ -298,10 +300,10 @@ class FencingService:
     ) -> "ClusterMode | None":
         if settings.cluster is None:
             return None
-        endpoint = confirmation_endpoint(instance)
+        paths = fenced_control_path(instance), self._state_dir
         from unisono._fencing.daemon.cluster_mode import ClusterMode  # slow to import
 
-        return ClusterMode(self._backend, settings.cluster, endpoint, self._log_message)
+        return ClusterMode(self._backend, settings.cluster, *paths, self._log_message)
 
     async def _await_hypervisors(self) -> None:
         """Signal readiness once all hypervisors are available or the wait has timed out."""

@@ -5,27 +5,31 @@ in fence-agents.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Collection, Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
 import unisono
 from unisono._base.errors import ClusterError, UsageError
 from unisono._fencing.core.backend import Backend, Outcome, Result
+from unisono._fencing.core.operations import Listing
 from unisono._fencing.core.virtd_hosts import Job, VirtdHosts
+from unisono._fencing.daemon.host_group import HostGroup
 
 RETRY_SECONDS: Final = 1.0
 POLL_INTERVAL_SECONDS: Final = 2.0
 ACT_SECONDS_MAX: Final = 20.0
+SURVEY_SECONDS_MAX: Final = 2.0
 
 
 class VirtdPeer:
     """The local member of fence_virtd's process group `name`."""
 
-    def __init__(self, local: Backend, name: str, log: Callable[[str], None]) -> None:
-        self._local = local
+    def __init__(self, group: HostGroup, name: str) -> None:
+        self._local = group.local.backend
+        self._cluster = group.cluster
         self._name = name
-        self._log_message = log
+        self._log_message = group.log
         self._hosts = VirtdHosts(0)
         self._group: unisono.Group | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -36,12 +40,18 @@ class VirtdPeer:
         """All nodes in the group, including those that run unisono-fenced."""
         return self._hosts.members
 
-    def find_owner(
-        self, target: str, own_nodes: frozenset[int], clear: Collection[int] | None
-    ) -> int | None:
-        """Return the fence_virtd host that can answer for the VM, or None."""
-        owner = self._hosts.find_owner(target, clear)
-        return None if owner in own_nodes else owner
+    async def survey(self, nodes: Collection[int]) -> dict[int, list[Listing]]:
+        """Return the current VMs of those of `nodes` that list them in time."""
+        sequence, survey = self._hosts.start_survey()
+        try:
+            with suppress(TimeoutError, ClusterError):
+                async with asyncio.timeout(SURVEY_SECONDS_MAX):
+                    await self._send()
+                    while not survey.complete.keys() >= {*nodes}:
+                        await self._replied.wait()
+        finally:
+            self._hosts.forget(sequence)
+        return {node: survey.complete[node] for node in nodes if node in survey.complete}
 
     async def execute(self, owner: int, action: int, target: str) -> Result:
         """Forward a request to `owner` and wait for the result."""
@@ -60,8 +70,8 @@ class VirtdPeer:
         finally:
             self._hosts.forget(sequence)
 
-    async def run(self, instance: str | None) -> None:
-        """Participate in the group until cancelled, reconnecting when necessary."""
+    async def run(self, instance: str | None, backend: Backend) -> None:
+        """Participate in the group until cancelled, and pass its requests to `backend`."""
         while True:
             with suppress(ClusterError):
                 async with unisono.connect(instance, reconnect=True) as node:
@@ -69,11 +79,11 @@ class VirtdPeer:
                     async with node.group(self._name) as self._group, asyncio.TaskGroup() as tasks:
                         self._tasks = tasks
                         self._spawn(self._poll_inventory())
-                        await self._receive(self._group)
+                        await self._receive(self._group, backend)
             self._hosts.on_view(())
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _receive(self, group: unisono.Group) -> None:
+    async def _receive(self, group: unisono.Group, backend: Backend) -> None:
         async for event in group:
             match event:
                 case unisono.View(members=members):
@@ -81,7 +91,9 @@ class VirtdPeer:
                 case unisono.Message(sender=sender, data=data):
                     self._hosts.receive(data, sender.node_id)
             while self._hosts.jobs:
-                self._spawn(self._execute_job(self._hosts.jobs.popleft()))
+                job = self._hosts.jobs.popleft()
+                if job.node not in self._cluster.members:  # those are meant for fence_virtd
+                    self._spawn(self._execute_job(job, backend))
             await self._send()
             self._replied.set()
             self._replied.clear()
@@ -94,15 +106,18 @@ class VirtdPeer:
                 await self._send()
             await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
-    async def _execute_job(self, job: Job) -> None:
-        """Execute a request from a fence_virtd host and send the reply."""
-        result = await self._local.execute(job.request.action, job.request.machine)
+    async def _execute_job(self, job: Job, backend: Backend) -> None:
+        """Serve a request from a fence_virtd host under the same rules as one from an agent."""
+        request = job.request
+        key = f"virtd/{job.node}/{request.sequence}/{request.action}/{request.machine}"
+        result = await backend.execute(request.action, request.machine, key)
         self._log_message(
             f"request for {job.request.machine} from fence_virtd on node {job.node}: "
             f"{result.outcome.value}"
         )
-        self._hosts.reply(job, result)
-        await self._send()
+        if result.outcome is not Outcome.SILENT:
+            self._hosts.reply(job, result)
+            await self._send()
 
     async def _send(self) -> None:
         if self._group is not None:

@@ -44,6 +44,11 @@ HOSTS_END: Final = bytes(HOST_BYTES)
 
 NULL, OFF, REBOOT, ON, STATUS, DEVSTATUS, HOSTLIST, METADATA, VALIDATEALL = range(9)
 """Action codes. METADATA and VALIDATEALL are handled by the agent and never sent."""
+EXPLAIN: Final = 64
+"""Our extension: asks why a status request gets no answer. fence_virtd answers it with FAIL."""
+EXPLANATION: Final = 252
+"""The result code for EXPLAIN, followed by a line of UTF-8 text."""
+EXPLANATION_BYTES_MAX: Final = 1024
 SUCCESS, FAIL, STATUS_OFF, DENIED, HOST_LIST = 0, 1, 2, 3, 253
 """Result codes. HOST_LIST is followed by one record per VM."""
 

@@ -42,6 +42,8 @@ class Domain(NamedTuple):
     name: str
     uuid: str
     condition: Condition
+    is_migrating: bool = False
+    """Whether it is paused at either end of a migration, or is about to start."""
 
 
 class Migration(Enum):
@@ -70,8 +72,16 @@ def list_domains(connection: Any, libvirt: ModuleType, pid_files: Path | None) -
         else:
             condition = Condition.OFF
         if uuid != _DOMAIN_0_UUID:
-            found.append(Domain(name, uuid, condition))
+            found.append(Domain(name, uuid, condition, _is_migrating(libvirt, state, reason)))
     return found
+
+
+def _is_migrating(libvirt: ModuleType, state: int, reason: int) -> bool:
+    return state == libvirt.VIR_DOMAIN_PAUSED and reason in (
+        libvirt.VIR_DOMAIN_PAUSED_MIGRATION,
+        libvirt.VIR_DOMAIN_PAUSED_POSTCOPY,
+        libvirt.VIR_DOMAIN_PAUSED_STARTING_UP,
+    )
 
 
 def _read_states(connection: Any, libvirt: ModuleType) -> list[tuple[Any, int, int]]:

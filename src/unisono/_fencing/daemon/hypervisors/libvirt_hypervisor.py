@@ -176,6 +176,7 @@ class LibvirtHypervisor:
         return Inventory(
             tuple(Machine(d.name, d.uuid, d.condition is not Condition.OFF) for d in found),
             saved=frozenset(d.uuid for d in found if d.condition in saved),
+            migrating=frozenset(d.uuid for d in found if d.is_migrating),
         )
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:

@@ -1,0 +1,129 @@
+"""Verifies that libvirtd calls the hook, and notices when that may have changed.
+
+A file proves nothing, because libvirtd looks for hooks only at start-up and on SIGHUP. The monitor
+therefore asks libvirtd to start a test VM. This daemon refuses it with a random token, and the hook
+is active if the token comes back in libvirt's error message.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from unisono._fencing.core.hook_script import HOOK_PATH, PROBE_NAME, PROBE_UUID
+from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
+from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
+
+POLL_SECONDS: Final = 1.0
+RETRY_SECONDS_MAX: Final = 60.0
+"""Longest interval between tests of an inactive hook. Each one leaves a line in libvirt's log."""
+PROBE_SECONDS_MAX: Final = 10.0
+PROBE_XML: Final = f"""
+<domain type='{{}}'><name>{PROBE_NAME}</name><uuid>{PROBE_UUID}</uuid><memory>16384</memory>
+<os><type>hvm</type><kernel>/nonexistent/{PROBE_NAME}</kernel></os></domain>"""
+"""A VM that fails to start even without the hook."""
+NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
+
+
+class HookMonitor:
+    """The state of this host's libvirt hook."""
+
+    def __init__(self, log: Callable[[str], None], path: Path = Path(HOOK_PATH)) -> None:
+        self.backends: Sequence[tuple[str, str]] = ()
+        """The kind and location of each hypervisor. The hook must guard all of them."""
+        self.token = secrets.token_hex(8)
+        self.problem = NOT_INSTALLED
+        """The reason why the latest test failed, or ""."""
+        self.on_change: Callable[[], None] = lambda: None
+        self._log = log
+        self._path = path
+        self._verified: object = None
+        self._released: object = None
+        self._lock = asyncio.Lock()
+        self._calls = BlockingCalls("hook test", 1)
+
+    def active_version(self) -> object:
+        """Return a value that identifies the verified hook, or None if there is none right now."""
+        return self._verified if self._verified and self._verified == self._version() else None
+
+    def release(self) -> None:
+        """Stop relying on the hook, because it is about to be removed."""
+        self._released, self._verified = self._version(), None
+
+    def _version(self) -> object:
+        try:
+            file, directory = self._path.stat(), self._path.parent.stat()
+        except OSError:
+            return None
+        return file.st_ino, file.st_ctime_ns, directory.st_ctime_ns, tuple(self.backends)
+
+    async def run(self) -> None:
+        """Test the hook whenever its file changes, and with back-off while it is inactive."""
+        loop = asyncio.get_running_loop()
+        tested, delay, retry_at = None, POLL_SECONDS, 0.0
+        try:
+            while True:
+                version = self._version()
+                if version != tested or (self.problem and loop.time() >= retry_at):
+                    delay = min(2 * delay, RETRY_SECONDS_MAX) if version == tested else POLL_SECONDS
+                    await self.verify()
+                    tested, retry_at = version, loop.time() + delay
+                await asyncio.sleep(POLL_SECONDS)
+        finally:
+            self._calls.close()
+
+    async def verify(self) -> None:
+        """Test the hook, unless it has passed the test and has not changed since."""
+        async with self._lock:
+            if self.active_version():
+                return
+            version = self._version()
+            problem = await self._find_problem(version)
+            if not problem and version == self._released:
+                problem = "it is being removed"
+            self._verified = None if problem else version
+            if problem != self.problem:
+                self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
+            self.problem = problem
+            if not problem:
+                self.on_change()
+
+    async def _find_problem(self, version: object) -> str:
+        if version is None:
+            return NOT_INSTALLED
+        if not self.backends or any(kind != "libvirt" for kind, _ in self.backends):
+            return "it cannot guard backends other than libvirt"
+        for _, uri in self.backends:
+            try:
+                async with asyncio.timeout(PROBE_SECONDS_MAX):
+                    if problem := await self._calls.run(_probe, uri, self.token):
+                        return f"{uri}: {problem}"
+            except (TimeoutError, TooManyCalls):
+                return f"{uri} is not responding"
+        return ""
+
+
+def _probe(uri: str, token: str) -> str:
+    """Return "" if the hook refuses the test VM with `token`, or else the reason. This blocks."""
+    libvirt = load_libvirt()
+    try:
+        connection = libvirt.open(uri or None)
+    except libvirt.libvirtError as error:
+        return f"cannot connect: {error}"
+    flags = libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY
+    errors = []
+    try:
+        for kind in ("qemu", "kvm"):
+            try:
+                connection.createXML(PROBE_XML.format(kind), flags)
+            except libvirt.libvirtError as error:
+                if token in str(error):
+                    return ""
+                if error.get_error_code() == libvirt.VIR_ERR_HOOK_SCRIPT_FAILED:
+                    errors.append(str(error))
+    finally:
+        with suppress(libvirt.libvirtError):
+            connection.close()
+    return errors[0] if errors else "libvirtd does not call it: reload libvirtd"

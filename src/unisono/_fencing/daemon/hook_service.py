@@ -1,0 +1,57 @@
+"""Serves the libvirt hook and `unisono fence hook`.
+
+libvirtd holds a VM's lock while the hook runs, so an admission must not wait for an inventory.
+"""
+
+import asyncio
+from typing import Final
+from uuid import UUID
+
+from unisono._base.errors import UsageError
+from unisono._fencing.core.hook_script import PROBE_UUID
+from unisono._fencing.daemon.hook_monitor import HookMonitor
+from unisono._fencing.daemon.host_group import HostGroup
+
+ANNOUNCE_SECONDS_MAX: Final = 8.0
+"""How long a VM's start may wait for the cluster, for example for a new ring."""
+
+
+class HookService:
+    """Admits VMs to this host, and reports and changes the state of the hook."""
+
+    def __init__(self, group: HostGroup, monitor: HookMonitor) -> None:
+        self._group = group
+        self._monitor = monitor
+
+    async def admit(self, name: str, uuid: str) -> None:
+        """Tell the cluster that a VM is starting here; raise UsageError if it must not start."""
+        if uuid == PROBE_UUID:
+            raise UsageError(f"this is only a test of the hook ({self._monitor.token})")
+        self._group.local.admit(name, str(UUID(uuid)))
+        await self._announce()
+
+    async def status(self) -> dict[str, object]:
+        """Test the hook if necessary, and return its state after the cluster has learned it."""
+        await self._monitor.verify()
+        problem = self._monitor.problem
+        if not problem:
+            await self._group.local.scan()
+            try:
+                await self._announce()
+            except UsageError as reason:
+                problem = f"it refuses all VMs at the moment: {reason}"
+        if not (problem or self._group.local.report().is_guarded):
+            problem = "the hypervisor is not responding"
+        return {"is_active": not problem, "problem": problem}
+
+    async def release(self) -> None:
+        """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
+        self._monitor.release()
+        await self._announce()
+
+    async def _announce(self) -> None:
+        try:
+            async with asyncio.timeout(ANNOUNCE_SECONDS_MAX):
+                await self._group.announce_to_all()
+        except TimeoutError:
+            raise UsageError(self._group.announcement_obstacle) from None
