@@ -65,7 +65,7 @@ def examine_fencing(status: dict[str, Any]) -> Report:
 def _check_other_hosts(cluster: dict[str, Any]) -> Iterator[Finding]:
     if count := cluster["hosts_lost"]:
         yield Finding(
-            f"Hosts that are lost and may still be running VMs: {count}; those VMs cannot be fenced",
+            f"The VMs of {count} lost host(s) cannot be fenced, because they may still be running",
             "Bring each host back, or power it off and run `unisono fence confirm HOST`; "
             "`journalctl -u unisono-fenced` names them",
         )
