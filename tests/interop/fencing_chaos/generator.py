@@ -45,11 +45,11 @@ class Generator:
     def steps(self) -> Iterator[Step]:
         """Yield steps for ever. The caller must execute each before it asks for the next."""
         while True:
-            for _ in range(self._random.randint(2, 6)):
+            for _ in range(self._random.randint(2, 5)):
                 yield from self._round()
             for _ in range(self._pick({1: 3, 2: 1})):
                 yield from self._fault()
-                for _ in range(self._random.randint(0, 2)):
+                for _ in range(self._pick({0: 1, 1: 2, 2: 2})):
                     yield from self._round()
             yield from self._repair()
 
@@ -63,6 +63,8 @@ class Generator:
 
     def _fault(self) -> Iterator[Step]:
         verb, n = self._pick(FAULTS), self._random.choice(HOSTS)
+        if self._chance(0.3):
+            yield from self._evacuate(n)
         if verb == "blackout":
             yield from (HostAction("power_off", n) for n in HOSTS)
             yield from self._restart_daemons()
@@ -80,6 +82,14 @@ class Generator:
         else:
             daemons = self._site.hosts[n].daemons
             yield HostAction(verb, n, self._pick({d: 2 if d == FENCED else 1 for d in daemons}))
+
+    def _evacuate(self, n: int) -> Iterator[Step]:
+        """Migrate the guests away from a host, as before planned maintenance."""
+        for uuid in GUESTS:
+            guest = self._site.evidence().of(uuid)
+            for process in guest.processes:
+                if process.host == n and (migration := self._migration(process, guest)):
+                    yield migration
 
     def _repair(self) -> Iterator[Step]:
         if self._site.isolated:
