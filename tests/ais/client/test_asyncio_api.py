@@ -10,6 +10,7 @@ from tests.ais.client.simulated import AisCluster, holding, simulated
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, LockLost
 
+ALICE = (ais.Entry(0, uid=1001),)
 SOON = 0.05
 """A timeout, in virtual seconds, for calls that are expected to time out."""
 
@@ -82,7 +83,9 @@ async def test_foreign_checkpoint_is_denied_with_reason(cluster: AisCluster) -> 
             rights = ais.Right.OPEN | ais.Right.READ
             policy = (*ais.SAME_CREDENTIALS, ais.Entry(rights, uid=1002))
             await alice.set_policy(ais.Kind.CHECKPOINT, "sessions", policy)
-            async with bob.checkpoint("sessions", create=None, writes=False) as readable:
+            async with bob.checkpoint(
+                "sessions", create=None, writes=False, expect=ALICE
+            ) as readable:
                 await refused(CsError.ACCESS, readable.create(b""))
 
 
@@ -152,12 +155,12 @@ async def test_reply_carries_verified_sender(cluster: AisCluster) -> None:
 
         serving = asyncio.create_task(serve())
         for data in (b"a", b"b"):
-            replied = await bob.call("jobs", data, timeout=30)
+            replied = await bob.call("jobs", data, timeout=30, expect=ALICE)
             assert (replied.data, replied.sender.uid) == (data.upper(), 1001)
         serving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await serving
-        await refused(CsError.TIMEOUT, bob.call("jobs", b"c", timeout=SOON))
+        await refused(CsError.TIMEOUT, bob.call("jobs", b"c", timeout=SOON, expect=ALICE))
         await refused(CsError.BUSY, alice.queue("jobs").open())
 
 
@@ -211,7 +214,7 @@ async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) 
         ais.connect(cluster.user("alice")) as alice,
         ais.connect(cluster.user("bob")) as bob,
         alice.resource("master", policy=everybody) as mine,
-        bob.resource("master") as same,
+        bob.resource("master", expect=ALICE) as same,
     ):
         async with holding(same.lock()) as lock:
             assert lock.is_held

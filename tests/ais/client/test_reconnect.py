@@ -200,9 +200,8 @@ async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> Non
 
         with pytest.raises(ConnectionLost, match="outcome is unknown"):
             await lose(table.create(b"?"))
-        await lose(table.keys())
-        await table.set("a", b"1")
-        assert sections(cluster) == [b"1"]
+        with pytest.raises(ClusterError, match="no longer exists"):
+            await table.keys()
 
 
 @simulated(nodes=3)
@@ -266,6 +265,6 @@ async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) 
     ):
         cluster.restart_ais(1, 2)  # the state is lost and IDs are reused
         async with alice.checkpoint("second"), alice.checkpoint("second") as new:
-            with pytest.raises(ClusterError, match="checkpoint 'first' does not exist"):
+            with pytest.raises(ClusterError, match="'first' that was opened no longer exists"):
                 await gone.set("a", b"1")
             assert await new.keys() == ()

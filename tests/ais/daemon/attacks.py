@@ -21,7 +21,7 @@ ATTACKS = {
         "unlink or expire another user's checkpoint",
         "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
     ),
-    8: ("squat on a name", "ais/services: test_expect_detects_squatted_name"),
+    8: ("squat on a name", "ais/services: test_squatted_name_is_refused..."),
     9: ("discover hidden names", "ais/daemon: test_hidden_names..."),
     10: (
         "forge audit lines through names",

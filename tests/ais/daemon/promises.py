@@ -69,7 +69,8 @@ PROMISES: Final = (
         (2, 3, 4, 5, 6, 7, 8),
         (
             "ais/client: test_foreign_checkpoint_is_denied_with_reason",
-            "ais/services: test_expected_owner_is_checked",
+            "ais/services: test_every_use_of_a_name_checks_the_owner",
+            "ais/services: test_stated_policy_must_equal_that_of_the_object",
             "system/examples: test_session_table...",
         ),
     ),

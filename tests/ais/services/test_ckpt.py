@@ -36,7 +36,7 @@ from unisono.ais._wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry
 from unisono.ais._wire.objects import END, Close, Done, Kind, Unlink
 
 READ, WRITE, BOTH, ALL = 1, 2, 3, 7
@@ -202,7 +202,7 @@ def test_other_users_need_manage_to_set_retention(cluster: Cluster) -> None:
     writers = Entry(ALL_RIGHTS, is_owner=True), Entry(7, everybody=True)
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     create(ann, policy=writers)
-    handle = bob.open(OpenCheckpoint(b"x", BOTH))
+    handle = bob.open(OpenCheckpoint(b"x", BOTH, expect=EVERYBODY))
     assert bob.ask(SetRetention(handle, 0)) == CsError.ACCESS
     assert bob.ask(CreateSection(handle, b"s")) == SectionName(b"s")
 
@@ -441,7 +441,7 @@ def test_name_generation_gives_up_when_names_are_scarce(
     client = cluster.connect()
     create(client, ATTRIBUTES._replace(section_name_bytes_max=4))
     found = copy(cluster.states[0].collections[Kind.CHECKPOINT].names[b"x"])
-    section = Section(b"", END, 0)
+    section = Section(b"", END, 0, b"")
     found.sections = {b"%d" % number: section for number in range(1, 5_000)}
     assert generate_name_number(found) == 5_000
     found.sections = {b"%d" % number: section for number in range(1, 9_999)}

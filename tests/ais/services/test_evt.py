@@ -299,7 +299,7 @@ def test_d_evt_5_d_evt_12_event_carries_sender_and_respects_policy(
     ann, bob = cluster.connect(1, pid=7), cluster.connect(2, uid=1002)
     handle = channel(ann, policy=EVERYBODY_RECEIVES)
     assert bob.ask(OpenChannel(b"x", PUBLISHER)) == CsError.ACCESS
-    reader = bob.open(OpenChannel(b"x", SUBSCRIBER))
+    reader = bob.open(OpenChannel(b"x", SUBSCRIBER, expect=ANYBODY))
     bob.ask(Subscribe(reader, 1, ANYTHING))
     ann.ask(Publish(handle, (b"p",), b"not wanted", retention=SECOND))
     assert received(bob) == []
@@ -319,7 +319,7 @@ def test_d_evt_8_clearing_foreign_event_needs_manage(
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     policy = Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~128, everybody=True)
-    handle, other = channel(ann, policy=policy), channel(bob)
+    handle, other = channel(ann, policy=policy), channel(bob, expect=ANYBODY)
     mine = ann.ask(Publish(handle, (b"p",), retention=SECOND)).event
     yours = bob.ask(Publish(other, (b"p",), retention=SECOND)).event
     assert bob.ask(ClearRetention(other, mine)) == CsError.ACCESS

@@ -9,7 +9,7 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Right
 from unisono.ais._wire.lck import (
     Lock,
     Locked,
@@ -76,9 +76,7 @@ def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: Cluster) -
     held = lock(one, handle)
     assert two.ask(Lock(other, EX, NO_QUEUE)) == Locked(0, LockStatus.NOT_QUEUED)
     waiting = two.send(Lock(other, EX, signal=42))
-    assert one.take_notifications() == [
-        LockWanted(held, EX, EX, 42, two.principal._replace(groups=()))
-    ]
+    assert one.take_notifications() == [LockWanted(held, EX, EX, 42, two.principal)]
     assert two.response(waiting) is None
     assert one.ask(Unlock(held)) == Done()
     assert status(two, waiting) == LockStatus.GRANTED
@@ -146,8 +144,8 @@ def test_purging_foreign_orphan_needs_manage(cluster: Cluster) -> None:
     ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
     lock(ann, resource(ann, policy=everybody), EX, ORPHAN)
     ann.exit()
-    assert bob.ask(Purge(resource(bob))) == CsError.ACCESS
-    handle = resource(root)
+    assert bob.ask(Purge(resource(bob, expect=EVERYBODY))) == CsError.ACCESS
+    handle = resource(root, expect=EVERYBODY)
     assert root.ask(Purge(handle)) == CsError.ACCESS
     assert root.ask(Purge(handle, as_admin=True)) == Done(1)
 

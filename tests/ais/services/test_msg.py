@@ -9,7 +9,7 @@ from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, EVERYBODY_SENDS, Entry, Right
 from unisono.ais._wire.msg import (
     AreaStatus,
     CancelGets,
@@ -307,7 +307,7 @@ def test_unacknowledged_replies_count_against_quota() -> None:
     cluster = Cluster(Settings(limits=tuple(limits)))
     server, caller = cluster.connect(), cluster.connect(uid=1002)
     handle = queue(server, policy=EVERYBODY_SENDS)
-    calls = [caller.send(Send(b"x", reply_bytes_max=100)) for _ in range(5)]
+    calls = [caller.send(Send(b"x", reply_bytes_max=100, expect=EVERYBODY)) for _ in range(5)]
     responses = [server.ask(Reply(server.ask(Get(handle)).ident, bytes(100))) for _ in calls]
     assert [type(caller.response(call)) for call in calls] == [Replied] + [CsError] * 4
     assert responses == [Done()] + [CsError.NO_SPACE] * 4
@@ -467,9 +467,9 @@ def test_send_is_refused_if_reader_is_unexpected(cluster: Cluster) -> None:
     ann.ask(Close(queue(ann, policy=everybody, attributes=PERSISTENT)))
     expect = (Entry(0, uid=1001),)
     assert root.ask(Send(b"x", expect=expect)) == Done(1)
-    bob.open(OpenQueue(b"x"))
+    bob.open(OpenQueue(b"x", expect=expect))
     assert root.ask(Send(b"x", expect=expect)) == CsError.ACCESS
-    assert root.ask(Send(b"x")) == Done(1)
+    assert root.ask(Send(b"x", expect=EVERYBODY)) == Done(1)
 
 
 def test_reader_is_notified_of_watermarks(cluster: Cluster) -> None:
@@ -490,10 +490,11 @@ def test_flooding_user_does_not_block_other_senders() -> None:
     cluster = Cluster(Settings(limits=tuple(limits)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     handle = queue(ann, policy=EVERYBODY_SENDS)
-    for _ in range(3):
-        bob.ask(Send(b"x"))
-    assert bob.ask(Send(b"x")) == CsError.NO_RESOURCES
+    queue(bob, b"own")
+    for name in (b"x", b"x", b"own"):
+        assert bob.ask(Send(name, expect=EVERYBODY)) == Done(1)
+    assert bob.ask(Send(b"x", expect=EVERYBODY)) == CsError.NO_RESOURCES
     assert ann.ask(Send(b"x")) == Done(1)
     drain(ann, handle)
-    assert bob.ask(Send(b"x")) == Done(1)
+    assert bob.ask(Send(b"x", expect=EVERYBODY)) == Done(1)
     cluster.check()

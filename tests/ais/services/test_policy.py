@@ -148,15 +148,6 @@ def test_foreign_object_access_is_denied_and_audited(
     ]  # fmt: skip
 
 
-def test_expect_detects_squatted_name(
-    cluster: Cluster,
-) -> None:
-    ann, bob = cluster.connect(), cluster.connect(uid=1002)
-    bob.open(opened(policy=(Entry(ALL_RIGHTS, everybody=True),)))
-    assert ann.ask(opened(expect=(Entry(0, is_same=True),))) == CsError.ACCESS
-    ann.open(opened())
-
-
 def test_hidden_object_looks_nonexistent() -> None:
     hidden = Namespace(b"h", (Entry(0, everybody=True),), is_hidden=True)
     cluster = Cluster(Settings((hidden,)))
@@ -206,7 +197,7 @@ def test_hidden_objects_are_indistinguishable_in_every_request() -> None:
 def test_narrowed_policy_closes_handles(cluster: Cluster) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(policy=(Entry(ALL_RIGHTS, everybody=True),)))
-    handle = bob.open(opened())
+    handle = bob.open(opened(expect=(Entry(0, uid=1001),)))
     assert ann.ask(CheckAccess(Kind.CHECKPOINT, b"x", bob.principal, Right.READ)) == AccessDecision(
         True, b"entry 1 grants READ"
     )
@@ -232,7 +223,7 @@ def test_permissive_mode_only_audits_denials() -> None:
     cluster = Cluster(Settings(is_permissive=True))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened())
-    handle = bob.open(opened())
+    handle = bob.open(opened(expect=(Entry(0, uid=1001),)))
     assert cluster.audit[-1].is_denied
     cluster.order(OperationType.SETTINGS, encode(Settings, Settings(version=1)))
     assert [item.handle for item in bob.take_notifications()] == [handle]

@@ -14,6 +14,7 @@ from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR
 from unisono.ais._services.state import State
 from unisono.ais._wire import ckpt, evt, lck, msg, objects
 from unisono.ais._wire.identity import (
+    EVERYBODY,
     EVERYBODY_RECEIVES,
     EVERYBODY_SENDS,
     Entry,
@@ -30,7 +31,8 @@ SECTIONS = b"", b"s", b"t"
 FIELDS: dict[str, Any] = {
     "name": NAMES, "queue": NAMES, "group": (b"g",), "destination": (*NAMES, b"g", b"g"),
     "flags": (0, 0, 1, 2, 3), "timeout": TIMES, "creates": (True,), "retention": TIMES,
-    "duration": TIMES, "policy": ((), EVERYBODY_RECEIVES, EVERYBODY_SENDS), "expect": ((),),
+    "duration": TIMES, "policy": ((), EVERYBODY_RECEIVES, EVERYBODY_SENDS),
+    "expect": ((), EVERYBODY, EVERYBODY), "incarnation": (b"",),
     "section": SECTIONS, "sections": (SECTIONS,), "offset": (0, 0, 1, 99, END),
     "data": (b"", b"x", bytes(9), bytes(9), bytes(99)), "priority": (0, 3, 3, 4),
     "patterns": ((b"p",), (b"p", b"q")), "filters": ((evt.Filter(evt.FilterKind.PASS_ALL),),),
@@ -41,18 +43,18 @@ FIELDS: dict[str, Any] = {
 MANY = ckpt.CheckpointAttributes(1, 100, SECOND, 3, 100, 5)
 QUEUE = msg.QueueAttributes((100,) * 4, retention=SECOND)
 OPEN_REQUESTS: tuple[Any, ...] = (
-    ckpt.OpenCheckpoint(b"a", 7, MANY),
+    ckpt.OpenCheckpoint(b"a", 7, MANY, expect=EVERYBODY),
     ckpt.OpenCheckpoint(b"b", 7, MANY._replace(update=10, retention=0)),
-    ckpt.OpenCheckpoint(b"a", 3),
+    ckpt.OpenCheckpoint(b"a", 3, expect=EVERYBODY),
     evt.OpenChannel(b"a", 7),
-    evt.OpenChannel(b"b", 7, EVERYBODY_RECEIVES),
+    evt.OpenChannel(b"b", 7, EVERYBODY_RECEIVES, EVERYBODY),
     msg.OpenQueue(b"a", 3, QUEUE),
-    msg.OpenQueue(b"b", 1, QUEUE._replace(is_persistent=True), EVERYBODY_SENDS),
+    msg.OpenQueue(b"b", 1, QUEUE._replace(is_persistent=True), EVERYBODY_SENDS, EVERYBODY),
     msg.OpenQueue(b"a", 4),
     msg.CreateGroup(b"g"),
     msg.InsertQueue(b"g", b"a"),
     msg.InsertQueue(b"g", b"b"),
-    lck.OpenResource(b"a", True),
+    lck.OpenResource(b"a", True, expect=EVERYBODY),
     lck.OpenResource(b"b", True),
 )
 LARGE = Quota.BYTES, Quota.RESPONSES
@@ -93,6 +95,8 @@ class RequestGenerator:
             "sequence": (sequence, sequence - 1, sequence - 2), "time": (time,),
             "expires": (END, time + SECOND, time + 3 * SECOND, 0),
         }  # fmt: skip
+        if kind is objects.GetOutcome:
+            del fields["incarnation"]  # that of a daemon, not of an object
         return sample(kind, random, **fields)
 
     def own_handles(self) -> set[int]:

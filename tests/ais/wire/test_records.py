@@ -19,7 +19,7 @@ from unisono.ais._wire.messages import (
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import AccessDecision, Done, Opened
+from unisono.ais._wire.objects import AccessDecision, Close, Done
 from unisono.ais._wire.records import decode, encode
 
 
@@ -48,7 +48,7 @@ def test_messages_round_trip_and_malformed_ones_are_rejected(
 
 def test_record_starts_with_fixed_part() -> None:
     number = (258).to_bytes(8, "little")
-    assert encode(Opened, Opened(258)) == number
+    assert encode(Close, Close(258)) == number
     assert encode(AccessDecision, AccessDecision(True, b"why")) == b"\1" + bytes(7) + b"\3\0\0\0why"
     two = Read(258, (Range(b"s", 258, 258),))
     assert encode(Read, two) == number + b"\1\0\0\0" + b"\1\0\0\0" + number * 2 + b"s"

@@ -101,7 +101,7 @@ def test_event_fast_path_matches_generic_encoding() -> None:
 
 
 def test_frame_header_layout() -> None:
-    expected = b"\x1a\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
+    expected = b"\x1e\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
     assert encode_frame(FrameKind.REQUEST, Opened(5), 3)[:16] == expected
 
 

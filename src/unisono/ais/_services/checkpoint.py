@@ -34,6 +34,8 @@ class Section:
     data: bytes
     expires: int
     updated: int
+    guest: bytes
+    """The user that wrote the section last and is charged for it, or empty for the owner."""
 
     def open_data(self) -> bytearray:
         """Return the data as a mutable buffer, copying it only on first use."""

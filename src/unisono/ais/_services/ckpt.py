@@ -2,7 +2,8 @@
 
 Writes are atomic. A checkpoint's maximum size is charged to its owner's quota at creation, so a
 write never fails for lack of quota. Every node holds a replica; the active replica matters only for
-collocated checkpoints. The requests are defined in `unisono.ais._wire.ckpt`.
+collocated checkpoints. Writers other than the owner get only a share of the sections and bytes.
+The requests are defined in `unisono.ais._wire.ckpt`.
 """
 
 from contextlib import suppress
@@ -21,6 +22,7 @@ from unisono.ais._services.checkpoint import (
 from unisono.ais._services.collection import Collection, Handle, Handlers, SeriesHandlers
 from unisono.ais._services.context import Context, RequestError
 from unisono.ais._services.policy import is_same
+from unisono.ais._services.shares import Shares
 from unisono.ais._wire import ckpt as wire
 from unisono.ais._wire.ckpt import CheckpointFlag, CreationFlag
 from unisono.ais._wire.identity import ConnectionId, Right
@@ -41,6 +43,8 @@ class Checkpoints(Collection[Checkpoint]):
         super().__init__(context)
         self._expired: dict[int, list[bytes]] = {}
         """The expired sections of each checkpoint that trackers have not yet been notified of."""
+        self._guest_sections = Shares()
+        self._guest_bytes = Shares()
 
     def handlers(self) -> Handlers:
         return {
@@ -85,7 +89,7 @@ class Checkpoints(Collection[Checkpoint]):
             assert attributes is not None
             self.check_create(connection, name, policy, bytes_max(attributes))
             self.context.begin_mutation()
-            sections = {b"": Section(b"", END, 0)} if attributes.sections_max == 1 else {}
+            sections = {b"": Section(b"", END, 0, b"")} if attributes.sections_max == 1 else {}
             retention = attributes.retention
             checkpoint = self.add(
                 connection, name, policy, attributes, retention, END, 0, sections, 0, {}, 0
@@ -133,7 +137,7 @@ class Checkpoints(Collection[Checkpoint]):
     def expire(self, checkpoint: Checkpoint, deadline_type: int, name: bytes) -> None:
         """Delete an expired section, or a checkpoint whose retention period has ended."""
         if deadline_type == _SECTION:
-            checkpoint.memory_used -= len(checkpoint.sections.pop(name).data)
+            self._drop_section(checkpoint, name)
             self._expired.setdefault(checkpoint.ident, []).append(name)
         else:
             self.remove(checkpoint)
@@ -141,6 +145,8 @@ class Checkpoints(Collection[Checkpoint]):
     def remove(self, checkpoint: Checkpoint) -> None:
         """Delete the checkpoint and cancel all of its deadlines."""
         super().remove(checkpoint)
+        self._guest_sections.discard(checkpoint.ident)
+        self._guest_bytes.discard(checkpoint.ident)
         self.context.deadlines.cancel((self.kind, checkpoint.ident, _RETENTION, b""))
         for name in checkpoint.sections:
             self.context.deadlines.cancel((self.kind, checkpoint.ident, _SECTION, name))
@@ -161,6 +167,7 @@ class Checkpoints(Collection[Checkpoint]):
         self._count_trackers(checkpoint)
         self._set_deadline(checkpoint)
         for name, section in checkpoint.sections.items():
+            self._count_section(checkpoint, section, 1)
             self.context.deadlines.set(
                 (self.kind, checkpoint.ident, _SECTION, name), section.expires
             )
@@ -236,12 +243,14 @@ class Checkpoints(Collection[Checkpoint]):
                 CsError.NO_SPACE, f"too many sections (maximum {attributes.sections_max})"
             )
         self._check_size(checkpoint, b"", len(data), CsError.NO_SPACE)
+        guest = self._guest(connection, checkpoint)
+        self._check_share(checkpoint, guest, 1, len(data), CsError.NO_SPACE)
         number = 0 if name else generate_name_number(checkpoint)
         self.context.begin_mutation()
         if number:
             name, checkpoint.last_generated_name = b"%d" % number, number
-        checkpoint.sections[name] = Section(b"", expires, 0)
-        self._store(checkpoint, name, data)
+        checkpoint.sections[name] = section = Section(b"", expires, 0, b"")
+        self._store(checkpoint, section, data, guest)
         self.context.deadlines.set((self.kind, checkpoint.ident, _SECTION, name), expires)
         self._notify_trackers(checkpoint, name, exclude=request.handle)
         return wire.SectionName(name)
@@ -249,7 +258,7 @@ class Checkpoints(Collection[Checkpoint]):
     def delete(self, connection: ConnectionId, request: wire.DeleteSection) -> Done:
         checkpoint, _ = self._resolve_section(connection, request.handle, request.section)
         self.context.begin_mutation()
-        checkpoint.memory_used -= len(checkpoint.sections.pop(request.section).data)
+        self._drop_section(checkpoint, request.section)
         self.context.deadlines.cancel((self.kind, checkpoint.ident, _SECTION, request.section))
         self._notify_trackers(checkpoint, request.section, exclude=request.handle)
         return DONE
@@ -293,20 +302,24 @@ class Checkpoints(Collection[Checkpoint]):
                 CsError.NO_RESOURCES,
                 f"checkpoint is full (maximum {checkpoint.attributes.size} bytes)",
             )
+        guest = self._guest(connection, checkpoint)
+        self._check_share(checkpoint, guest, 0, growth, CsError.NO_RESOURCES)
         self.context.begin_mutation()
         checkpoint.memory_used += growth
         for name, offset, data in request.parts:
             section = checkpoint.sections[name]
+            self._count_section(checkpoint, section, -1)
             stored = section.open_data()
             stored.extend(bytes(max(0, offset - len(stored))))
             stored[offset : offset + len(data)] = data
-            section.updated = self.context.timestamp
+            section.updated, section.guest = self.context.timestamp, guest
+            self._count_section(checkpoint, section, 1)
         self._notify_trackers(checkpoint, *sizes, exclude=request.handle)
         return Done(len(request.parts))
 
     def overwrite(self, connection: ConnectionId, request: wire.Overwrite) -> Done:
         checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
-        self._overwrite(checkpoint, *request)
+        self._overwrite(checkpoint, self._guest(connection, checkpoint), *request)
         return DONE
 
     def overwrite_all(
@@ -314,19 +327,25 @@ class Checkpoints(Collection[Checkpoint]):
     ) -> list[Response]:
         """Overwrite a series of sections, stopping before the first request that fails."""
         checkpoint, _ = self._resolve(connection, first.handle, CheckpointFlag.WRITE)
+        guest = self._guest(connection, checkpoint)
         responses: list[Response] = []
         with suppress(RequestError):
             pairs = zip(strings[::2], strings[1::2], strict=True)
             for name, data in ((first.section, first.data), *pairs):
-                self._overwrite(checkpoint, first.handle, name, data)
+                self._overwrite(checkpoint, guest, first.handle, name, data)
                 responses.append(DONE_RESPONSE)
         return responses
 
-    def _overwrite(self, checkpoint: Checkpoint, handle: int, name: bytes, data: bytes) -> None:
+    def _overwrite(
+        self, checkpoint: Checkpoint, guest: bytes, handle: int, name: bytes, data: bytes
+    ) -> None:
         section = self._section(checkpoint, name)
         self._check_size(checkpoint, section.data, len(data), CsError.NO_RESOURCES)
+        if guest:
+            growth = len(data) - len(section.data)
+            self._check_share(checkpoint, guest, 0, growth, CsError.NO_RESOURCES)
         self.context.begin_mutation()
-        self._store(checkpoint, name, data)
+        self._store(checkpoint, section, data, guest)
         if checkpoint.trackers:
             self._notify_trackers(checkpoint, name, exclude=handle)
 
@@ -409,7 +428,9 @@ class Checkpoints(Collection[Checkpoint]):
             )
         if checkpoint.is_collocated and not checkpoint.active:
             raise RequestError(
-                CsError.NOT_EXIST, "collocated checkpoint has no active replica: set one first"
+                CsError.NOT_EXIST,
+                "collocated checkpoint has no active replica: set one first",
+                wire.WHOLE_CHECKPOINT,
             )
         return checkpoint, open_handle
 
@@ -429,10 +450,45 @@ class Checkpoints(Collection[Checkpoint]):
             )
         return checkpoint, self._section(checkpoint, name)
 
-    def _store(self, checkpoint: Checkpoint, name: bytes, data: bytes) -> None:
-        section = checkpoint.sections[name]
+    def _store(self, checkpoint: Checkpoint, section: Section, data: bytes, guest: bytes) -> None:
+        if section.guest:
+            self._count_section(checkpoint, section, -1)
         checkpoint.memory_used += len(data) - len(section.data)
-        section.data, section.updated = data, self.context.timestamp
+        section.data, section.updated, section.guest = data, self.context.timestamp, guest
+        if guest:
+            self._count_section(checkpoint, section, 1)
+
+    def _drop_section(self, checkpoint: Checkpoint, name: bytes) -> None:
+        section = checkpoint.sections.pop(name)
+        checkpoint.memory_used -= len(section.data)
+        self._count_section(checkpoint, section, -1)
+
+    def _guest(self, connection: ConnectionId, checkpoint: Checkpoint) -> bytes:
+        """Return the key of the caller's share, or an empty string if it is not limited to one."""
+        account = self.principal_of(connection).account
+        if account == checkpoint.owner.account or checkpoint.attributes.sections_max == 1:
+            return b""  # a single section cannot be divided
+        return b"%d:%d:%s" % account
+
+    def _count_section(self, checkpoint: Checkpoint, section: Section, sign: int) -> None:
+        if section.guest:
+            self._guest_sections.add(checkpoint.ident, section.guest, sign)
+            self._guest_bytes.add(checkpoint.ident, section.guest, sign * len(section.data))
+
+    def _check_share(
+        self, checkpoint: Checkpoint, guest: bytes, sections: int, size: int, error: CsError
+    ) -> None:
+        """Raise `RequestError` if a guest may not add this many sections and bytes."""
+        ident, limits = checkpoint.ident, checkpoint.attributes
+        if guest and not (
+            self._guest_sections.allows(
+                ident, guest, sections, len(checkpoint.sections), limits.sections_max
+            )
+            and self._guest_bytes.allows(ident, guest, size, checkpoint.memory_used, limits.size)
+        ):
+            raise RequestError(
+                error, "the caller has used up its share of another user's checkpoint"
+            )
 
     def _check_size(self, checkpoint: Checkpoint, old: bytes, size: int, error: CsError) -> None:
         if size > checkpoint.attributes.section_bytes_max:

@@ -309,8 +309,45 @@ class Collection(Generic[O]):
                 principal, self.kind, "create", name, denied=True, reason=decision.reason
             )
             raise RequestError(CsError.ACCESS, decision.reason)
-        self.context.check_quota(principal, Quota.OBJECTS, kind=self.kind)
-        self.context.check_quota(principal, Quota.BYTES, size)
+        self.make_room(principal, Quota.OBJECTS, 1, self.kind)
+        self.make_room(principal, Quota.BYTES, size)
+
+    def make_room(self, principal: Principal, quota: Quota, amount: int, kind: int = 0) -> None:
+        """Check a quota, and delete the user's abandoned objects if that is what it takes.
+
+        An unlinked object lasts until its last handle is closed, so other users could otherwise tie
+        up its owner's quota for ever.
+        """
+        while True:
+            try:
+                return self.context.check_quota(principal, quota, amount, kind)
+            except RequestError:
+                collections = (self,) if kind else self.context.collections.values()
+                if not any(collection.evict_abandoned(principal) for collection in collections):
+                    raise
+
+    def evict_abandoned(self, owner: Principal) -> bool:
+        """Delete an unlinked object of `owner` that only others have open. Return True if so."""
+        for obj in self.objects.values():
+            if (
+                obj.is_unlinked
+                and obj.owner.account == owner.account
+                and not self.is_open_by_owner(obj)
+            ):
+                self.context.begin_mutation()
+                for handle in list(obj.handles):
+                    self.revoke(
+                        obj, handle, "the object was unlinked and its owner needs the quota"
+                    )
+                return obj.ident not in self.objects
+        return False
+
+    def is_open_by_owner(self, obj: O) -> bool:
+        """Return True if the owner's user has a handle to the object."""
+        owner = obj.owner.account
+        return any(
+            self.principal_of(handle.connection).account == owner for handle in obj.handles.values()
+        )
 
     def add(self, connection: ConnectionId, name: bytes, policy: Policy, *fields: Any) -> O:
         """Create an object, passing `fields` as the kind-specific fields of its record."""

@@ -17,6 +17,7 @@ from unisono.ais._limits import (
 )
 from unisono.ais._services.absent_holders import AbsentHolders
 from unisono.ais._services.deadlines import Deadlines
+from unisono.ais._services.shares import fits_in_total
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import DONE, DONE_RESPONSE, encode_message
 from unisono.ais._wire.objects import (
@@ -240,20 +241,35 @@ class Context:
 
     # -- Quotas ------------------------------------------------------------------------------------
 
+    def quota_of(self, principal: Principal, quota: Quota) -> int:
+        """Return the per-user limit that applies to `principal`."""
+        factor = AIS_ROOT_QUOTA_FACTOR if _is_root(principal) else 1
+        return self.settings.limits[quota].per_user * factor
+
+    def usage_of(self, principal: Principal, quota: Quota) -> int:
+        """Return how much of a quota the user of `principal` is using."""
+        return self.used.get((principal.account, quota, 0), 0)
+
     def check_quota(
         self, principal: Principal, quota: Quota, amount: int = 1, kind: int = 0
     ) -> None:
         """Raise `RequestError` if `amount` more would exceed the per-user or total quota."""
         limit = self.settings.limits[quota]
-        is_root = not principal.uid and not principal.realm
-        per_user = limit.per_user * (AIS_ROOT_QUOTA_FACTOR if is_root else 1)
-        for account, maximum in ((principal.account, per_user), (None, limit.total)):
-            if self.used.get((account, quota, kind), 0) + amount > maximum:
-                scope = "cluster-wide" if account is None else "per-user"
-                raise RequestError(
-                    CsError.NO_RESOURCES,
-                    f"{scope} quota for {quota.name} exceeded (limit {maximum})",
-                )
+        per_user = self.quota_of(principal, quota)
+        own = self.used.get((principal.account, quota, kind), 0) + amount
+        used = self.used.get((None, quota, kind), 0) + amount
+        if own > per_user:
+            reason = f"per-user quota for {quota.name} exceeded (limit {per_user})"
+        elif used > limit.total:
+            reason = f"cluster-wide quota for {quota.name} exceeded (limit {limit.total})"
+        elif amount and not fits_in_total(own, used, limit.total) and not _is_root(principal):
+            reason = (
+                f"cluster-wide quota for {quota.name} is nearly exhausted (limit {limit.total}): "
+                "the rest is reserved for root and for users that hold less"
+            )
+        else:
+            return
+        raise RequestError(CsError.NO_RESOURCES, reason)
 
     def use(self, principal: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
         """Add `amount`, which may be negative, to the user's and the total usage."""
@@ -264,3 +280,7 @@ class Context:
                 self.used[key] = total
             else:
                 self.used.pop(key, None)
+
+
+def _is_root(principal: Principal) -> bool:
+    return not principal.uid and not principal.realm

@@ -1,12 +1,13 @@
 """Bounded priority queues of events that a client has not yet read.
 
 Each connection has a `DeliveryQueue` on its own node, and the queues of one user share a `Backlog`
-that bounds their total size. Events of equal priority stay in order. On overflow the newest event
-of the lowest priority is dropped, and the affected subscription receives one lost-event marker
-until the queue has drained to half its capacity.
+that bounds their total size. Events of equal priority stay in order. On overflow, the user with the
+most queued events loses its newest event of the lowest priority, so a flood displaces no other
+publisher's events. The affected subscription receives one lost-event marker until the queue has
+drained to half its capacity.
 """
 
-from collections import deque
+from collections import Counter, deque
 
 from unisono.ais._limits import (
     AIS_DELIVERY_QUEUE_EVENTS_MAX,
@@ -31,7 +32,7 @@ class Backlog:
 class DeliveryQueue:
     """The undelivered events of one connection."""
 
-    __slots__ = ("_backlog", "_lost", "_max", "_queues", "_size")
+    __slots__ = ("_backlog", "_lost", "_max", "_queues", "_senders", "_size")
 
     def __init__(
         self, events_max: int = AIS_DELIVERY_QUEUE_EVENTS_MAX, backlog: Backlog | None = None
@@ -42,34 +43,49 @@ class DeliveryQueue:
         self._size = 0
         self._lost: set[tuple[int, int]] = set()
         """The (handle, subscription) pairs that have already been sent a lost-event marker."""
+        self._senders: Counter[object] | None = None
+        """The number of queued events by sending account. It is kept only during an overflow."""
 
     def __len__(self) -> int:
         return self._size
 
     def put(self, delivery: EventDelivered) -> None:
-        """Enqueue an event, dropping it or lower-priority events if the queue is full."""
-        priority, size = delivery.event.priority, _size(delivery)
+        """Enqueue an event, dropping it or other events if the queue is full."""
+        self._queues[delivery.event.priority].append(delivery)
+        self._count(delivery, 1)
         lost: list[EventDelivered] = []
         while (
-            self._size >= self._max + len(self._lost)
-            or self._backlog.event_bytes + size > AIS_EVENT_BYTES_WAITING_MAX
+            self._size > self._max + len(self._lost)
+            or self._backlog.event_bytes > AIS_EVENT_BYTES_WAITING_MAX
         ):
-            lowest = max((index for index, queue in enumerate(self._queues) if queue), default=0)
-            if lowest <= priority:
-                lost.append(delivery)
+            lost.append(self._evict(delivery))
+            if lost[-1] is delivery:
                 break
-            lost.append(self._queues[lowest].pop())
-            self._count(lost[-1], -1)
-        else:
-            self._queues[priority].append(delivery)
-            self._size += 1
-            self._backlog.event_bytes += size
         for dropped in lost:
             self._report_loss(dropped)
 
-    def _count(self, event: EventDelivered, sign: int) -> None:
+    def _evict(self, new: EventDelivered) -> EventDelivered:
+        """Remove and return the least important event of the user that has the most."""
+        if self._senders is None:
+            events = (queued.event for queue in self._queues for queued in queue)
+            self._senders = Counter(event.sender.account for event in events if not event.is_lost)
+        account: object = new.event.sender.account
+        for other, count in self._senders.items():
+            if count > self._senders[account]:
+                account = other
+        for queue in reversed(self._queues):
+            for offset, queued in enumerate(reversed(queue), 1):
+                if queued.event.sender.account == account:
+                    del queue[-offset]
+                    self._count(queued, -1)
+                    return queued
+        raise AssertionError("the new event is in the queue")
+
+    def _count(self, delivery: EventDelivered, sign: int) -> None:
         self._size += sign
-        self._backlog.event_bytes += sign * _size(event)
+        self._backlog.event_bytes += sign * _size(delivery)
+        if self._senders is not None and not delivery.event.is_lost:
+            self._senders[delivery.event.sender.account] += sign
 
     def take(self) -> EventDelivered | None:
         """Remove and return the next event, or None if the queue is empty."""
@@ -79,6 +95,7 @@ class DeliveryQueue:
                 self._count(event, -1)
                 if self._lost and self._size < self._max // 2:
                     self._lost.clear()
+                    self._senders = None
                 return event
         return None
 

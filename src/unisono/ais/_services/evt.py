@@ -145,7 +145,7 @@ class Channels(Collection[Channel]):
         principal, context = self.principal_of(connection), self.context
         if retention:
             context.check_quota(principal, Quota.RETAINED_EVENTS, len(contents))
-            context.check_quota(principal, Quota.BYTES, sum(map(len, contents)))
+            self.make_room(principal, Quota.BYTES, sum(map(len, contents)))
         context.begin_mutation()
         numbers = context.new_ids(len(contents))
         if channel.subscriptions or retention:

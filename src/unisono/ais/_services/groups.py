@@ -137,7 +137,9 @@ class Groups(Collection[Group]):
             )
         if group.selection == GroupPolicy.BROADCAST:
             return queues
-        queues = [queue for queue in queues if queue.has_space(request)] or queues
+        queues = [
+            queue for queue in queues if self._queues.has_space(connection, queue, request)
+        ] or queues
         return [_select_queue(group.selection, queues, connection.node, request.priority)]
 
     def mark_served(self, name: bytes, queue: Queue) -> None:

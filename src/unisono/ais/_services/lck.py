@@ -63,6 +63,8 @@ class Resources(Collection[Resource]):
         """The resource of each held or waiting lock."""
         self._waits: dict[ConnectionId, dict[int, Resource]] = {}
         """The locks that each connection is waiting for, with their resources."""
+        self._charged: set[int] = set()
+        """The IDs of the resources that count against their owners' quotas."""
 
     def handlers(self) -> Handlers:
         return {
@@ -84,7 +86,9 @@ class Resources(Collection[Resource]):
             self.check_create(connection, name, policy)
         self.context.begin_mutation()
         resource = resource or self.add(connection, name, policy, {}, {})
-        return self.open(connection, resource, 0, _RIGHTS, policy)
+        opened = self.open(connection, resource, 0, _RIGHTS, policy)
+        self.count(resource, 1)
+        return opened
 
     def lock(self, connection: ConnectionId, request: wire.Lock) -> object:
         """Grant, refuse or enqueue a lock request."""
@@ -175,6 +179,7 @@ class Resources(Collection[Resource]):
 
     def settle(self, resource: Resource) -> None:
         """Delete the resource once it has no handles and no held locks."""
+        self.count(resource, 1)
         if not (self.is_in_use(resource) or resource.held) and resource.ident in self.objects:
             self.remove(resource)
 
@@ -296,6 +301,17 @@ class Resources(Collection[Resource]):
         waits.pop(ident, None)
         if not waits:
             self._waits.pop(lock.connection, None)
+
+    def count(self, resource: Resource, sign: int) -> None:
+        """Charge the resource to its owner for as long as the owner has it open.
+
+        The owner cannot unlink a resource that others keep alive. Their handles and locks are
+        charged to them, which bounds the number of such resources.
+        """
+        is_charged = sign > 0 and self.is_open_by_owner(resource)
+        if is_charged != (resource.ident in self._charged):
+            self._charged ^= {resource.ident}
+            super().count(resource, 1 if is_charged else -1)
 
     def index(self, resource: Resource) -> None:
         """Register the resource and its locks."""

@@ -7,7 +7,6 @@ from unisono._base.event import event
 from unisono.ais._limits import AIS_AREA_BYTES_MAX
 from unisono.ais._services.collection import Object
 from unisono.ais._services.context import RequestError
-from unisono.ais._wire import msg as wire
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.msg import PRIORITIES, QueueAttributes, Received
 
@@ -64,11 +63,6 @@ class Queue(Object):
     def first(self) -> Received | None:
         """Return the oldest message of the highest priority, or None."""
         return next((area.messages[0] for area in self.areas if area.messages), None)
-
-    def has_space(self, request: wire.Send) -> bool:
-        """Return True if the message fits in the area for its priority."""
-        area = self.areas[request.priority]
-        return area.used + len(request.data) <= area.size
 
 
 def buffer_too_small_error(first: Received) -> RequestError:

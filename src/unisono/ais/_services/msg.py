@@ -2,7 +2,8 @@
 
 A message is either queued or part of the response to exactly one `Get`, so it is not lost with its
 reader's node. Only the receiver of a message can reply, and only once. A sender is notified
-immediately when a reply becomes impossible.
+immediately when a reply becomes impossible. Users other than the owner get only a share of each
+priority area, and only a share of a sender's message quota can wait in another user's queues.
 
 The requests are defined in `unisono.ais._wire.msg`, and queue groups in `groups`.
 """
@@ -24,6 +25,7 @@ from unisono.ais._services.message_queue import (
     buffer_too_small_error,
 )
 from unisono.ais._services.policy import admits, decide, is_same
+from unisono.ais._services.shares import Shares, largest_share
 from unisono.ais._wire import msg as wire
 from unisono.ais._wire.identity import ConnectionId, Policy, Principal, Right
 from unisono.ais._wire.messages import DONE
@@ -50,6 +52,10 @@ class Queues(Collection[Queue]):
         """
         self._taken: dict[int, set[int]] = {}
         """The IDs of received messages that await a reply, by the receiving handle."""
+        self._guest_bytes = Shares()
+        """The bytes that other users have queued, by queue ID and priority."""
+        self._foreign_messages = Shares()
+        """For each sending account, the number of its messages in the queues of each other user."""
 
     def handlers(self) -> Handlers:
         return {
@@ -174,16 +180,19 @@ class Queues(Collection[Queue]):
             targets = groups.choose(connection, request)
         principal, context = self.principal_of(connection), self.context
         context.check_quota(principal, Quota.MESSAGES, len(targets))
-        if all(len(request.data) > target.areas[request.priority].size for target in targets):
+        capacity = max(_capacity_for(principal, target, request.priority) for target in targets)
+        if len(request.data) > capacity:
             raise RequestError(
                 CsError.TOO_BIG,
-                f"message of {len(request.data)} bytes exceeds the queue's capacity for "
-                f"priority {request.priority}",
+                f"message of {len(request.data)} bytes exceeds the {capacity} bytes that the "
+                f"caller may use of the queue's capacity for priority {request.priority}",
             )
-        targets = [target for target in targets if target.has_space(request)]
+        targets = [target for target in targets if self.has_space(connection, target, request)]
         if not targets:
             raise RequestError(
-                CsError.QUEUE_FULL, "queue is full: retry after the reader has taken some messages"
+                CsError.QUEUE_FULL,
+                "queue is full, or the caller has used up its share: retry after the reader has "
+                "taken some messages",
             )
         context.begin_mutation()
         if queue is None:
@@ -192,6 +201,20 @@ class Queues(Collection[Queue]):
             self._put(connection, queue, request)
         expects_reply = request.reply_bytes_max != wire.NO_REPLY
         return Pending(self.kind, targets[0].ident) if expects_reply else Done(len(targets))
+
+    def has_space(self, connection: ConnectionId, queue: Queue, request: wire.Send) -> bool:
+        """Return True if the message fits in its priority area and in the sender's shares."""
+        sender, size = self.principal_of(connection), len(request.data)
+        area, owner = queue.areas[request.priority], queue.owner.account
+        if sender.account == owner:
+            return area.used + size <= area.size
+        if not self._guest_bytes.allows(
+            (queue.ident, request.priority), sender.account, size, area.used, area.size
+        ):
+            return False
+        queued = self.context.usage_of(sender, Quota.MESSAGES)
+        quota = self.context.quota_of(sender, Quota.MESSAGES)
+        return not queued or self._foreign_messages.allows(sender.account, owner, 1, queued, quota)
 
     def admits(self, connection: ConnectionId, queue: Queue, request: wire.Send) -> bool:
         """Return True if the caller may send to the queue and accepts its owner and reader."""
@@ -238,7 +261,7 @@ class Queues(Collection[Queue]):
         )
         area.messages.append(new)
         area.used += len(data)
-        context.use(principal, Quota.MESSAGES)
+        self._count_message(queue, new, 1)
         self._serve(queue)
         for handle, open_handle in queue.handles.items():
             if area.messages and open_handle.flags & QueueFlag.RECEIVE_CALLBACK:
@@ -311,7 +334,7 @@ class Queues(Collection[Queue]):
         area = queue.areas[first.priority]
         area.messages.popleft()
         area.used -= len(first.data)
-        self.context.use(first.sender, Quota.MESSAGES, -1)
+        self._count_message(queue, first, -1)
         self._notify_capacity(queue, first.priority)
         call = queue.calls.get(first.ident)
         if call:
@@ -431,7 +454,7 @@ class Queues(Collection[Queue]):
     def _empty(self, queue: Queue) -> None:
         for priority, area in enumerate(queue.areas):
             for message in area.messages:
-                self.context.use(message.sender, Quota.MESSAGES, -1)
+                self._count_message(queue, message, -1)
                 if message.ident in queue.calls:
                     self._end_call(queue, message.ident, _NO_REPLY)
             area.messages.clear()
@@ -442,6 +465,15 @@ class Queues(Collection[Queue]):
 
     def _set_deadline(self, queue: Queue) -> None:
         self.context.deadlines.set((self.kind, queue.ident, _RETENTION, b""), queue.kept_until)
+
+    def _count_message(self, queue: Queue, message: Received, sign: int) -> None:
+        """Charge (`sign` is 1) or refund (-1) a queued message to its sender."""
+        self.context.use(message.sender, Quota.MESSAGES, sign)
+        sender, owner = message.sender.account, queue.owner.account
+        if sender != owner:
+            area = queue.ident, message.priority
+            self._guest_bytes.add(area, sender, sign * len(message.data))
+            self._foreign_messages.add(sender, owner, sign)
 
     def _notify_capacity(self, queue: Queue, priority: int) -> None:
         area = queue.areas[priority]
@@ -471,7 +503,7 @@ class Queues(Collection[Queue]):
         self._set_deadline(queue)
         for area in queue.areas:
             for message in area.messages:
-                self.context.use(message.sender, Quota.MESSAGES)
+                self._count_message(queue, message, 1)
         for ident in queue.calls:
             self._index_call(queue, ident)
         for getter in queue.getters:
@@ -489,6 +521,12 @@ class Queues(Collection[Queue]):
     def _index_getter(self, queue: Queue, getter: Getter) -> None:
         key = self.kind, queue.ident, _GET, b"%d" % getter.sequence
         self.context.deadlines.set(key, getter.deadline)
+
+
+def _capacity_for(sender: Principal, queue: Queue, priority: int) -> int:
+    """Return the size of the largest message that `sender` can ever queue, in bytes."""
+    size = queue.areas[priority].size
+    return size if sender.account == queue.owner.account else largest_share(size)
 
 
 _NO_REPLY: Final = RequestError(

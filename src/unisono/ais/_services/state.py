@@ -8,7 +8,7 @@ equal states and outputs. Malformed input from a member never raises, and a dupl
 executed only once.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from traceback import format_exc
@@ -393,12 +393,15 @@ class State:
     def _expire_lost_connections(self) -> None:
         """Discard lost connections that have expired or exceed the limit."""
         lost = self.context.lost_connections
-        while lost:
-            ident, oldest = next(iter(lost.items()))
-            if oldest.until > self.context.now and len(lost) <= AIS_LOST_CONNECTIONS_MAX:
-                break
-            del lost[ident]
-            self.context.discard_responses(oldest.connection, oldest.connection.last)
+        while lost and lost[oldest := next(iter(lost))].until <= self.context.now:
+            self._discard_lost(oldest)
+        if len(lost) > AIS_LOST_CONNECTIONS_MAX:
+            for ident in _by_fair_priority(lost)[AIS_LOST_CONNECTIONS_MAX:]:
+                self._discard_lost(ident)
+
+    def _discard_lost(self, ident: ConnectionId) -> None:
+        connection = self.context.lost_connections.pop(ident).connection
+        self.context.discard_responses(connection, connection.last)
 
     # -- Requests ----------------------------------------------------------------------------------
 
@@ -709,6 +712,17 @@ class Snapshot:
             context.charge_responses(lost.connection)
         else:
             context.collections[kind].restore(record)
+
+
+def _by_fair_priority(lost: Mapping[ConnectionId, LostConnection]) -> list[ConnectionId]:
+    """Return the newest connection of each user, then the second newest of each, and so on."""
+    seen: Counter[object] = Counter()
+    ranks = {}
+    for ident in reversed(list(lost)):
+        account = lost[ident].connection.principal.account
+        ranks[ident] = seen[account]
+        seen[account] += 1
+    return sorted(ranks, key=ranks.__getitem__)
 
 
 def _create_context(node: int) -> Context:

@@ -10,6 +10,9 @@ from typing import Final, NamedTuple
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.objects import END
 
+WHOLE_CHECKPOINT: Final = -1
+"""The `part` of a NOT_EXIST response that is not about a section, which may well exist."""
+
 
 class CheckpointFlag(IntEnum):
     """Flags for opening a checkpoint."""

@@ -12,6 +12,7 @@ from unisono.ais._client.aio.notices import Notices
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.values import Name, encoded, time_after
 from unisono.ais._wire.ckpt import (
+    WHOLE_CHECKPOINT,
     CheckpointAttributes,
     CheckpointFlag,
     CheckpointStatus,
@@ -76,7 +77,7 @@ class Checkpoint(NamedObject):
         try:
             return await self[key]
         except Refusal as error:
-            if error.code is not CsError.NOT_EXIST:
+            if error.code is not CsError.NOT_EXIST or error.part == WHOLE_CHECKPOINT:
                 raise
             return default
 

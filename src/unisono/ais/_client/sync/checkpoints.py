@@ -13,6 +13,7 @@ from unisono.ais._client.sync.named_object import NamedObject
 from unisono.ais._client.sync.notices import Notices
 from unisono.ais._client.values import Name, encoded, time_after
 from unisono.ais._wire.ckpt import (
+    WHOLE_CHECKPOINT,
     CheckpointAttributes,
     CheckpointFlag,
     CheckpointStatus,
@@ -77,7 +78,7 @@ class Checkpoint(NamedObject):
         try:
             return self[key]
         except Refusal as error:
-            if error.code is not CsError.NOT_EXIST:
+            if error.code is not CsError.NOT_EXIST or error.part == WHOLE_CHECKPOINT:
                 raise
             return default
 
