@@ -9,7 +9,9 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -19,6 +21,7 @@ from unisono._cli.doctor import daemons
 from unisono._cli.doctor.command import diagnose
 from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
 from unisono._cli.doctor.report import State
+from unisono._cli.doctor.service_rules import examine_fencing
 from unisono._cli.local_cluster import (
     await_members,
     await_service,
@@ -170,8 +173,57 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
 
 
 @pytest.mark.long
+def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
+    tmp_path: Path, stack: ExitStack
+) -> None:
+    nodes = make_daemons(tmp_path, 2)
+    stack.callback(stop_all, nodes)
+    for node in nodes:
+        node.start()
+    await_members(nodes)
+    section = (
+        'cluster {{ instance = "{0.directory}"; host_name = "h{0.node_id}"; pacemaker = "no"; }}'
+    )
+    first, second = (
+        start_fenced(stack, node.directory, extra=section.format(node)) for node in nodes
+    )
+    check = partial(check_daemon, FENCING, nodes[0].directory)
+    first.wait_until(lambda: check().state is State.HEALTHY, "become healthy")
+    assert "hook install" in check().notes[0]
+    second.stop()
+    first.wait_until(lambda: "not running on 1 host" in str(check()), "notice the absence")
+    assert check().state is State.NOT_SERVING
+
+
+@pytest.mark.parametrize(
+    ("changes", "state", "text"),
+    [
+        ({}, State.HEALTHY, ""),
+        ({"hosts_lost": 1}, State.DEGRADED, "VMs on 1 absent host"),
+        ({"hosts_lost": 1, "hosts_unaccounted": 1}, State.NOT_SERVING, "No VM can be confirmed"),
+        ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),
+        ({"answers": False}, State.NOT_SERVING, "receives no messages"),
+    ],
+)
+def test_cluster_mode_status_is_classified(
+    changes: dict[str, Any], state: State, text: str
+) -> None:
+    cluster = {
+        "answers": True, "reason": "", "hosts_lost": 0, "hosts_without_daemon": 0,
+        "hosts_unaccounted": 0, "hook": {"is_installed": True, "problem": ""}, **changes,
+    }  # fmt: skip
+    fencing = {"hypervisors": {}, "listeners_waiting": {}, "cluster": cluster}
+    report = examine_fencing({"fencing": fencing})
+    assert report.state is state
+    assert [text in finding.text for finding in report.findings] == [True] * bool(text)
+
+
+@pytest.mark.long
 def test_ais_daemon_in_each_state(
-    tmp_path: Path, stack: ExitStack, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    stack: ExitStack,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     nodes = make_daemons(tmp_path, 2)
     first, second = make_ais_daemons(tmp_path, nodes)
@@ -190,6 +242,11 @@ def test_ais_daemon_in_each_state(
     second.start()
     await_service([first, second])
     first.wait_until(lambda: main(["doctor", "--instance", str(instance)]) == 0, "become healthy")
+
+    monkeypatch.setattr(daemons, "PROBE_SECONDS", 0.2)
+    second.send_signal(signal.SIGSTOP)
+    assert check_daemon(AIS, instance).state is State.NOT_SERVING  # before the daemon notices
+    second.send_signal(signal.SIGCONT)
 
     crash_and_read_dump(second, "unisono-aisd", second.directory, capsys)
     first.wait_until(lambda: not first.is_serving(), "lose its majority")

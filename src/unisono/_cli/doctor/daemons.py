@@ -1,5 +1,6 @@
 """Determine the condition of each daemon, including one that does not report its status."""
 
+import os
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -20,7 +21,11 @@ from unisono._client.discovery import (
     fenced_endpoint,
 )
 from unisono._linux.process import lock_holder
+from unisono.ais import blocking
+from unisono.ais._cli.objects import list_objects
 
+PROBE_SECONDS: Final = 5.0
+"""Time limit for a test request to unisono-aisd."""
 CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for checking a configuration file, which may block on name resolution."""
 NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
@@ -50,6 +55,25 @@ def _examine_ring(instance: Path | None) -> Report:
     return Report(State.DEGRADED if findings else State.HEALTHY, findings)
 
 
+def _examine_ais(instance: Path | None) -> Report:
+    """Analyse the status and send a request, because the daemon notices hung peers only later."""
+    report = examine_ais(read_status(ais_status_endpoint(instance)))
+    if report.state is State.NOT_SERVING:
+        return report
+    try:
+        with blocking.connect(instance, timeout=PROBE_SECONDS, reconnect=False) as session:
+            list_objects(session, "")
+    except ClusterError as error:
+        if error.code is not CsError.ACCESS:
+            text = f"unisono-aisd did not complete a test request: {error}"
+            finding = Finding(text, "Run `unisono doctor` on each node to find the hung daemon")
+            return Report(State.NOT_SERVING, [finding, *report.findings])
+        if os.geteuid() != 0:
+            raise
+        return report._replace(notes=[*report.notes, f"no test request was sent: {error}"])
+    return report
+
+
 RING: Final = Daemon("unisonod", "unisono", "-c", configuration_file, (), _examine_ring)
 AIS: Final = Daemon(
     "unisono-aisd",
@@ -57,7 +81,7 @@ AIS: Final = Daemon(
     "-c",
     lambda: Path("/etc/unisono-aisd.conf"),
     ("/run/unisono-aisd/pid",),
-    lambda instance: examine_ais(read_status(ais_status_endpoint(instance))),
+    _examine_ais,
 )
 FENCING: Final = Daemon(
     "unisono-fenced",

@@ -1,9 +1,17 @@
 """Rules that explain why unisono-aisd or unisono-fenced cannot serve, based on its status."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from unisono._cli.doctor.report import Finding, Report, report_running
+
+_RECOVER_HOSTS: Final = (
+    "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
+)
+_NO_HOOK: Final = (
+    "while this host's daemon is stopped, no VM can be confirmed as off; with libvirt, `unisono "
+    "fence hook install` avoids that"
+)
 
 
 def examine_ais(status: dict[str, Any]) -> Report:
@@ -51,24 +59,40 @@ def examine_fencing(status: dict[str, Any]) -> Report:
     cluster = fencing.get("cluster")
     if cluster is None:
         return report_running(blockers, [])
-    if not cluster["answers"]:  # its view of the other hosts is stale
+    blockers += _check_cluster(cluster)
+    problems = list(_check_other_hosts(cluster)) if cluster["answers"] else []
+    hook = cluster["hook"]
+    if not hook["is_installed"]:
+        return report_running(blockers, problems, [_NO_HOOK])
+    if hook["problem"]:
+        text = f"The libvirt hook is installed but not active: {hook['problem']}"
+        problems.append(Finding(text, "Run `unisono fence hook install` again"))
+    return report_running(blockers, problems)
+
+
+def _check_cluster(cluster: dict[str, Any]) -> Iterator[Finding]:
+    if not cluster["answers"]:  # then its view of the other hosts is stale
         reason = cluster["reason"] or "it receives no messages from the cluster"
-        remedy = (
+        yield Finding(
+            f"unisono-fenced does not answer requests: {reason}",
             "Make sure that the ring has quorum and that unisono-fenced is running on every host: "
-            "run `unisono doctor` on each"
+            "run `unisono doctor` on each",
         )
-        finding = Finding(f"unisono-fenced does not answer requests: {reason}", remedy)
-        return report_running([*blockers, finding], [])
-    return report_running(blockers, list(_check_other_hosts(cluster)))
+    elif count := cluster["hosts_unaccounted"]:
+        yield Finding(
+            f"No VM can be confirmed as off, because it could be on {count} absent host(s)",
+            _RECOVER_HOSTS,
+        )
 
 
 def _check_other_hosts(cluster: dict[str, Any]) -> Iterator[Finding]:
-    if count := cluster["hosts_lost"]:
+    if count := cluster["hosts_without_daemon"]:
         yield Finding(
-            f"The VMs of {count} lost host(s) cannot be fenced, because they may still be running",
-            "Bring each host back, or power it off and run `unisono fence confirm HOST`; "
-            "`journalctl -u unisono-fenced` names them",
+            f"unisono-fenced is not running on {count} host(s) of the ring, or is incompatible",
+            "Run `unisono doctor` on the other hosts",
         )
+    if (count := cluster["hosts_lost"]) and not cluster["hosts_unaccounted"]:
+        yield Finding(f"The VMs on {count} absent host(s) cannot be fenced", _RECOVER_HOSTS)
 
 
 def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:

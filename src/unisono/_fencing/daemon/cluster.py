@@ -84,7 +84,7 @@ class ClusterBackend:
             await self._query(inquiry)
             await self._confirmer.check_for_returns()
             await self._group.commit()
-            hosts = inquiry.host_states(self._group.cluster.records.machines, self._known_hosts())
+            hosts = inquiry.host_states(self._group.cluster.records.machines, self.known_hosts())
             if not all(host.is_clear for host in hosts):
                 return False
             if self._is_current() and all(host.is_unchanged for host in hosts):
@@ -247,7 +247,8 @@ class ClusterBackend:
         nodes = frozenset() if self._virtd is None else self._virtd.nodes
         return nodes - self._group.cluster.members
 
-    def _known_hosts(self) -> dict[int, KnownHost]:
+    def known_hosts(self) -> dict[int, KnownHost]:
+        """Return every host on which a VM could be, by node ID."""
         return self._group.cluster.known_hosts(self._virtd_nodes())
 
     def _is_current(self) -> bool:
@@ -255,4 +256,4 @@ class ClusterBackend:
 
     def _decide(self, inquiry: Inquiry) -> Decision:
         machines = self._group.cluster.records.machines
-        return inquiry.decide(machines, self._known_hosts(), is_quorate=self._is_current())
+        return inquiry.decide(machines, self.known_hosts(), is_quorate=self._is_current())

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
 from unisono._fencing.core.backend import Backend
+from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer, Source
@@ -94,12 +95,19 @@ class ClusterMode:
     def status(self) -> dict[str, Any]:
         """Return availability and host counts for the status report, without any names."""
         hosts = self._group.cluster.records.hosts.values()
+        known = self.backend.known_hosts().values()
         return {
             "answers": self._group.is_available,
             "reason": self._group.unavailable_reason,
             "hosts": sum(host.is_present for host in hosts),
             "hosts_lost": sum(map(self._group.cluster.is_blocking, hosts)),
             "hosts_guarded": sum(map(self._group.cluster.is_guarded, hosts)),
+            "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
+            "hosts_unaccounted": sum(
+                host.presence in (Presence.NO_DAEMON, Presence.LOST) and not host.is_guarded
+                for host in known
+            ),
+            "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
         }
 
     def _on_end(self, task: "asyncio.Task[None]") -> None:

@@ -44,6 +44,11 @@ class HookMonitor:
         self._lock = asyncio.Lock()
         self._calls = BlockingCalls("hook test", 1)
 
+    @property
+    def is_installed(self) -> bool:
+        """Whether the hook's file exists."""
+        return self._version() is not None
+
     def active_version(self) -> object:
         """Return a value that identifies the verified hook, or None if there is none right now."""
         return self._verified if self._verified and self._verified == self._version() else None
