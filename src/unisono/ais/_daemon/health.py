@@ -1,12 +1,16 @@
 """The part of the daemon's status that tells an operator whether and why it is serving."""
 
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._wire import stream
 from unisono.ais._wire.versions import GROUP_PROTOCOL, Levels
 from unisono.replicated._admin.status import describe_cluster
+
+TWO_VOTERS: Final = (
+    "with two voters, the services stop if either fails, even with two_node or a quorum device"
+)
 
 
 def describe_health(
@@ -31,7 +35,7 @@ def describe_health(
     reason = problem or (shared.unavailable_reason if shared else "")
     announcements = shared.state.daemons.announcements if shared and driver else {}
     health: dict[str, Any] = {
-        "reason": "; ".join((reason, *mismatches)) if reason else "",
+        "reason": "; ".join(dict.fromkeys((reason, *mismatches))) if reason else "",
         "state_id": cluster.cluster if cluster else "",
         "voters": {
             "expected": cluster.size if cluster else 0,
@@ -41,12 +45,12 @@ def describe_health(
         "storage": {
             "is_durable": state_dir is not None,
             "directory": str(state_dir or ""),
-            "error": str(driver and driver.storage_error or ""),
+            "error": str(driver.storage_error or "") if driver else "",
         },
         "versions": {
             "client_protocol": stream.VERSION,
             "group_protocol": GROUP_PROTOCOL,
-            "format_level": shared.state.level if shared and cluster and cluster.cluster else 0,
+            "format_level": shared.state.level if shared else 0,
             "supported_levels": [*levels],
             "nodes": {f"node{node}": [*each.levels] for node, each in announcements.items()},
             "mismatches": mismatches,
@@ -66,8 +70,7 @@ def _list_warnings(health: dict[str, Any]) -> list[str]:
         (voters["missing"], f"voters are missing: {', '.join(voters['missing'])}"),
         (
             voters["expected"] == 2,
-            "with two voters, the services stop if either fails, even with two_node or a quorum "
-            "device",
+            TWO_VOTERS,
         ),
     )
     return [text for applies, text in candidates if applies]

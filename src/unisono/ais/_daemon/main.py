@@ -6,6 +6,7 @@ all, and SIGTERM stops the daemon. `-t` only reads files.
 
 import argparse
 import asyncio
+import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -33,7 +34,7 @@ from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.status_server import StatusServer
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
-from unisono.ais._daemon.service import AisService
+from unisono.ais._daemon.service import AisService, LogFunction
 from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
 from unisono.replicated._storage.layout import create_directory
 
@@ -116,6 +117,7 @@ async def _serve(
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     for warning in configuration.warnings:
         log.write(Level.WARNING, "MAIN", warning)
+    logging.getLogger("unisono").addHandler(_ReplicaLog(log.write))
     service = AisService(configuration.settings, configuration.secrets, socket, log.write)
     process = _Process(service, running, read)
     status = None
@@ -134,6 +136,18 @@ async def _serve(
     finally:
         if status is not None:
             status.close()
+
+
+class _ReplicaLog(logging.Handler):
+    """Passes the replication library's warnings, such as those about damage, to the log."""
+
+    def __init__(self, write: LogFunction) -> None:
+        super().__init__(logging.WARNING)
+        self._write = write
+
+    def emit(self, record: logging.LogRecord) -> None:
+        level = Level.ERROR if record.levelno >= logging.ERROR else Level.WARNING
+        self._write(level, "AIS", self.format(record))
 
 
 def _exit_status(error: Exception) -> int:

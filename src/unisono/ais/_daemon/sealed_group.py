@@ -21,6 +21,7 @@ from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
+from unisono.ais._wire.versions import LEVELS, Levels
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
@@ -41,6 +42,7 @@ class SealedNode:
         warn: Callable[[str], None],
         instance: str | None = None,
         on_ring_status: Callable[[bool], None] = lambda is_there: None,
+        levels: Levels = LEVELS,
     ) -> None:
         """Wrap a node.
 
@@ -53,6 +55,7 @@ class SealedNode:
             instance: The ring daemon's instance directory.
             on_ring_status: Called with False as soon as the ring daemon appears to be lost, and
                 with True if that was a false alarm.
+            levels: The format levels that this daemon supports.
         """
         self.node = node
         self.secrets = secrets
@@ -61,6 +64,9 @@ class SealedNode:
         self.warn = warn
         self.instance = instance
         self.on_ring_status = on_ring_status
+        self.levels = levels
+        self.mismatches: list[str] = []
+        """A description of each daemon in the group whose versions are incompatible with ours."""
 
     @property
     def protocol(self) -> str:
@@ -116,7 +122,7 @@ class SealedGroup:
     def _create_protocol(self) -> SealedMembers:
         owner = self._owner
         return SealedMembers(
-            owner.secrets, self.me, owner.booted, owner.record_boot_time, random_bytes
+            owner.secrets, self.me, owner.booted, owner.record_boot_time, random_bytes, owner.levels
         )
 
     async def __aexit__(
@@ -173,6 +179,7 @@ class SealedGroup:
                     is_quorate = await self._find_quorum(quorate)
                     if view := self._members.view(members, quorate=is_quorate):
                         yield self._as_view(view)
+                    self._report_mismatches()
                     self._arm_auth_timer()
                 case Ring(ring_id=ring_id):
                     self._ring = ring_id.seq
@@ -197,6 +204,7 @@ class SealedGroup:
                 messages.append(result)
                 continue
             self._changed.set()
+            self._report_mismatches()
             if self._timer is None and not self._members.is_complete:
                 self._arm_auth_timer()
             if result is not None:
@@ -225,6 +233,13 @@ class SealedGroup:
 
     # -- Unauthenticated members -------------------------------------------------------------------
 
+    def _report_mismatches(self) -> None:
+        current = sorted(set(self._members.mismatches.values()))
+        for mismatch in current:
+            if mismatch not in self._owner.mismatches:
+                self._owner.warn(mismatch)
+        self._owner.mismatches = current
+
     def _arm_auth_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -238,7 +253,7 @@ class SealedGroup:
             self._members.on_timeout()
             self._changed.set()
             self._arm_auth_timer()
-        elif unauthenticated := self._members.unauthenticated:
+        elif unauthenticated := self._members.unauthenticated - self._members.mismatches.keys():
             processes = ", ".join(
                 f"process {pid} on node {node}" for node, pid in sorted(unauthenticated)
             )

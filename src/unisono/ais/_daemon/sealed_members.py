@@ -18,17 +18,28 @@ from unisono.ais._daemon.proven_members import (
     ProvenView,
     phase_id,
 )
+from unisono.ais._wire.versions import (
+    GROUP_PROTOCOL,
+    LEVELS,
+    UNVERSIONED_GROUP_PROTOCOL,
+    Levels,
+    PeerVersion,
+)
 from unisono.replicated._protocol.configuration import ProcessId
 
-PURPOSE: Final = b"unisono-aisd group 3"
+PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 NONCE: Final = b"n"
-"""The type byte of an unencrypted message that carries a phase ID and a nonce."""
+"""The type byte of an unencrypted message that carries a phase ID, a nonce and versions.
+
+Every version of the protocol must begin this way, so that daemons can name a mismatch.
+"""
 NONCE_BYTES: Final = 16
 PRESENT: Final = b"h"
 """The type byte of a proof that authenticates its sender and carries its boot time."""
 CLOSED: Final = b"c"
 """The type byte of a proof that ends the phase, excluding unauthenticated members."""
 _BOOTED: Final = Struct("<q")
+_VERSIONS: Final = Struct("<III")
 _PROOF: Final = bytes([PROOF])
 
 
@@ -42,6 +53,7 @@ class SealedMembers:
         booted: int,
         record_boot_time: Callable[[int, int], None],
         random_bytes: Callable[[int], bytes],
+        levels: Levels = LEVELS,
     ) -> None:
         """Initialise the protocol.
 
@@ -51,12 +63,16 @@ class SealedMembers:
             booted: This host's boot time, in nanoseconds since the epoch.
             record_boot_time: Called with the ID and boot time of each authenticated node.
             random_bytes: A function that returns the given number of random bytes.
+            levels: The format levels that this daemon supports.
         """
         self._seal = GroupSeal(secrets, PURPOSE, me, random_bytes(SALT_BYTES))
         self._me = me
         self._booted = booted
         self._record_boot_time = record_boot_time
         self._random_bytes = random_bytes
+        self._version = PeerVersion(GROUP_PROTOCOL, levels)
+        self.mismatches: dict[ProcessId, str] = {}
+        """A description of each member whose versions are incompatible with ours."""
         self._group = ProvenMembers()
         self._phase = self._nonce = b""
         self._is_nonce_sent = True
@@ -95,6 +111,7 @@ class SealedMembers:
     def view(self, members: Collection[ProcessId], *, quorate: bool) -> ProvenView | None:
         """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
+        self.mismatches = {key: text for key, text in self.mismatches.items() if key in members}
         return self._group.view(members, quorate=quorate)
 
     def receive(self, payload: bytes, sender: ProcessId) -> bytes | ProvenView | None:
@@ -106,6 +123,7 @@ class SealedMembers:
         kind = payload[:1]
         if kind == NONCE:
             phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
+            self._check_version(payload[1 + PHASE_BYTES + NONCE_BYTES :], sender, nonce)
             if self._group.nonce(sender, phase, nonce) and sender == self._me:
                 self._is_nonce_delivered |= nonce == self._nonce
             return None
@@ -113,6 +131,18 @@ class SealedMembers:
             return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
         data = self._seal.open(payload, sender)
         return data if sender in self._group.reported_members else None
+
+    def _check_version(self, data: bytes, sender: ProcessId, nonce: bytes) -> None:
+        if len(data) >= _VERSIONS.size:
+            protocol, *levels = _VERSIONS.unpack_from(data)
+            peer = PeerVersion(protocol, Levels(*levels))
+        elif not data and len(nonce) == NONCE_BYTES:
+            peer = PeerVersion(UNVERSIONED_GROUP_PROTOCOL, Levels(0, 0))
+        else:
+            return
+        mismatch = self._version.find_mismatch(peer, sender[0])
+        if mismatch and sender in self._group.all_members:
+            self.mismatches[sender] = mismatch
 
     def _on_proof(self, proof: bytes, sender: ProcessId) -> ProvenView | None:
         if proof[:1] == CLOSED:
@@ -133,7 +163,8 @@ class SealedMembers:
         """Return the next control message to send, or None."""
         if not self._is_nonce_sent:
             self._is_nonce_sent = True
-            return NONCE + self._phase + self._nonce
+            versions = _VERSIONS.pack(GROUP_PROTOCOL, *self._version.levels)
+            return NONCE + self._phase + self._nonce + versions
         challenge = self._group.challenge
         is_ready = self._group.is_challenged or not self._waits_for_nonces
         if self._is_nonce_delivered and is_ready and self._covered != challenge:

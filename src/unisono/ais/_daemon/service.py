@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 import unisono
 from unisono._base.crypto.hashing import hmac_sha256
-from unisono._base.errors import ClusterError, ConfigError, CsError, StorageError
+from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
 from unisono._linux.peer import maps_all_uids
@@ -39,6 +39,7 @@ from unisono.ais._services.settings import DaemonSettings
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal
 from unisono.ais._wire.objects import AuditRecord, Notification, Output, Quota, Replies, Reply
 from unisono.ais._wire.records import encode
+from unisono.ais._wire.versions import UnsupportedLevel
 
 LogFunction = Callable[[Level, str, str], None]
 """A function that logs a message, given its level, subsystem and text."""
@@ -85,6 +86,8 @@ class AisService:
         """Why the replica is not running, or an empty string."""
         self._last_logged_problem = ""
         self._fallbacks = 0
+        self._sealed: SealedNode | None = None
+        self._unsupported_level: UnsupportedLevel | None = None
         self._started = time.monotonic()
         self._host = host or Host()
         self._incarnation = wall_time() // 1_000_000
@@ -124,6 +127,10 @@ class AisService:
             while True:
                 await self._try_to_serve()
                 await asyncio.sleep(CONNECT_SECONDS)
+        except UnsupportedLevel as error:
+            self._unsupported_level, self._problem = error, str(error)
+            self._log(Level.CRIT, f"Not serving: {error}")
+            await asyncio.Event().wait()  # keep running, so that the status can explain why
         finally:
             self._calls.close()
             await self._names.close()
@@ -135,8 +142,6 @@ class AisService:
                 await self._check_protocol(node)
                 await self._check_ring(node)
                 await self._run_replica(node)
-        except StorageError:
-            raise
         except ClusterError as error:
             if self.ready.done() or error.code in (CsError.ACCESS, CsError.SECURITY):
                 raise
@@ -185,9 +190,10 @@ class AisService:
             self._host.is_running,
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level)
-        sealed = SealedNode(
+        sealed = self._sealed = SealedNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
+            self._host.levels,
         )  # fmt: skip
         has_names = find_rule(ident, settings.rules).has_names
         on_admitted = self._names.on_admitted if has_names else self._on_admitted
@@ -266,10 +272,17 @@ class AisService:
             "order": position.digest.hex() if position else "",
             "rejected": state.state.rejected if state else 0,
             "differences": state.differences if state else 0,
-            **describe_health(state, self._problem, self._state_dir, self._host.levels, []),
+            **describe_health(
+                state, self._problem, self._state_dir, self._host.levels, self._list_mismatches()
+            ),
         }
         uptime = time.monotonic() - self._started
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
+
+    def _list_mismatches(self) -> list[str]:
+        if self._unsupported_level is not None:
+            return [str(self._unsupported_level)]
+        return self._sealed.mismatches if self._sealed else []
 
     def work(self) -> int:
         """Return the number of requests received so far."""

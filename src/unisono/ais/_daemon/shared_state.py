@@ -53,7 +53,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
-from unisono.ais._wire.versions import LEVELS, Levels
+from unisono.ais._wire.versions import LEVELS, NO_LEVEL, Levels
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
@@ -67,6 +67,10 @@ DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
 DIVERGED_REPEATEDLY: Final = (
     "the replica on this node has diverged repeatedly: check that all nodes run the same "
     "version, and test this host's memory"
+)
+FIRST_START: Final = (
+    "No daemon that is present has any data, and an absent one might. If this is the first start "
+    "and you cannot wait, set ais.nodes to the number of daemons that are running"
 )
 NEW_STATE: Final = (
     "No daemon has any data, so the cluster starts with an empty state. Unless this is its first "
@@ -173,7 +177,13 @@ class SharedState:
             return ""
         if self.driver is None or self._unavailable_reason in (NO_QUORUM, RING_LOST):
             return self._unavailable_reason.decode().partition(";")[0]
-        return self.driver.explain_unavailability()
+        return self._add_hint(self.driver.explain_unavailability())
+
+    def _add_hint(self, reason: str) -> str:
+        """Explain why a majority is not enough while no daemon has any data."""
+        core = self.driver and self.driver.core
+        is_empty = core and core.blocked and not any(each.commit for each in core.peers.values())
+        return f"{reason}. {FIRST_START}" if is_empty else reason
 
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
@@ -311,6 +321,7 @@ class SharedState:
             raise asyncio.CancelledError
         finally:
             self.driver = None
+            self.has_quorum = False
             for task in periodic:
                 task.cancel()
             if self._timer is not None:
@@ -321,7 +332,7 @@ class SharedState:
             await self._wakeup.wait()
             self._wakeup.clear()
             while True:
-                if self._must_compact:
+                if self._must_compact and self._is_in_sync:
                     self._compact()
                 if not (batch := self._take_batch()):
                     break
@@ -405,12 +416,14 @@ class SharedState:
         previous, level = self._level, self.state.level
         self._levels.check(level)
         self._level = level
+        if previous == NO_LEVEL:
+            return
         if self._is_in_sync:
             self._log(Level.NOTICE, f"The format level has changed from {previous} to {level}")
-        self._must_compact = level < previous
+        self._must_compact = True
 
     def _compact(self) -> None:
-        """Replace the log with a snapshot, since an older release could not execute its entries."""
+        """Replace the log with a snapshot, since not every release can execute the old entries."""
         assert self.driver is not None
         self._must_compact = False
         replica = self.driver.core.state
@@ -535,7 +548,7 @@ class SharedState:
                 self._suspend_service(RING_LOST)
             case unisono.Waiting(reason=reason):
                 self._suspend_service(NO_STATE)
-                self._log(Level.NOTICE, f"Waiting for other daemons: {reason}")
+                self._log(Level.NOTICE, f"Waiting for other daemons: {self._add_hint(reason)}")
             case unisono.Synced(copied_to=copied_to) if copied_to:
                 self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
 

@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from unisono._base.event import event
 from unisono.ais._wire.messages import Announcement
+from unisono.ais._wire.versions import NO_LEVEL
 
 
 class DaemonProcess(NamedTuple):
@@ -43,8 +44,9 @@ class Daemons:
         ranges = [each.levels for each in self.announcements.values()]
         highest = min(each.high for each in ranges)
         is_complete = self.announcements.keys() >= {*self.nodes, *self.voters}
-        if highest < max(each.low for each in ranges) or (highest > current and not is_complete):
-            return current
+        lowest = max(each.low for each in ranges)
+        if highest < lowest or (highest > current and not is_complete):
+            return lowest if current == NO_LEVEL else current
         return highest
 
     def agree_on_settings(self, digest: bytes) -> bool:

@@ -91,7 +91,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
-from unisono.ais._wire.versions import FIRST_LEVEL, LEVELS, Levels
+from unisono.ais._wire.versions import LEVELS, NO_LEVEL, Levels
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -147,7 +147,7 @@ class State:
         """
         self._node = node
         self._rules = rules
-        self.level = FIRST_LEVEL
+        self.level = NO_LEVEL
         """The format level. The caller must stop applying operations if it does not support it."""
         self.daemons = Daemons((), (), {})
         self._token_base = 0
@@ -269,7 +269,7 @@ class State:
                 raise WireError(f"unknown operation type {operation.input}")
 
     def _on_announcement(self, node: int, announcement: Announcement) -> None:
-        if not FIRST_LEVEL <= announcement.levels.low <= announcement.levels.high:
+        if not NO_LEVEL < announcement.levels.low <= announcement.levels.high:
             raise WireError(f"node {node} announced invalid format levels: {announcement.levels}")
         context = self.context
         self._rules = announcement.rules  # daemons with different rules exclude each other

@@ -25,7 +25,8 @@ from unisono.ais._wire.objects import Response
 from unisono.ais._wire.records import decode, encode
 from unisono.ais._wire.series import encode_run
 
-VERSION: Final = 1
+VERSION: Final = 2
+"""The version of the client protocol. See `versions`."""
 HEADER: Final = Struct("<IB3sQ")
 _ZEROS: Final = bytes(3)
 RUN: Final = 0

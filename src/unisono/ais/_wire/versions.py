@@ -18,8 +18,8 @@ from unisono._base.errors import StorageError
 GROUP_PROTOCOL: Final = 2
 UNVERSIONED_GROUP_PROTOCOL: Final = 1
 """The number that stands for the builds that announced no version and kept no data on disk."""
-FIRST_LEVEL: Final = 1
-"""The format level of a new state, until all daemons have announced theirs."""
+NO_LEVEL: Final = 0
+"""The format level of a state that is still empty. Every release supports it."""
 
 
 class Levels(NamedTuple):
@@ -31,17 +31,13 @@ class Levels(NamedTuple):
     def __str__(self) -> str:
         return f"{self.low}" if self.low == self.high else f"{self.low} to {self.high}"
 
-    def includes(self, level: int) -> bool:
-        """Return True if `level` is in the range."""
-        return self.low <= level <= self.high
-
     def check(self, level: int) -> None:
         """Raise `UnsupportedLevel` unless `level` is in the range."""
-        if not self.includes(level):
+        if level != NO_LEVEL and not self.low <= level <= self.high:
             raise UnsupportedLevel(level, self)
 
 
-LEVELS: Final = Levels(FIRST_LEVEL, 1)
+LEVELS: Final = Levels(1, 1)
 """The format levels that this release supports."""
 
 
@@ -54,4 +50,29 @@ class UnsupportedLevel(StorageError):
             f"version mismatch: the state has format level {level}, but this daemon supports "
             f"level {supported}. No data was discarded. Run {remedy} release on this node"
         )
-        self.level = level
+
+
+class PeerVersion(NamedTuple):
+    """The versions that a daemon states before it has authenticated. They are used for messages."""
+
+    group_protocol: int
+    levels: Levels
+
+    def find_mismatch(self, peer: "PeerVersion", node: int) -> str:
+        """Return why this daemon cannot work with the one on `node`, or an empty string."""
+        start = f"version mismatch: the daemon on node {node}"
+        ours = f"but this daemon speaks group protocol {self.group_protocol}"
+        if peer.group_protocol == UNVERSIONED_GROUP_PROTOCOL:
+            return (
+                f"{start} is an earlier, unversioned build (group protocol {peer.group_protocol}), "
+                f"{ours}. Such builds keep their objects in memory and cannot hand them over: save "
+                "what you need before you stop the last of them"
+            )
+        if peer.group_protocol != self.group_protocol:
+            return f"{start} speaks group protocol {peer.group_protocol}, {ours}"
+        if max(self.levels.low, peer.levels.low) > min(self.levels.high, peer.levels.high):
+            return (
+                f"{start} supports format level {peer.levels}, but this daemon supports level "
+                f"{self.levels}"
+            )
+        return ""
