@@ -14,6 +14,7 @@ import pytest
 
 from tests.interop.cpg_client import HERE, build
 from tests.interop.lab import Lab
+from tests.sam.trees import Tree, wait_until
 
 pytestmark = pytest.mark.skipif(
     not Path("/usr/include/corosync/sam.h").exists(), reason="not installed: libsam-dev"
@@ -137,3 +138,32 @@ def test_python_supervisor_publishes_same_keys_as_libsam(
         "1",
         *failed,
     ]
+
+
+@pytest.mark.parametrize("kinds", ["ccc", "uuu"])
+def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
+    make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
+) -> None:
+    """When the daemon thaws it is alone, but still believes that it has quorum."""
+    lab = make_lab(kinds)
+    lab.form()
+    tree = Tree(tmp_path)
+    script = (
+        f"from unisono import sam; sam.Supervisor({tree.command()}, quorum=True, grace=0).run()"
+    )
+    with subprocess.Popen(lab.network.host(1).command(sys.executable, "-c", script)) as supervisor:
+        try:
+            tree.wait_for_runs(1)
+            lab.kill(3)
+            lab.wait_views([1, 2])
+            assert tree.processes()
+            lab.freeze(1)
+            lab.kill(2)
+            wait_until(lambda: not tree.processes())
+            lab.thaw(1)
+            lab.wait_views([1])
+            assert len(tree.runs()) == 1
+            lab.start(2)
+            tree.wait_for_runs(2)
+        finally:
+            supervisor.kill()

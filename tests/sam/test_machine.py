@@ -13,9 +13,11 @@ from unisono.sam._limits import (
 from unisono.sam.machine import (
     Event,
     Exited,
+    Exiting,
     Finish,
     GaveUp,
     Heartbeat,
+    LeaseEnded,
     Machine,
     Outcome,
     Policy,
@@ -136,6 +138,17 @@ def test_stop_and_give_up_prevent_restart(event: Event) -> None:
     reason = Reason.STOPPED if event == StopRequested() else Reason.GAVE_UP
     assert run.on(Exited(-number)) == [Finish(Outcome(reason, -number, 1))]
     assert run.on(StopRequested(), Exited(0), QuorumChanged(True)) == []
+
+
+def test_slow_descendants_do_not_turn_an_exit_into_a_failure() -> None:
+    run = Run()
+    assert run.on(Heartbeat(), Exiting()) == []
+    assert run.after(GRACE) == [Signal(signal.SIGKILL)]
+    assert run.on(Exited(0)) == [Finish(Outcome(Reason.EXITED, 0, 1))]
+
+
+def test_lease_that_ends_before_the_start_finishes_supervision() -> None:
+    assert Run(quorum=True).on(LeaseEnded()) == [Finish(Outcome(Reason.NO_QUORUM, None, 0))]
 
 
 def test_stop_without_a_process_finishes_immediately() -> None:

@@ -1,7 +1,6 @@
-"""Run the example program from the supervision how-to."""
+"""Run the example program that the supervision how-to shows."""
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -9,25 +8,21 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "supervise-a-process.md"
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "supervised_worker.py"
 
 
 @pytest.mark.long
-def test_howto_program_resumes_after_sigkill(tmp_path: Path) -> None:
-    [program] = re.findall(r"(?ms)^   ```python\n(.*?)^   ```", PAGE.read_text())
-    file = tmp_path / "steps.py"
-    file.write_text(re.sub(r"(?m)^   ", "", program))
-    steps, pids = [], []
-    with subprocess.Popen([sys.executable, str(file)], stdout=subprocess.PIPE, text=True) as run:
+def test_example_resumes_after_sigkill() -> None:
+    with subprocess.Popen([sys.executable, EXAMPLE], stdout=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
-        for line in run.stdout:
-            if not line.startswith("step"):
-                assert line == "Outcome(reason=<Reason.EXITED: 'exited'>, status=0, runs=2)\n"
-                break
-            _, step, *_, pid = line.split()
-            steps.append(int(step))
-            pids.append(int(pid))
-            if step == "2":
-                os.kill(int(pid), signal.SIGKILL)
-    assert steps == [1, 2, 3, 4, 5]
-    assert pids[0] == pids[1] != pids[2] == pids[4]
+        try:
+            _, step, *_, first_pid = run.stdout.readline().split()
+            os.kill(int(first_pid), signal.SIGKILL)
+            pid = first_pid
+            while pid == first_pid:
+                previous = int(step)
+                _, step, *_, pid = run.stdout.readline().split()
+        finally:
+            run.terminate()
+        assert int(step) > previous
+        assert run.stdout.read().endswith("'stopped'>, status=-15, runs=2)\n")

@@ -5,24 +5,23 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from threading import Thread
 from typing import NamedTuple
 
 import pytest
 
 from tests.sam import programs
+from tests.sam.trees import TIMEOUT_SECONDS, Tree, lines, running, wait_until
 from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.local_cluster import free_network
 from unisono._client.cmap_client import CmapClient, Value
+from unisono._client.qb_client import CONNECT_SECONDS
 from unisono._client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
 
-TIMEOUT_SECONDS = 60.0
 CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
 QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 
@@ -30,30 +29,6 @@ QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 @pytest.fixture(autouse=True)
 def short_restart_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("unisono.sam.machine.SAM_RESTART_DELAY_NS_MIN", 1)
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
-
-
-def lines(file: Path) -> list[str]:
-    return file.read_text().splitlines() if file.exists() else []
-
-
-@contextmanager
-def running(supervisor: Supervisor) -> Iterator[list[Outcome]]:
-    """Run the supervisor in a thread. On exit, stop it and put its outcome in the list."""
-    outcomes: list[Outcome] = []
-    thread = Thread(target=lambda: outcomes.append(supervisor.run()))
-    thread.start()
-    try:
-        yield outcomes
-    finally:
-        supervisor.stop()
-        thread.join(TIMEOUT_SECONDS)
 
 
 def test_failed_function_restarts_with_stored_data() -> None:
@@ -107,36 +82,11 @@ def test_program_that_gives_up_is_not_restarted() -> None:
     assert supervisor.run() == Outcome(Reason.GAVE_UP, -signal.SIGKILL, 1)
 
 
-def test_stop_kills_the_process_group(tmp_path: Path) -> None:
-    pids = tmp_path / "pids"
-    script = f"sleep 60 & echo $! > {pids}; wait"
-    with running(Supervisor(["sh", "-c", script])) as outcomes:
-        wait_until(lambda: lines(pids))
-    assert outcomes == [Outcome(Reason.STOPPED, -signal.SIGTERM, 1)]
-    wait_until(lambda: has_ended(int(lines(pids)[0])))
-
-
 def has_ended(pid: int) -> bool:
     try:
         return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
         return True
-
-
-def test_program_dies_with_its_supervisor(tmp_path: Path) -> None:
-    pids = tmp_path / "pids"
-    script = f"""
-from tests.sam import programs
-from unisono.sam import Supervisor
-Supervisor(programs.work, data=b"{pids}").run()
-"""
-    (tmp_path / "main.py").write_text(script)
-    with forked.start(tmp_path / "main.py") as supervisor:
-        try:
-            wait_until(lambda: lines(pids))
-        finally:
-            supervisor.kill()
-    wait_until(lambda: has_ended(int(lines(pids)[0])))
 
 
 def test_invalid_arguments_raise_helpful_errors() -> None:
@@ -146,6 +96,8 @@ def test_invalid_arguments_raise_helpful_errors() -> None:
         Supervisor(["/no/such/program"])
     with pytest.raises(UsageError, match="'on-failure'"):
         Supervisor(["true"], restart="sometimes")  # type: ignore[arg-type]  # deliberately invalid
+    with pytest.raises(UsageError, match="needs quorum=True"):
+        Supervisor(["true"], quorum_timeout=5)
     with pytest.raises(UsageError, match="Supervisor"):
         attach()
 
@@ -218,3 +170,39 @@ def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None
         daemon.process.terminate()
         wait_until(lambda: has_ended(int(lines(pids)[1])))
     assert outcomes == [Outcome(Reason.STOPPED, -signal.SIGTERM, 2)]
+
+
+@pytest.mark.long
+def test_frozen_daemon_counts_as_lost_quorum(daemon: Daemon, tmp_path: Path) -> None:
+    """The daemon is frozen first while the supervisor connects, and then while the program runs."""
+    tree = Tree(tmp_path)
+    supervisor = Supervisor(
+        tree.command(), quorum=True, quorum_timeout=1, grace=0.1, instance=daemon.instance
+    )
+    daemon.process.send_signal(signal.SIGSTOP)
+    with running(supervisor) as outcomes:
+        try:
+            time.sleep(CONNECT_SECONDS + 0.5)
+            assert (tree.runs(), outcomes) == ([], [])
+            daemon.process.send_signal(signal.SIGCONT)
+            tree.wait_for_runs(1)
+            daemon.process.send_signal(signal.SIGSTOP)
+            wait_until(lambda: not tree.processes())
+            count = len(tree.runs())
+        finally:
+            daemon.process.send_signal(signal.SIGCONT)
+        tree.wait_for_runs(count + 1)
+    assert outcomes[0].reason is Reason.STOPPED
+    assert not tree.overlaps()
+
+
+def test_frozen_supervisor_cannot_keep_its_program_running(daemon: Daemon, tmp_path: Path) -> None:
+    tree = Tree(tmp_path)
+    arguments = f"quorum=True, quorum_timeout=0.5, grace=0, instance={str(daemon.instance)!r}"
+    with tree.supervise(arguments) as supervisor:
+        tree.wait_for_runs(1)
+        supervisor.send_signal(signal.SIGSTOP)
+        wait_until(lambda: not tree.processes())
+        count = len(tree.runs())
+        supervisor.send_signal(signal.SIGCONT)
+        tree.wait_for_runs(count + 1)

@@ -31,6 +31,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "run": Command("start a local cluster for experiments and tests", module=".run"),
     "send": Command("send messages to a group", module=".send"),
     "listen": Command("print the messages and membership changes of a group", module=".listen"),
+    "lock": Command("run a command on one node at a time", module=".lock.command"),
     "status": Command("show members, links, groups and rates", module=".status"),
     "view": Command("show the cluster in a web browser", module=".watch.view"),
     "doctor": Command("check this host's daemons and suggest fixes", module=".doctor.command"),

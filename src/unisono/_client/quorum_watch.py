@@ -22,6 +22,9 @@ class QuorumWatch:
     Asyncio programs start `run` as a task. Blocking programs call `open`, poll `descriptors` and
     call `read` instead.
 
+    A hung daemon sends no notification, so the state may be arbitrarily old. Before acting on it,
+    pass a message through the ring, as `unisono.sam.quorum_lease` does.
+
     Args:
         instance: The daemon's instance directory, or None for the default.
         on_change: Called by `run` after each notification, and as soon as the daemon is lost. A
@@ -66,14 +69,18 @@ class QuorumWatch:
             ClusterError: If the daemon is not running or refuses the connection.
         """
         try:
-            service = self._connect(quorum.TRACK_CHANGES)
-            is_quorate = service.query(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
-            return [is_quorate, *self.read()][-1]
+            self._connect(quorum.TRACK_CHANGES)
+            return [self.query(), *self.read()][-1]
         except ClusterError as error:
             self.close()
             if error.code is CsError.TRY_AGAIN:
                 return False
             raise
+
+    def query(self) -> bool:
+        """Ask the daemon whether it has quorum. The watch must be open. Raises ClusterError."""
+        assert self._service is not None
+        return self._service.query(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
 
     def read(self) -> list[bool]:
         """Return every quorum state reported since the last call, oldest first, without blocking.

@@ -109,6 +109,12 @@ class Service:
         """Send a request and return the raw reply, without checking its error code."""
         return memoryview(self._client.call(request, seconds))
 
+    def try_send(self, request: bytes) -> bool:
+        """Send a request that has no reply. Return False if the daemon is not accepting any."""
+        is_sent = not self._client.flow_control and self._client.try_send((request,))
+        self._client.announce()
+        return is_sent
+
     def execute(self, request: bytes, seconds: float = CALL_SECONDS_MAX) -> None:
         """Send a request whose reply is only a status. Raises ServiceError if it fails."""
         check(self._decode(qb.decode_status, self.call(request, seconds)))

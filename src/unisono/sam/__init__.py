@@ -1,12 +1,11 @@
 """Process supervision: run a program, monitor its health and restart it when it fails.
 
 `Supervisor` starts the program, optionally only while the node is quorate. The supervised program
-calls `attach` to get a `Worker`, through which it sends heartbeats. A supervised process never
-outlives its supervisor.
+calls `attach` to get a `Worker`, through which it sends heartbeats. Neither the program nor its
+descendants outlive the supervisor.
 
 This is the counterpart of Corosync's lib/sam.c. libsam forks the calling program; this package
-starts a new process instead, because forking is unsafe in a program with threads. `Supervisor.run`
-starts no threads.
+starts a new process instead, because forking is unsafe in a program with threads.
 """
 
 from typing import TYPE_CHECKING

@@ -2,7 +2,7 @@
 
 At most one process runs at a time, and none is started without quorum if the policy requires it.
 Once a process has been warned it must exit or be killed, even if it resumes its heartbeats. The
-machine reads no clock and sends no signals; `supervisor` executes its effects.
+machine reads no clock and sends no signals; `driver` executes its effects.
 
 See sam_parent_handler and sam_register in Corosync's lib/sam.c.
 """
@@ -43,7 +43,7 @@ class Reason(Enum):
     SILENT = "silent"
     """The process missed its heartbeat deadline."""
     NO_QUORUM = "no quorum"
-    """The node lost quorum."""
+    """The node lost quorum, or could not prove in time that it still had it."""
     GAVE_UP = "gave up"
     """The process called `Worker.give_up`."""
     STOPPED = "stopped"
@@ -106,9 +106,14 @@ class Policy:
 
 @event
 class QuorumChanged:
-    """The local node gained or lost quorum."""
+    """The lease that permits the program to run has begun or ended."""
 
     quorate: bool
+
+
+@event
+class LeaseEnded:
+    """The lease will never return, so there is no point in waiting for it."""
 
 
 @event
@@ -129,18 +134,34 @@ class GaveUp:
 
 
 @event
+class Exiting:
+    """The main process has exited, and its descendants are being stopped."""
+
+
+@event
 class Exited:
-    """The process has exited."""
+    """The process and all of its descendants have exited."""
 
     status: int
 
 
 @event
 class StopRequested:
-    """The user called `Supervisor.stop`."""
+    """The user asked for the program to be stopped, optionally with a particular signal."""
+
+    signal: int | None = None
 
 
-Event: TypeAlias = QuorumChanged | Heartbeat | WarningSignalSet | GaveUp | Exited | StopRequested
+Event: TypeAlias = (
+    QuorumChanged
+    | LeaseEnded
+    | Heartbeat
+    | WarningSignalSet
+    | GaveUp
+    | Exiting
+    | Exited
+    | StopRequested
+)
 
 # -- effects ---------------------------------------------------------------------------------------
 
@@ -154,7 +175,7 @@ class Start:
 
 @event
 class Signal:
-    """Send signal `number` to the process."""
+    """Warn the process with signal `number`. SIGKILL goes to all of its descendants too."""
 
     number: int
 
@@ -177,23 +198,36 @@ Effect: TypeAlias = Start | Signal | Publish | Finish
 _FAILURES: Final = (Reason.SILENT, Reason.NO_QUORUM)
 
 
+class RestartBackoff:
+    """The delay before a restart, which doubles while runs keep ending early."""
+
+    def __init__(self) -> None:
+        self._delay_ns = SAM_RESTART_DELAY_NS_MIN
+
+    def next_delay(self, uptime_ns: int) -> int:
+        """Return the delay in nanoseconds after a run that lasted `uptime_ns`."""
+        delay_ns = SAM_RESTART_DELAY_NS_MIN if uptime_ns >= SAM_STABLE_UPTIME_NS else self._delay_ns
+        self._delay_ns = min(2 * delay_ns, SAM_RESTART_DELAY_NS_MAX)
+        return delay_ns
+
+
 class Machine:
     """The supervision state of one program. The first call to `expire` starts it."""
 
     __slots__ = (
-        "_deadline", "_effects", "_policy", "_published_at", "_quorate", "_reason",
-        "_restart_delay_ns", "_runs", "_started_at", "_status", "_warn_signal", "state",
+        "_backoff", "_deadline", "_effects", "_policy", "_published_at", "_quorate", "_reason",
+        "_runs", "_started_at", "_status", "warn_signal", "state",
     )  # fmt: skip
 
     def __init__(self, policy: Policy, warn_signal: int = SIGTERM) -> None:
         self._policy = policy
-        self._warn_signal = warn_signal
+        self.warn_signal = warn_signal
         self._quorate = not policy.needs_quorum
         self._effects: list[Effect] = [Publish(PublishedState.STOPPED)]
         self._deadline: Nanos | None = Nanos(0)
         self._reason: Reason | None = None
         """Why the supervisor is terminating the current process, if it is."""
-        self._restart_delay_ns = SAM_RESTART_DELAY_NS_MIN
+        self._backoff = RestartBackoff()
         self._started_at = self._published_at = Nanos(0)
         self._status: int | None = None
         self._runs = 0
@@ -217,13 +251,19 @@ class Machine:
                 self._on_heartbeat(now)
             case QuorumChanged(quorate):
                 self._on_quorum(now, quorate=quorate)
+            case LeaseEnded():
+                if self.state in (State.BACKING_OFF, State.WAITING):
+                    self._finish(Reason.NO_QUORUM)
+            case Exiting():
+                self._on_exiting(now)
             case Exited(status):
                 self._on_exit(status, now)
             case WarningSignalSet(number):
-                self._warn_signal = number
+                self.warn_signal = number
             case GaveUp():
                 self._give_up()
-            case StopRequested():
+            case StopRequested(number):
+                self.warn_signal = number or self.warn_signal
                 self._on_stop(now)
             case _:
                 assert_never(input_event)
@@ -259,7 +299,7 @@ class Machine:
     def _warn(self, reason: Reason, now: Nanos) -> None:
         self._reason = reason
         self.state, self._deadline = State.WARNED, Nanos(now + self._policy.grace_ns)
-        self._effects.append(Signal(self._warn_signal))
+        self._effects.append(Signal(self.warn_signal))
 
     def _kill(self) -> None:
         self.state, self._deadline = State.KILLED, None
@@ -294,15 +334,18 @@ class Machine:
         else:
             self._finish(Reason.STOPPED)
 
+    def _on_exiting(self, now: Nanos) -> None:
+        """Stop the health checks, so that slow descendants do not turn an exit into a failure."""
+        if self.state is State.RUNNING:
+            self.state, self._deadline = State.WARNED, Nanos(now + self._policy.grace_ns)
+
     def _on_exit(self, status: int, now: Nanos) -> None:
         self._status = status
         reason = self._reason or Reason.EXITED
         if not self._should_restart(reason, status):
             self._finish(reason)
             return
-        was_stable = now - self._started_at >= SAM_STABLE_UPTIME_NS
-        delay_ns = SAM_RESTART_DELAY_NS_MIN if was_stable else self._restart_delay_ns
-        self._restart_delay_ns = min(2 * delay_ns, SAM_RESTART_DELAY_NS_MAX)
+        delay_ns = self._backoff.next_delay(now - self._started_at)
         self.state, self._deadline = State.BACKING_OFF, Nanos(now + delay_ns)
         self._effects.append(Publish(PublishedState.STOPPED))
 

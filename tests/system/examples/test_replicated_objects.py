@@ -2,8 +2,6 @@
 
 import re
 import signal
-import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -12,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.examples.program import SECONDS_MAX, Program
+from tests.system.examples.program import Program
 from unisono._cli.local_cluster import free_network
 
 
@@ -70,37 +68,3 @@ def test_job_scheduler_runs_each_interval_once(tmp_path: Path) -> None:
         ]
     everything = re.findall(r"interval (\d+)", "\n".join(lines_read))
     assert len(everything) == len({*everything}) >= 3
-
-
-SERVER = """
-import os, time
-parent = os.getppid()
-with open({path!r}, "a") as file:
-    file.write(f"{{parent}} {{os.environ['LEADER_TOKEN']}}\\n")
-while os.getppid() == parent:
-    time.sleep(0.01)
-"""
-"""A script that records its parent's PID and fencing token, and exits when the parent does."""
-
-
-def read_lines(path: Path, number: int) -> list[list[int]]:
-    """Wait until the file has at least `number` lines, and return them as lists of integers."""
-    deadline = time.monotonic() + SECONDS_MAX
-    while time.monotonic() < deadline:
-        lines = path.read_text().splitlines() if path.exists() else []
-        if len(lines) >= number:
-            return [[int(word) for word in line.split()] for line in lines]
-        time.sleep(0.01)
-    raise AssertionError(f"{path} has fewer than {number} lines")
-
-
-@pytest.mark.long
-def test_run_on_leader_fails_over_with_higher_fencing_token(tmp_path: Path) -> None:
-    file = tmp_path / "runs"
-    script = SERVER.format(path=str(file))
-    with start("run_on_leader.py", tmp_path, sys.executable, "-c", script) as programs:
-        ((first, token),) = read_lines(file, 1)
-        next(program for program in programs if program.pid == first).kill()
-        _, (second, next_token) = read_lines(file, 2)
-        assert second != first
-        assert next_token > token

@@ -96,6 +96,11 @@ class Lock:
         request = self._request
         return request is not None and request.is_held
 
+    @property
+    def _lease_end(self) -> float:
+        """The end of the confirmed lease, on the clock of `LeaseHost`."""
+        return self._acquired.session.deadline
+
     async def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
         """Acquire the lock.
 

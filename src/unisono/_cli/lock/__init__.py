@@ -1,0 +1,1 @@
+"""`unisono lock`: run a command while holding a cluster-wide lock."""

@@ -1,0 +1,238 @@
+"""The life of a `unisono lock` process: join, acquire, run the command, release and leave."""
+
+import argparse
+import asyncio
+import json
+import logging
+import sys
+from contextlib import suppress
+from functools import cache
+from typing import Final
+
+import unisono
+from unisono._base.errors import ClusterTimeout, UnisonoError, UsageError
+from unisono._base.ids import SECOND
+from unisono._cli.lock import statuses
+from unisono._cli.lock.signals import FORWARDED, watch_signals
+from unisono._client.aio.node import Node
+from unisono._linux import guardian
+from unisono._linux.lease_host import lease_host
+from unisono._runtime.cli_arguments import EXIT_USAGE
+from unisono.replicated._aio.locks import Lock
+from unisono.sam._limits import (
+    SAM_FIRST_REPORT_SECONDS,
+)
+from unisono.sam.departure import wait_until_dispensable
+from unisono.sam.driver import Driver
+from unisono.sam.locked_command import KILL_MARGIN_SECONDS, AnonymousHost, run_locked
+from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
+from unisono.sam.process import Program
+
+_MAJORITY_REPORT_SECONDS: Final = 3.0
+_SECONDS_AFTER_LOSS: Final = 2.0
+"""How long to wait for a cluster that has just failed to renew the lock for a whole lease."""
+_MAJORITY_HINT: Final = (
+    "the processes that use a namespace store its locks, so start `unisono lock` on the other "
+    "nodes too"
+)
+
+
+def hold(options: argparse.Namespace) -> int:
+    """Do what the options ask, and return the exit status."""
+    guardian.become_subreaper()
+    lease_host.set(AnonymousHost())
+    return asyncio.run(_Holder(options).run())
+
+
+class _Reporter(logging.Handler):
+    """Writes events and the library's warnings to stderr. Stdout belongs to the command."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__(logging.WARNING)
+        self._options = options
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.report("warning", record.getMessage())
+
+    def report(self, event: str, text: str, *, is_routine: bool = False, **fields: int) -> None:
+        options = self._options
+        if options.json:
+            line = json.dumps({"event": event, "lock": options.name, "message": text, **fields})
+        elif options.verbose or not is_routine:
+            line = f"unisono lock: {text}"
+        else:
+            return
+        with suppress(OSError):  # the terminal may have hung up
+            print(line, file=sys.stderr, flush=True)
+
+
+class _Holder:
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._options = options
+        self._reporter = _Reporter(options)
+        self._report = self._reporter.report
+        self._driver: Driver | None = None
+        self._interruptible: asyncio.Task[None] | None = None
+        """The task to cancel if a signal arrives while no command is running."""
+        self._status: int | None = None
+        self._is_stopping = False
+        self._has_lost_lock = False
+        self._was_interrupted = False
+        """Whether the command has received Ctrl-C, which it may handle without exiting."""
+
+    async def run(self) -> int:
+        watch_signals(self._on_signal)
+        logging.getLogger("unisono").addHandler(self._reporter)
+        self._interruptible = task = asyncio.create_task(self._join_and_work())
+        try:
+            await task
+        except asyncio.CancelledError:
+            if not self._is_stopping:
+                raise
+        except (UnisonoError, OSError) as error:
+            self._report("error", str(error))
+            return EXIT_USAGE if isinstance(error, UsageError) else statuses.UNAVAILABLE
+        assert self._status is not None
+        return self._status
+
+    def _on_signal(self, number: int, is_key: bool) -> None:
+        if number in FORWARDED:
+            if self._driver is not None:
+                self._driver.forward(number)
+        elif self._driver is None:
+            self._is_stopping = True
+            if self._status is None:
+                self._status = statuses.SIGNAL_BASE + number
+            if self._interruptible is not None:
+                self._interruptible.cancel()
+        elif is_key:  # the terminal has sent it to the command too
+            self._was_interrupted = True
+        else:
+            self._is_stopping = True
+            self._status = statuses.SIGNAL_BASE + number
+            self._driver.stop(number)
+
+    def _create_node(self) -> Node:
+        options = self._options
+        common = {"data_dir": options.data_dir, "namespace": options.namespace}
+        if not (options.peers or options.listen):
+            return unisono.connect(
+                options.instance, reconnect=True, voters=options.voters, **common
+            )
+        return unisono.embedded(
+            options.cluster or "lock",
+            listen=options.listen,
+            peers=options.peers,
+            key_file=options.key_file,
+            **common,
+        )
+
+    async def _join_and_work(self) -> None:
+        async with self._create_node() as node:
+            await self._work(node)
+            member = node._cluster_member
+            if member is None:
+                return
+            patience = _SECONDS_AFTER_LOSS if self._has_lost_lock else None
+            if not (self._options.no_linger or self._is_stopping or self._was_interrupted):
+                text = "finished, but staying until the other processes no longer need this vote"
+                on_needed = cache(lambda: self._report("lingering", text))
+                await wait_until_dispensable(member, on_needed, patience)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(patience):
+                    await member.locks.close()
+
+    async def _work(self, node: Node) -> None:
+        options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
+        while True:
+            grace = options.grace + KILL_MARGIN_SECONDS
+            lock = node.lock(options.name, lease=options.lease, grace=grace)
+            if not await self._acquire(node, lock):
+                return
+            started = loop.time()
+            try:
+                outcome = await self._run_command(lock)
+            finally:
+                lock.release()
+            if not self._conclude(outcome):
+                return
+            self._status = None
+            await asyncio.sleep(backoff.next_delay(int((loop.time() - started) * SECOND)) / SECOND)
+
+    async def _acquire(self, node: Node, lock: Lock) -> bool:
+        """Acquire the lock, or report why that failed and set the exit status."""
+        options = self._options
+        self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
+        watching = asyncio.create_task(self._report_missing_majority(node))
+        try:
+            with suppress(ClusterTimeout):
+                if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
+                    return True
+        finally:
+            watching.cancel()
+        if reason := await _find_obstacle(node):
+            self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
+            self._status = statuses.UNAVAILABLE
+        else:
+            self._report("conflict", f"lock {options.name!r} is held by another process")
+            self._status = options.conflict_exit_code
+        return False
+
+    async def _report_missing_majority(self, node: Node) -> None:
+        previous = reported = ""
+        with suppress(UnisonoError):  # `acquire` raises it too
+            while True:
+                await asyncio.sleep(_MAJORITY_REPORT_SECONDS)
+                reason = await _find_obstacle(node)
+                if reason == previous != reported:
+                    reported = reason
+                    self._report("blocked", reason or "the cluster has a majority again")
+                previous = reason
+
+    async def _run_command(self, lock: Lock) -> Outcome:
+        options, token = self._options, lock.token
+        text = f"acquired lock {options.name!r} with token {token}"
+        self._report("acquired", text, is_routine=True, token=token)
+        environment = {"UNISONO_LOCK_NAME": options.name, "UNISONO_LOCK_TOKEN": str(token)}
+        interval = options.heartbeat or 0
+        policy = Policy(
+            Restart.NEVER,
+            needs_quorum=True,
+            interval_ns=int(interval * SECOND),
+            first_report_ns=int(max(interval, SAM_FIRST_REPORT_SECONDS) * SECOND),
+            grace_ns=int(options.grace * SECOND),
+        )
+        self._driver = Driver(Program(options.command, environment, shares_terminal=True), policy)
+        try:
+            return await run_locked(self._driver, lock)
+        finally:
+            self._driver = None
+
+    def _conclude(self, outcome: Outcome) -> bool:
+        """Report how a run ended, set the exit status, and return True to queue again."""
+        options = self._options
+        self._has_lost_lock = outcome.reason is Reason.NO_QUORUM
+        if self._has_lost_lock:
+            self._report("lost", f"lost lock {options.name!r}; the command has been stopped")
+            self._status, policies = statuses.LOST, {"on-loss", "on-failure", "always"}
+        elif outcome.reason is Reason.SILENT:
+            self._report("silent", "the command missed its heartbeat and has been stopped")
+            self._status, policies = statuses.SILENT, {"on-failure", "always"}
+        elif (status := outcome.status) is not None:
+            self._status = status if status >= 0 else statuses.SIGNAL_BASE - status
+            text = f"the command has exited with status {self._status}"
+            self._report("exited", text, is_routine=True, status=self._status)
+            policies = {"on-failure", "always"} if status else {"always"}
+        else:
+            return False
+        is_final = self._is_stopping or self._was_interrupted or outcome.reason is Reason.GAVE_UP
+        return options.restart in policies and not is_final
+
+
+async def _find_obstacle(node: Node) -> str:
+    """Return why no lock can be granted at the moment, or an empty string."""
+    driver = (await node._member()).driver
+    blocked = driver.core.blocked
+    if blocked is not None and blocked.missing:
+        return f"{blocked.reason} ({_MAJORITY_HINT})"
+    return driver.explain_unavailability()

@@ -1,0 +1,78 @@
+"""Lets short-lived members leave without taking the majority away from those that still need it.
+
+When the same job is started on three nodes, the last one needs the vote of a process whose own job
+has already finished. Members publish their progress as parties of two barriers that never open,
+because the lock table drops a party when its process leaves.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import UnisonoError
+from unisono.replicated._aio.leases import Coordinator
+from unisono.replicated._aio.member import Member
+
+_FINISHED: Final = "unisono.lock/finished"
+_LEAVING: Final = "unisono.lock/leaving"
+_PARTIES: Final = 2**31
+_POLL_SECONDS: Final = 0.1
+
+
+async def wait_until_dispensable(
+    member: Member, on_needed: Callable[[], None], timeout: float | None
+) -> None:
+    """Return once no unfinished member depends on this one's vote. The caller must then leave.
+
+    Args:
+        member: The member that has finished its work.
+        on_needed: Called repeatedly while the member has to stay.
+        timeout: How long to wait for the cluster's first answer, in seconds. None means a lease.
+    """
+    with suppress(UnisonoError, TimeoutError):  # a member that cannot commit helps no other
+        coordinator = await member.locks.try_open()
+        if coordinator is None or member.locks.lacks_majority:
+            return
+        table = coordinator.table
+        async with asyncio.timeout(timeout or coordinator.lease):
+            await table.arrive(_FINISHED, 0, _PARTIES)
+        while not member.locks.lacks_majority:
+            async with asyncio.timeout(coordinator.lease):
+                if await _try_to_leave(member, coordinator):
+                    return
+            on_needed()
+            # The jitter separates two members that keep trying to leave at the same time.
+            await asyncio.sleep(random.uniform(1, 2) * _POLL_SECONDS)  # noqa: S311  # not a secret
+
+
+async def _try_to_leave(member: Member, coordinator: Coordinator) -> bool:
+    """Announce the departure and then check it, so that two members cannot rely on each other."""
+    table = coordinator.table
+    while member.driver.core.view is None:
+        if member.locks.lacks_majority:
+            return True
+        await asyncio.sleep(_POLL_SECONDS)
+    if _is_needed(member, coordinator):
+        return False
+    await table.arrive(_LEAVING, 0, _PARTIES)
+    if not _is_needed(member, coordinator):
+        return True
+    await table.depart(_LEAVING, 0)
+    return False
+
+
+def _is_needed(member: Member, coordinator: Coordinator) -> bool:
+    view, table = member.driver.core.view, coordinator.table
+    if view is None:
+        return True
+    others = {each.client.hex(): each.member for each in view.record.participants}
+    me = others.pop(coordinator.client, None)
+    configuration = view.record.configuration
+    if all(voter.id != me for voter in configuration.voters):
+        return False
+    staying = {each for key, each in others.items() if not table.is_waiting(_LEAVING, 0, key)}
+    is_anyone_busy = not all(table.is_waiting(_FINISHED, 0, key) for key in others)
+    has_lagging = bool(view.record.lagging)  # it may be a member that is still joining
+    return (is_anyone_busy or has_lagging) and not configuration.has_majority(staying)
