@@ -4,11 +4,12 @@ Healthy periods alternate with outages of one or two faults. Both consist of rou
 administrators work on the guests and then every guest gets a request. There are no scenarios.
 """
 
+import time
 from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final, TypeVar
 
-from tests.interop.fencing_chaos.evidence import Evidence, Process
+from tests.interop.fencing_chaos.evidence import Evidence, File, Process
 from tests.interop.fencing_chaos.site import FENCED, Site
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
@@ -30,6 +31,7 @@ FAULTS: Final = {"stop": 5, "kill": 3, "freeze": 3, "partition": 2, "power_off":
 MIGRATION_OPTIONS: Final = ("--persistent", "--undefinesource", "--p2p")
 TIMEOUT_SECONDS: Final = {3: 7, 10: 1}
 """Most agents give up early to save time. The others outlast the daemons' internal timeouts."""
+STALL_SECONDS: Final = 6
 RACE_PROBABILITY: Final = 0.15
 _Choice = TypeVar("_Choice")
 
@@ -41,6 +43,8 @@ class Generator:
         self._has_libvirt = site.mode is not Mode.QMP
         # Independent hosts cannot know of a second instance, so they promise nothing about one.
         self._is_cluster = site.mode is not Mode.INDEPENDENT
+        self._stalled: set[int] = set()
+        """Hosts that get no more guests in this outage, as the hook takes long to refuse each."""
 
     def steps(self) -> Iterator[Step]:
         """Yield steps for ever. The caller must execute each before it asks for the next."""
@@ -89,7 +93,7 @@ class Generator:
             guest = self._site.evidence().of(uuid)
             for process in guest.processes:
                 if process.host == n and (migration := self._migration(process, guest)):
-                    yield migration
+                    yield from self._watch(migration)
 
     def _repair(self) -> Iterator[Step]:
         if self._site.isolated:
@@ -98,6 +102,7 @@ class Generator:
         if self._chance(0.3):
             yield self._batch()  # while the hosts are rejoining
         yield HostAction("settle")
+        self._stalled.clear()
 
     def _restart_daemons(self) -> Iterator[Step]:
         """Bring back all hosts and daemons in random order, sometimes with a round in between."""
@@ -117,8 +122,18 @@ class Generator:
         for uuid in GUESTS:
             for _ in range(self._pick({0: 2, 1: 4, 2: 3, 3: 1})):
                 if choices := self._guest_actions(uuid, self._site.evidence().of(uuid)):
-                    yield self._pick(choices)
+                    yield from self._watch(self._pick(choices))
         yield self._batch()
+
+    def _watch(self, action: GuestAction) -> Iterator[Step]:
+        started = time.monotonic()
+        yield action
+        if self._site.mode is Mode.HOOK and time.monotonic() - started > STALL_SECONDS:
+            self._stalled.add(action.destination or action.host)
+
+    def _free_hosts(self, occupants: Sequence[Process | File]) -> list[int]:
+        excluded = self._stalled | {occupant.host for occupant in occupants}
+        return [n for n in HOSTS if self._site.can_manage(n) and n not in excluded]
 
     def _guest_actions(self, uuid: str, guest: Evidence) -> dict[GuestAction, float]:
         """Return the possible actions with their weights."""
@@ -126,7 +141,7 @@ class Generator:
         choices: dict[GuestAction, float] = {}
         if guest.processes:
             choices |= self._process_actions(self._random.choice(guest.processes), guest)
-        if idle := [n for n in hosts if all(process.host != n for process in guest.processes)]:
+        if idle := self._free_hosts(guest.processes):
             choices |= self._start_actions(uuid, self._pick_host(idle), guest)
         if hosts and self._has_libvirt:
             choices |= self._definition_actions(uuid, self._random.choice(hosts), guest)
@@ -171,8 +186,8 @@ class Generator:
         return choices
 
     def _migration(self, process: Process, guest: Evidence) -> GuestAction | None:
-        site, taken = self._site, {item.host for item in guest.live}
-        free = [n for n in HOSTS if site.can_manage(n) and n not in taken and n != site.isolated]
+        site = self._site
+        free = [n for n in self._free_hosts(guest.live) if n != site.isolated]
         if not free or not site.can_manage(process.host) or process.host == site.isolated:
             return None
         destination = self._pick_host(free)

@@ -38,6 +38,8 @@ class Observation(NamedTuple):
     """Where the guest last ran; empty if it never ran, or if the daemons could not see it."""
     faults: Mapping[int, str] = {}
     is_healthy: bool = True
+    is_saved_to_file: bool = False
+    """Whether the guest has not run since `virsh save`. No daemon can remove that file."""
     is_disturbed: bool = False
     """Whether an earlier request that was given up may still start or stop the guest."""
 
@@ -62,12 +64,12 @@ def judge(seen: Observation) -> Iterator[Violation]:
 def must_succeed(seen: Observation) -> bool:
     """Return True if the request is valid and nothing excuses a failure."""
     request, guest = seen.request, seen.before.of(seen.request.uuid)
-    if not seen.is_healthy or seen.is_disturbed:
+    if not seen.is_healthy or seen.is_disturbed or seen.is_saved_to_file:
         return False
     if seen.before.denoted_by(request.target) != {request.uuid}:
         return False
-    if seen.mode is Mode.INDEPENDENT:  # only the host that has the guest's memory can answer
-        is_found = any(request.target in (item.name, item.uuid) for item in guest.live)
+    if seen.mode is Mode.INDEPENDENT:  # only the host that runs the guest can answer
+        is_found = any(request.target in (p.name, p.uuid) for p in guest.processes)
         return is_found and request.migration is None
     if request.operation == "on" and not guest.live:
         defined = {definition.host for definition in guest.definitions}
@@ -96,7 +98,7 @@ def _judge_running(seen: Observation) -> Iterator[Violation]:
     before, after = seen.before.of(request.uuid), seen.after.of(request.uuid)
     situation = f"{request.operation}, {_situation(seen, request.uuid)}"
     if request.operation == "status":
-        if seen.is_healthy and not before.live:
+        if seen.is_healthy and not (before.live or seen.is_saved_to_file):
             yield Violation(FALSE_ON, situation)
         return
     if not after.live and (before.live or request.operation == "on"):

@@ -67,6 +67,26 @@ class Summary:
     """The number of requests after which each kind of violation first occurred."""
 
 
+@dataclass
+class History:
+    """What the current evidence does not show about a guest. None of it can excuse a false off."""
+
+    last_hosts: frozenset[int] = frozenset()
+    is_saved_to_file: bool = False
+    disturbed_until: float = 0.0
+    processes: frozenset[tuple[int, int, int]] = frozenset()
+
+    def update(self, guest: Evidence, *, is_healthy: bool) -> None:
+        """Note where the guest runs, or forget it if the daemons may not see it there."""
+        hosts = frozenset(process.host for process in guest.processes)
+        if hosts and hosts != self.last_hosts:
+            self.last_hosts = hosts if is_healthy else frozenset()
+        processes = frozenset(process.identity for process in guest.processes)
+        if is_healthy and processes - self.processes:
+            self.is_saved_to_file = False
+        self.processes = processes
+
+
 def run(mode: Mode, requests: int, settings: Settings, report: Callable[[str], None]) -> Summary:
     """Run one mode until `requests` requests have been judged, passing progress to `report`."""
     directory = settings.directory / mode
@@ -99,8 +119,7 @@ class Runner:
         self._site = site
         self._log_file = log
         self._report = report
-        self._last_hosts: dict[str, frozenset[int]] = dict.fromkeys(GUESTS, frozenset())
-        self._disturbed_until = dict.fromkeys(GUESTS, 0.0)
+        self._histories = {uuid: History() for uuid in GUESTS}
 
     def execute(self, step: Step) -> None:
         self._log(step=encode_step(step))
@@ -110,7 +129,7 @@ class Runner:
                     self._record(seen)
         else:
             self._act(step)
-        self._track_placement()
+        self._update_histories()
 
     def check_logs(self) -> None:
         for host in self._site.hosts.values():
@@ -127,31 +146,32 @@ class Runner:
             self._log(refused=str(error))
             if action.verb == "settle":
                 self._violate(Violation("no recovery"), str(error))
+        else:
+            if isinstance(action, GuestAction) and action.verb == "save":
+                self._histories[action.uuid].is_saved_to_file = self._site.mode is not Mode.QMP
         self.summary.actions[kind] += 1
 
-    def _track_placement(self) -> None:
-        """Note where each guest runs, or forget it if the daemons may not see it there."""
+    def _update_histories(self) -> None:
         site, evidence = self._site, self._site.evidence()
         is_blackout = not any(host.is_responsive(FENCED) for host in site.hosts.values())
-        for uuid in GUESTS:
-            hosts = frozenset(process.host for process in evidence.of(uuid).processes)
-            if is_blackout or (hosts and hosts != self._last_hosts[uuid] and not site.is_healthy):
-                self._last_hosts[uuid] = frozenset()
-            elif hosts:
-                self._last_hosts[uuid] = hosts
+        for uuid, history in self._histories.items():
+            history.update(evidence.of(uuid), is_healthy=site.is_healthy)
+            if is_blackout:
+                history.last_hosts = frozenset()
 
     # -- Requests ----------------------------------------------------------------------------------
 
     def _observe(self, request: Request) -> Observation:
         """Send a request, racing it with its migration, and collect the evidence."""
-        site = self._site
+        site, history = self._site, self._histories[request.uuid]
         before = site.evidence()
         seen = Observation(
             site.mode, request, Answer.SILENT, before, Evidence(), Evidence(),
-            last_hosts=self._last_hosts[request.uuid],
+            last_hosts=history.last_hosts,
             faults={n: site.fault_of(n) for n in HOSTS},
             is_healthy=site.is_healthy,
-            is_disturbed=time.monotonic() < self._disturbed_until[request.uuid],
+            is_saved_to_file=history.is_saved_to_file,
+            is_disturbed=time.monotonic() < history.disturbed_until,
         )  # fmt: skip
         seconds = PATIENT_SECONDS if must_succeed(seen) else request.timeout_seconds
         with ThreadPoolExecutor(1) as thread:
@@ -166,6 +186,8 @@ class Runner:
             at_answer = site.evidence()
         if request.migration is not None:
             migration.result()
+            if history.last_hosts:  # it may have run on the destination for an instant
+                history.last_hosts |= {request.migration.destination}
         if site.mode is Mode.QMP and request.operation == "reboot" and answer is Answer.DONE:
             self._await_new_boot_id(before.of(request.uuid), request.uuid)
         after = site.evidence()
@@ -212,7 +234,7 @@ class Runner:
         )
         if may_continue and request.operation != "status":
             for uuid in seen.before.denoted_by(request.target) | {request.uuid}:
-                self._disturbed_until[uuid] = time.monotonic() + LATE_EFFECT_SECONDS
+                self._histories[uuid].disturbed_until = time.monotonic() + LATE_EFFECT_SECONDS
         if summary.requests % PROGRESS_REQUESTS == 0:
             self._report(f"{summary.requests} requests, {summary.violations.total()} violations")
 
