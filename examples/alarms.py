@@ -24,7 +24,7 @@ async def send(session: ais.Session, topic: str, text: str) -> None:
 async def listen(session: ais.Session, topic: str) -> None:
     """Print the alarms that root publishes on `topic`."""
     async with (
-        session.channel(CHANNEL, create=False, publishes=False, expect=ROOT) as alarms,
+        session.channel(CHANNEL, create=False, publishes=False) as alarms,
         alarms.subscribe(topic, senders=ROOT) as events,
     ):
         print("listening", flush=True)

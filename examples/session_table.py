@@ -31,7 +31,7 @@ def login(session: ais.blocking.Session, shop: int) -> None:
 
 
 def shop(session: ais.blocking.Session, login: int) -> None:
-    """Look up sessions, after verifying that the login service owns the checkpoint."""
+    """Look up sessions in a checkpoint that must belong to the login service."""
     expected_owner = (ais.Entry(0, uid=login),)
     with session.checkpoint(
         "sessions", create=None, writes=False, expect=expected_owner

@@ -84,6 +84,10 @@ A message is a two-byte number followed by its record. [The design of the AIS
 services](../explanation/ais.md) describes the requests, and the docstrings in `unisono.ais._wire`
 describe their fields.
 
+The daemons apply the default checks to every client. An empty `expect` accepts only the caller's
+own objects and reserved names, and a `policy` that is not empty must equal that of an existing
+object. To reopen an object after a reconnection, pass the `incarnation` from its `Opened`.
+
 | number | message | fields |
 |---|---|---|
 """

@@ -62,16 +62,26 @@ PROMISES: Final = (
         ),
     ),
     Promise(
-        "By default, a checkpoint is accessible only with its creator's effective user and "
-        "group, and a client can require a specific owner.",
-        "The default policy, the creator's `policy` and the opener's `expect`. Permissions are "
-        "checked on open, and the open flags on every request.",
-        (2, 3, 4, 5, 6, 7, 8),
+        "By default, a checkpoint is accessible only with its creator's effective user and group.",
+        "The default policy and the creator's `policy`. Permissions are checked on open, and the "
+        "open flags on every request.",
+        (2, 3, 4, 5, 6, 7),
         (
             "ais/client: test_foreign_checkpoint_is_denied_with_reason",
+            "system/examples: test_session_table...",
+        ),
+    ),
+    Promise(
+        "A client never uses another user's object unless it, or the configuration, says so.",
+        "Every use of a name checks the owner against the caller's credentials, `expect` or the "
+        "namespace. A stated policy must equal the object's. A handle reattaches only to the "
+        "incarnation that it opened.",
+        (8,),
+        (
             "ais/services: test_every_use_of_a_name_checks_the_owner",
             "ais/services: test_stated_policy_must_equal_that_of_the_object",
-            "system/examples: test_session_table...",
+            "ais/services: test_reattaching_neither_creates_nor_finds_another_object",
+            "ais/client: test_standard_functions_refuse_a_squatted_name",
         ),
     ),
     Promise(
@@ -96,8 +106,13 @@ PROMISES: Final = (
     Promise(
         "A client cannot deprive others of their locks, timers or access to the services.",
         "Locks belong to a connection and timers to a process. Quotas are per user, and users "
-        "are served round robin.",
+        "are served round robin. Each user gets only a share of another user's queue or "
+        "checkpoint, and of a cluster-wide limit.",
         (26, 27, 28, 29, 43, 44, 45, 50),
+        (
+            "ais/services: test_flooding_guests...",
+            "ais/services: test_users_together_cannot_exhaust_a_cluster_wide_limit",
+        ),
     ),
 )
 

@@ -120,8 +120,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
                 "permissive",
                 "no",
                 "yes no",
-                "Cluster-wide. Allow access that policies deny and record it in the audit log. "
-                "Useful for developing a policy.",
+                "Cluster-wide. Allow access that a policy or the default owner check denies, and "
+                "record it in the audit log. Useful for developing a policy.",
             ),
             keyword(
                 "find_deadlocks",
@@ -139,7 +139,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
             text(
                 "create",
                 "Clients that may create objects in the namespace. May be repeated; the first "
-                "matching entry decides.",
+                "matching entry decides. If that entry names a user, group or label, clients "
+                "accept the creator as the object's owner without having to list it in `expect`.",
                 derived_default="every admitted client",
             ),
             text(
@@ -193,7 +194,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
         ),
         section(
             "quota",
-            "Cluster-wide. Resource quotas. The per-user limits are four times as high for root.",
+            "Cluster-wide. Resource quotas. The per-user limits are four times as high for root. "
+            "The last eighth of each total is reserved for root and for users that hold little.",
             *(row for quota in Quota for row in _quota(quota)),
         ),
     )
