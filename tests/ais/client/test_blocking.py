@@ -120,7 +120,7 @@ def test_dispatch_reports_handles_opened_by_another_thread(
     callbacks = {"saMsgMessageReceivedCallback": arrived.put}
     code, handle, _ = sa.saMsgInitialize(callbacks, instance=str(tmp_path / "alice"))
     assert code == CsError.OK
-    service = find_service(handle)
+    service = find_service(handle, "Msg")
     dispatching = threading.Thread(target=sa.saMsgDispatch, args=(handle, DISPATCH_BLOCKING))
     dispatching.start()
     try:
@@ -129,7 +129,7 @@ def test_dispatch_reports_handles_opened_by_another_thread(
         service.schedule_callback("saMsgMessageReceivedCallback", 1)
         service.update_readiness()
         assert arrived.get(timeout=30) == 1
-        service.on_notification(service, MessageArrived(77))  # overtakes the open response
+        service.route(MessageArrived(77))  # overtakes the open response
         opened = ObjectHandle(service, 77)
         assert arrived.get(timeout=30) == opened.handle
     finally:

@@ -598,9 +598,7 @@ def test_msg_3_12_closed_queue_is_kept_for_retention(one: Node, world: World) ->
     assert sa.saMsgQueueClose(queue) == Error.OK
     world.sleep(6)
     assert sa.saMsgQueueOpen(msg, name, None, 0, LONG) == (Error.NOT_EXIST, None)
-    assert sa.saMsgMessageSendAsync(msg, 8, name, message(b"a")) == Error.OK
-    calls = one.wait("Msg", msg)
-    assert calls == [("saMsgMessageDeliveredCallback", 8, Error.NOT_EXIST)]
+    assert sa.saMsgMessageSendAsync(msg, 8, name, message(b"a")) == Error.NOT_EXIST
 
 
 def test_msg_4_6_11_group_distributes_messages_and_notifies_trackers(one: Node, two: Node) -> None:
@@ -616,7 +614,7 @@ def test_msg_4_6_11_group_distributes_messages_and_notifies_trackers(one: Node, 
         assert sa.saMsgQueueGroupInsert(msg, name("g"), name(queue)) == Error.OK
     assert sa.saMsgQueueGroupRemove(msg, name("g"), name("b")) == Error.OK
     calls = two.wait("Msg", there, 4)
-    changes = [(members[0], size) for _, _, members, size, _ in calls]
+    changes = [(group.members[0], size) for _, _, group, size, _ in calls]
     added, removed = GroupChange.ADDED, GroupChange.REMOVED
     assert changes == [
         ((name("a").encode(), added), 1),
@@ -747,7 +745,7 @@ def test_lck_1_2_lock_passes_to_waiter_on_release_or_node_death(
     assert error == Error.OK
     assert one.wait("Lck", here) == [(WAITER, 42, lock, EXCLUSIVE, EXCLUSIVE)]
     assert sa.saLckResourceUnlock(lock, LONG) == Error.OK
-    assert sa.saLckResourceUnlock(lock, LONG) == Error.BAD_HANDLE
+    assert sa.saLckResourceUnlock(lock, LONG) == Error.NOT_EXIST
     assert two.wait("Lck", there) == [(GRANT, 7, LockStatus.GRANTED, Error.OK)]
     assert sa.saLckResourceLockAsync(mine, 8, 0, EXCLUSIVE)[0] == Error.OK
     assert theirs

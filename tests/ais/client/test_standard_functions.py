@@ -24,7 +24,13 @@ from unisono.ais._limits import (
 from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.objects import END, LIMITS, Quota
 from unisono.ais.sa import timers
-from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE, find_service
+from unisono.ais.sa.service import (
+    DISPATCH_ALL,
+    DISPATCH_BLOCKING,
+    DISPATCH_ONE,
+    find_object,
+    find_service,
+)
 
 SERVICES = ("Clm", "Ckpt", "Evt", "Msg", "Lck")
 SHORT = SECOND // 50
@@ -58,8 +64,12 @@ def code_of(result: Any) -> Error:
 @in_one_test("service", SERVICES)
 def test_handle_is_invalid_after_finalize(instance: Path, service: str) -> None:
     initialize = getattr(sa, f"sa{service}Initialize")
-    for version in (("A", 1, 1), ("B", 2, 1)):
-        assert initialize({}, version) == (Error.VERSION, None, sa.VERSION)
+    latest = {"Clm": ("B", 1, 1), "Ckpt": ("B", 2, 2)}.get(service, ("B", 3, 1))
+    for version in (("A", 1, 1), ("C", 1, 1), ("B", 0, 1), ("B", latest[1] + 1, 1)):
+        assert initialize({}, version) == (Error.VERSION, None, latest)
+    error, handle, version = initialize({}, ("B", latest[1], 99), instance=instance)
+    assert (error, version) == (Error.OK, latest)
+    assert getattr(sa, f"sa{service}Finalize")(handle) == Error.OK
     assert initialize(None, ("B", 1, 9), instance=instance / "x")[0] == Error.LIBRARY
     handle = start(service, instance)
     dispatch, finalize = (getattr(sa, f"sa{service}{name}") for name in ("Dispatch", "Finalize"))
@@ -92,19 +102,19 @@ def test_handles_and_callbacks_survive_daemon_restart(
         calls.append(arguments)
 
     with in_thread(users) as cluster:
-        callbacks = {"saCkptTrackCallback": record, "saCkptCheckpointSynchronizeCallback": record}
+        callbacks = {"saCkptTrackCallback": record, "saCkptCheckpointOpenCallback": record}
         error, ckpt, _ = sa.saCkptInitialize(callbacks, instance=tmp_path / "n1")
         error, numbers = sa.saCkptCheckpointOpen(ckpt, "numbers", TABLE, 7, END)
         assert error == Error.OK
         assert sa.saCkptCheckpointTrack(numbers) == Error.OK
         error, descriptor = sa.saCkptSelectionObjectGet(ckpt)
         cluster.drop_requests(1)
-        assert sa.saCkptCheckpointSynchronizeAsync(numbers, 17) == Error.OK
+        assert sa.saCkptCheckpointOpenAsync(ckpt, 17, "numbers", None, 1) == Error.OK
         cluster.restart(1)
         assert select.select([descriptor], [], [], 60)[0]
         while len(calls) < 2:
             assert sa.saCkptDispatch(ckpt, DISPATCH_ALL) == Error.OK
-        assert Counter(calls) == Counter([(17, Error.TIMEOUT), (numbers, ())])
+        assert Counter(calls) == Counter([(17, None, Error.TIMEOUT), (numbers, ())])
         other = start("Ckpt", tmp_path / "n2")
         error, same = sa.saCkptCheckpointOpen(other, "numbers", None, 2, END)
         assert sa.saCkptSectionCreate(same, (b"one", END), b"1")[0] == Error.OK
@@ -131,7 +141,7 @@ def test_lock_is_reported_lost_after_daemon_restart(tmp_path: Path) -> None:
 
 @in_one_test("name", FUNCTIONS)
 def test_unknown_handle_returns_bad_handle(name: str) -> None:
-    count = sa.usage(name).partition(")")[0].replace(", has_buffer", "").count(",")
+    count = sa.usage(name).partition(")")[0].count(",")
     assert code_of(getattr(sa, name)(1 << 60, *[0] * count)) == Error.BAD_HANDLE
 
 
@@ -173,6 +183,8 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("SectionOverwrite", ("$o", b"a", bytes(101)), Error.INVALID_PARAM),
         ("SectionOverwrite", ("$o", b"z", b""), Error.NOT_EXIST),
         ("CheckpointRead", ("$o", [(b"a", 5, 1)]), Error.INVALID_PARAM),
+        ("CheckpointRead", ("$o", [(b"a", 0, 101)]), Error.INVALID_PARAM),
+        ("CheckpointRead", ("$o", [(b"a", 0, 100)]), Error.OK),
         ("CheckpointRead", ("$o", [(b"z",)]), Error.NOT_EXIST),
         ("CheckpointSynchronize", ("$o", END), Error.BAD_OPERATION),
         ("CheckpointSynchronizeAsync", ("$o", 1), Error.INIT),
@@ -208,13 +220,13 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("ChannelUnlink", ("$", "open"), Error.OK),
         ("ChannelClose", ("$o",), Error.OK),
         ("EventPublish", ("$e", b""), Error.BAD_HANDLE),
-        ("EventFree", ("$e",), Error.OK),
         ("EventFree", ("$e",), Error.BAD_HANDLE),
     ],
     "Msg": [
         ("QueueOpen", ("$", "x", None, 1, END), Error.INVALID_PARAM),
         ("QueueOpen", ("$", "x", QUEUE, 0, END), Error.INVALID_PARAM),
         ("QueueOpen", ("$", "x", QUEUE, 9, END), Error.BAD_FLAGS),
+        ("QueueOpen", ("$", "x", (64, (100,) * 4, 0), 1, END), Error.BAD_FLAGS),
         ("QueueOpen", ("$", "x", QUEUE, 3, END), Error.INIT),
         ("QueueOpen", ("$", "x", None, 0, END), Error.NOT_EXIST),
         ("QueueOpen", ("$", "x", QUEUE, 1, 0), Error.TIMEOUT),
@@ -236,6 +248,8 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("QueueGroupInsert", ("$", "g", "open"), Error.EXIST),
         ("QueueGroupTrack", ("$", "g", 1), Error.INIT),
         ("QueueGroupTrack", ("$", "x", 4), Error.INIT),
+        ("QueueGroupTrack", ("$", "g", 1, 0), Error.INVALID_PARAM),
+        ("QueueGroupTrack", ("$", "g", 1, 1), Error.OK),
         ("QueueGroupTrackStop", ("$", "g"), Error.NOT_EXIST),
         ("QueueGroupNotificationFree", ("$", ()), Error.OK),
         ("QueueGroupRemove", ("$", "g", "open"), Error.OK),
@@ -245,7 +259,12 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("MessageSend", ("$", "x", sa.message(b""), END), Error.NOT_EXIST),
         ("MessageSend", ("$", "open", sa.message(b"", priority=4), END), Error.INVALID_PARAM),
         ("MessageSend", ("$", "open", sa.message(b""), 0), Error.TIMEOUT),
-        ("MessageSend", ("$", "open", sa.message(bytes(101)), END), Error.TOO_BIG),
+        ("MessageSend", ("$", "open", sa.message(bytes(101)), END), Error.QUEUE_FULL),
+        (
+            "MessageSend",
+            ("$", "open", sa.message(bytes(AIS_MESSAGE_BYTES_MAX + 1)), END),
+            Error.TOO_BIG,
+        ),
         ("MessageSend", ("$", "open", sa.message(bytes(100)), END), Error.OK),
         ("MessageSend", ("$", "open", sa.message(b"1"), END), Error.QUEUE_FULL),
         ("MessageSendAsync", ("$", 1, "open", sa.message(b"1")), Error.INIT),
@@ -253,7 +272,10 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("MessageGet", ("$o", 100, 0), Error.OK),
         ("MessageGet", ("$o", 100, 0), Error.TIMEOUT),
         ("MessageCancel", ("$o",), Error.NOT_EXIST),
-        ("MessageReply", ("$", sa.message(b""), 0, END), Error.NOT_EXIST),
+        ("MessageReply", ("$", sa.message(b""), 0, END), Error.INVALID_PARAM),
+        ("MessageReply", ("$", sa.message(b""), 1, END), Error.NOT_EXIST),
+        ("MessageReplyAsync", ("$", 1, sa.message(b""), 1, 0), Error.NOT_EXIST),
+        ("MessageReplyAsync", ("$", 1, sa.message(b""), 1, 2), Error.BAD_FLAGS),
         ("MessageReplyAsync", ("$", 1, sa.message(b""), 0), Error.INIT),
         ("MessageDataFree", ("$", b""), Error.OK),
         ("LimitGet", ("$", 0), Error.INVALID_PARAM),
@@ -388,10 +410,11 @@ def test_dispatch_overflow_drops_oldest_notifications(
     callbacks = {"saCkptTrackCallback": lambda _checkpoint, sections: calls.extend(sections)}
     error, handle, _ = sa.saCkptInitialize(callbacks, instance=instance)
     assert error == Error.OK
-    notices = find_service(handle).connection.core.catch_all
+    notices = find_service(handle, "Ckpt").connection.core.catch_all
     assert notices is not None
+    opened = find_object(sa.saCkptCheckpointOpen(handle, "x", TABLE, 7, END)[1], "Ckpt")
     for number in range(AIS_NOTIFICATIONS_UNREAD_MAX + 5):
-        notices.put(SectionsChanged(1, (b"%d" % number,)))
+        notices.put(SectionsChanged(opened.number, (b"%d" % number,)))
     for _ in range(2):
         assert sa.saCkptDispatch(handle, DISPATCH_ALL) == Error.OK
     assert len(calls) == AIS_NOTIFICATIONS_UNREAD_MAX

@@ -23,16 +23,27 @@ from typing import Any, Final
 from unisono._base.errors import CsError
 from unisono.ais._client.values import Name, encoded
 from unisono.ais._wire.msg import Send
-from unisono.ais.sa import calls, limits, timers
+from unisono.ais.sa import (
+    checkpoints,
+    events,
+    lifecycle,
+    limits,
+    locks,
+    membership,
+    messages,
+    timers,
+)
 from unisono.ais.sa.constants import CONSTANTS
-from unisono.ais.sa.service import VERSION, Function, call, call_async
+from unisono.ais.sa.functions import CALLS, Function, call, call_async, service_of
 from unisono.ais.sa.tables import FUNCTIONS
+from unisono.ais.sa.versions import VERSION
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError
 """The standard's error codes, which have the same values as Corosync's."""
-assert limits.LIMITS  # importing the module registers its functions
-_CALLS: Final = {**calls.CALLS, **timers.CALLS}
+_MODULES: Final = (checkpoints, events, lifecycle, limits, locks, membership, messages)
+"""The modules whose import registers their functions in `CALLS`."""
+_CALLS: Final = {**CALLS, **timers.CALLS}
 
 
 def message(
@@ -109,10 +120,11 @@ def usage(name: str) -> str:
 def _build_function(name: str) -> Callable[..., Any] | None:
     spec = FUNCTIONS.get(name)
     if spec is not None:
-        return _bind(spec, call)
+        return _bind(name, spec, call)
     spec = FUNCTIONS.get(name.removesuffix("Async"))
-    return _bind(spec, call_async) if spec is not None and spec.callback else None
+    return _bind(name, spec, call_async) if spec is not None and spec.callback else None
 
 
-def _bind(spec: Function, caller: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda handle, *arguments: caller(spec, handle, *arguments)
+def _bind(name: str, spec: Function, caller: Callable[..., Any]) -> Callable[..., Any]:
+    service = service_of(name)
+    return lambda handle, *arguments: caller(spec, service, handle, *arguments)

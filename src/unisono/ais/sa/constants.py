@@ -11,6 +11,8 @@ from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
 from unisono.ais._wire.msg import PRIORITIES, GroupChange, GroupPolicy, QueueFlag
 from unisono.ais._wire.objects import END
 from unisono.ais.sa.limits import LIMITS
+from unisono.ais.sa.locks import OPT_DEADLOCK_DETECTION, OPT_ORPHAN_LOCKS
+from unisono.ais.sa.messages import DELIVERED_ACK
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
 from unisono.ais.sa.timers import ABSOLUTE, DURATION
 
@@ -71,6 +73,7 @@ CONSTANTS: Final[dict[str, int | bytes]] = {
     "SA_MSG_QUEUE_CREATE": QueueFlag.CREATE,
     "SA_MSG_QUEUE_RECEIVE_CALLBACK": QueueFlag.RECEIVE_CALLBACK,
     "SA_MSG_QUEUE_EMPTY": QueueFlag.EMPTY,
+    "SA_MSG_MESSAGE_DELIVERED_ACK": DELIVERED_ACK,
     "SA_MSG_MESSAGE_HIGHEST_PRIORITY": 0,
     "SA_MSG_MESSAGE_LOWEST_PRIORITY": PRIORITIES - 1,
     **{f"SA_MSG_QUEUE_GROUP_{policy.name}": policy for policy in GroupPolicy},
@@ -80,8 +83,8 @@ CONSTANTS: Final[dict[str, int | bytes]] = {
     "SA_LCK_EX_LOCK_MODE": LockMode.EXCLUSIVE,
     "SA_LCK_LOCK_NO_QUEUE": LockFlag.NO_QUEUE,
     "SA_LCK_LOCK_ORPHAN": LockFlag.ORPHAN,
-    "SA_LCK_OPT_ORPHAN_LOCKS": 1,
-    "SA_LCK_OPT_DEADLOCK_DETECTION": 2,
+    "SA_LCK_OPT_ORPHAN_LOCKS": OPT_ORPHAN_LOCKS,
+    "SA_LCK_OPT_DEADLOCK_DETECTION": OPT_DEADLOCK_DETECTION,
     "SA_LCK_LOCK_GRANTED": LockStatus.GRANTED,
     "SA_LCK_LOCK_DEADLOCK": LockStatus.DEADLOCK,
     "SA_LCK_LOCK_NOT_QUEUED": LockStatus.NOT_QUEUED,

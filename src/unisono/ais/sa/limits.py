@@ -1,9 +1,10 @@
 """The standard functions that query limits or free memory.
 
-Importing this module registers them in `calls.CALLS`.
+Importing this module registers them in `functions.CALLS`.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
@@ -18,7 +19,9 @@ from unisono.ais._limits import (
 )
 from unisono.ais._wire.msg import PRIORITIES, GetQueueStatus
 from unisono.ais._wire.objects import GetLimits, Quota
-from unisono.ais.sa.calls import find_event, standard_function
+from unisono.ais.sa.events import Event
+from unisono.ais.sa.functions import standard_function
+from unisono.ais.sa.handles import find
 from unisono.ais.sa.service import Service, find_object, find_service
 
 _MESSAGE_METADATA_BYTES: Final = 0
@@ -51,7 +54,7 @@ def _add_limits(name: str) -> None:
     @standard_function(f"sa{name}LimitGet", "value")
     def get_limit(handle: int, limit: int) -> int:
         """Return a limit. For quotas, this is the total across all users."""
-        service = find_service(handle)
+        service = find_service(handle, name)
         if limit not in values:
             raise ClusterError(
                 CsError.INVALID_PARAM,
@@ -70,34 +73,35 @@ for _name in LIMITS:
 @standard_function("saMsgMetadataSizeGet", "size")
 def get_metadata_size(handle: int) -> int:
     """Return the queue capacity that each message uses in addition to its data."""
-    find_service(handle)
+    find_service(handle, "Msg")
     return _MESSAGE_METADATA_BYTES
 
 
 @standard_function("saMsgQueueCapacityThresholdsGet", "full free")
 def get_thresholds(handle: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Return the queue's capacity thresholds for each priority."""
-    queue = find_object(handle)
-    areas = queue.service.ask(GetQueueStatus(queue.queue)).areas
+    queue = find_object(handle, "Msg")
+    request = GetQueueStatus(queue.name, incarnation=queue.incarnation)
+    areas = queue.service.ask(request).areas
     return tuple(each.full for each in areas), tuple(each.free for each in areas)
 
 
-def _add_free(name: str, find: Callable[[int], Any]) -> None:
+def _add_free(name: str, check: Callable[[int], Any]) -> None:
     @standard_function(name)
     def free(handle: int, _data: Any = None) -> None:
         """Only validate the handle; Python frees the memory."""
-        find(handle)
+        check(handle)
 
 
 def _find_service_or_object(handle: int) -> Service:
     try:
-        return find_service(handle)
+        return find_service(handle, "Ckpt")
     except ClusterError:
-        return find_object(handle).service
+        return find_object(handle, "Ckpt").service
 
 
 _add_free("saCkptSectionIdFree", _find_service_or_object)
 _add_free("saCkptIOVectorElementDataFree", _find_service_or_object)
-_add_free("saEvtEventPatternFree", find_event)
-_add_free("saMsgMessageDataFree", find_service)
-_add_free("saMsgQueueGroupNotificationFree", find_service)
+_add_free("saEvtEventPatternFree", partial(find, kind=Event))
+_add_free("saMsgMessageDataFree", partial(find_service, name="Msg"))
+_add_free("saMsgQueueGroupNotificationFree", partial(find_service, name="Msg"))

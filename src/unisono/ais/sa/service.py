@@ -1,4 +1,4 @@
-"""Handles, callback dispatch and table-driven calls for the standard functions.
+"""The connection, open objects and callback dispatch behind a service handle.
 
 Each `sa...Initialize` call creates a `Service` with its own connection. Callbacks run only in the
 thread that calls `dispatch`, and the service's descriptor is readable whenever one is pending.
@@ -14,28 +14,27 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import SECOND
 from unisono._client.discovery import find_instance
-from unisono.ais._client.core import Refusal, unwrap_result
+from unisono.ais._client.core import Refusal
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
 from unisono.ais._client.sync.link import TIMEOUT_SECONDS, Link
 from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
 from unisono.ais._wire.evt import EventDelivered
-from unisono.ais._wire.lck import Locked, Unlock
-from unisono.ais._wire.msg import OpenQueue
-from unisono.ais._wire.objects import Opened
+from unisono.ais._wire.msg import Send
+from unisono.ais._wire.objects import Cancel, Close
+from unisono.ais.sa.handles import Handle, find
 
-VERSION: Final = ("B", 1, 1)
-"""The supported version of every service except TMR, which is A.1.1."""
 DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
-_handle_numbers: Final = count(1)
-handles: Final[dict[int, "Service | ObjectHandle"]] = {}
-"""All valid handles in this process."""
+Invocation: TypeAlias = tuple[Connection, int]
+"""An asynchronous request in flight: its connection and its sequence number."""
+_UNKNOWN: Final = Refusal(
+    CsError.TIMEOUT, "the daemon disconnected: the outcome of the request is unknown"
+)
 
 
 class _ServiceInbox(Inbox):
@@ -44,78 +43,29 @@ class _ServiceInbox(Inbox):
     __slots__ = ()
 
     def put(self, value: Any) -> None:
-        """Append a notification."""
-        if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX and not isinstance(
-            value, EventDelivered
-        ):
+        """Append a notification.
+
+        Arrivals are not merged, because an application may take one message per callback.
+        """
+        if isinstance(value, EventDelivered):
+            super().put(value)
+            return
+        if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX:
             self._notifications.popleft()
-        super().put(value)
+        self._notifications.append(value)
 
 
-class ObjectHandle:
-    """An application handle for an open object, an iteration or a lock."""
+class _Callback(NamedTuple):
+    """A callback that is ready to be dispatched."""
 
-    def __init__(self, service: "Service", number: int, name: Any = None) -> None:
-        self.service = service
-        self.number = number
-        """The session's ID for the object, or 0 until the daemon has assigned one."""
-        self.name = name
-        self.queue = b""
-        """The queue's name, if the object is a queue."""
-        self.handle = next(_handle_numbers)
-        handles[self.handle] = self
-        service.objects[self.handle] = self
-        if number:
-            service.claim(number)
-
-    def invalidate(self) -> None:
-        """Invalidate the handle."""
-        handles.pop(self.handle, None)
-        self.service.objects.pop(self.handle, None)
+    name: str
+    arguments: Callable[[], tuple[Any, ...]]
+    """Returns the arguments. It is called at dispatch, so that they are up to date."""
+    owner: Handle
+    """The handle whose invalidation cancels the callback."""
 
 
-def _no_outputs(_result: Any) -> tuple[Any, ...]:
-    return ()
-
-
-class Function(NamedTuple):
-    """The description of a standard function that maps to a single request."""
-
-    request: Callable[..., Any]
-    """Builds the request from the object's ID, if `takes_object`, and the arguments."""
-    outputs_of: Callable[[Any], tuple[Any, ...]] = _no_outputs
-    """Converts the result to the output parameters."""
-    takes_object: bool = False
-    is_close: bool = False
-    timeout: int | None = None
-    """The index of the timeout argument."""
-    callback: str = ""
-    """The asynchronous form's callback, which gets the invocation, outputs and error code."""
-    output_names: str = ""
-    """The names of the output parameters, separated by spaces."""
-    has_error_index: bool = False
-    """Whether the last output parameter is the index of the failed element."""
-    require_callback: Callable[[Any], str] | None = None
-    """Returns the name of the callback that a request requires, if any."""
-
-    @property
-    def output_count(self) -> int:
-        """The number of output parameters."""
-        return len(self.output_names.split())
-
-
-class Invocation(NamedTuple):
-    """An asynchronous call that is waiting for its response."""
-
-    spec: Function
-    number: int
-    """The application's invocation ID."""
-    object_handle: ObjectHandle | None
-    """The lock handle that has already been returned to the application, if any."""
-    request: Any = None
-
-
-class Service:
+class Service(Handle):
     """The state behind a service handle: its connection, objects and pending callbacks."""
 
     def __init__(
@@ -124,25 +74,28 @@ class Service:
         self.name = name
         self.callbacks = dict(callbacks)
         self.objects: dict[int, ObjectHandle] = {}
-        self.invocations: dict[tuple[Connection, int], Invocation] = {}
-        """Pending asynchronous calls, by connection and sequence number."""
-        self.ready: deque[Callable[[], None]] = deque()
-        """Callbacks that are ready to be dispatched."""
-        self.early_notifications: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
-        """Notifications for objects that another thread is still opening."""
-        self.on_notification: Callable[[Service, Any], None] = lambda service, notice: None
+        """The open objects and held locks, by the session's ID."""
+        self.invocations: dict[Invocation, Callable[[Any], None]] = {}
+        """The function that takes the result or `Refusal` of each asynchronous request."""
+        self.lock_ids = range(0)
+        """A range that includes every lock ID that this service has issued."""
+        self.destinations: set[bytes] = set()
+        """The queues and groups that accepted the last message that was sent to them."""
+        self.on_notification: Callable[[ObjectHandle | None, Any], None] = lambda *_: None
+        self._ready: deque[_Callback] = deque()
+        self._early_notifications: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
+        """Notifications for objects that another thread may still be opening."""
         self.link = Link(find_instance(instance), TIMEOUT_SECONDS, reconnects=True)
         self.link.open()
         self._inbox = _ServiceInbox(AIS_DELIVERY_QUEUE_EVENTS_MAX)
         self.link.connection.core.catch_all = self._inbox
-        self._lock = threading.RLock()
+        self.mutex = threading.RLock()
+        """Guards invocations and callbacks. It is never held while waiting for the daemon."""
         self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.epoll()
         self._poll.register(self._wakeup_fd, select.EPOLLIN)
         self._polled: Connection | None = None
-        self.is_open = True
-        self.handle = next(_handle_numbers)
-        handles[self.handle] = self
+        super().__init__(None)
 
     @property
     def connection(self) -> Connection:
@@ -160,24 +113,64 @@ class Service:
         return self._poll.fileno()
 
     def close(self) -> None:
-        """Close the connection, invalidate its handles and make any blocked `dispatch` return."""
-        for object_handle in list(self.objects.values()):
-            object_handle.invalidate()
-        handles.pop(self.handle, None)
-        self.is_open = False
-        self.link.close()
-        os.close(self._wakeup_fd)
-        self._poll.close()
+        """Close the connection, invalidate its handles and make any blocked call return."""
+        with self.mutex:
+            if not self.is_valid:  # another thread was faster
+                raise ClusterError(CsError.BAD_HANDLE)
+            self.invalidate()
+            self.link.close()
+            os.close(self._wakeup_fd)
+            self._poll.close()
+
+    # -- requests ----------------------------------------------------------------------------------
 
     def ask(self, request: Any, timeout: int | None = None) -> Any:
         """Send a request and return its result. `timeout` is in nanoseconds."""
         wait = 0.0 if timeout is None else max(timeout, 0) / SECOND
-        if isinstance(request, Unlock) and self.connection.core.handles.release_lock(request.lock):
-            raise ClusterError(CsError.NOT_EXIST, "the lock was lost when the daemon disconnected")
         try:
             return self.link.request_once(request, now() + TIMEOUT_SECONDS + wait)
+        except ConnectionLost:
+            if self.is_valid:
+                raise
+            # Another thread has finalized the service. A message may have been delivered.
+            code = CsError.TIMEOUT if isinstance(request, Send) else CsError.BAD_HANDLE
+            raise ClusterError(code) from None
         finally:
             self.update_readiness()
+
+    def ensure_connected(self) -> None:
+        """Reconnect if the connection is known to be lost. Call this before `begin`."""
+        if (connection := self.connection).core.lost is not None:
+            self._reconnect(connection)
+
+    def begin(self, request: Any, on_answer: Callable[[Any], None]) -> Invocation:
+        """Send a request without waiting. `on_answer` later gets its result or `Refusal`."""
+        with self.mutex:  # a dispatching thread must not see the response before the invocation
+            connection = self.connection
+            number = connection.run_locked(lambda: connection.core.send_request(request))
+            self.invocations[connection, number] = on_answer
+        self.update_readiness()
+        return connection, number
+
+    def cancel(self, invocation: Invocation) -> None:
+        """Interrupt a request that may be waiting in the daemon, and process its answer."""
+        connection, number = invocation
+        try:
+            self.link.request_on(connection, Cancel(number), now() + TIMEOUT_SECONDS)
+        except ClusterError as error:
+            if error.code is not CsError.NOT_EXIST and connection.core.lost is None:
+                raise
+        finally:
+            self.collect_answers()
+            self.update_readiness()
+
+    def collect_answers(self) -> None:
+        """Process the answers to asynchronous requests that have arrived."""
+        with self.mutex:
+            for key in [item for item in self.invocations if _is_finished(item)]:
+                connection, number = key
+                answer = connection.run_locked(partial(connection.core.pop_response, number))
+                self.invocations.pop(key)(_UNKNOWN if answer is None else answer)
 
     # -- callbacks ---------------------------------------------------------------------------------
 
@@ -188,28 +181,29 @@ class Service:
                 CsError.INIT, f"{callback} is required: pass it when initializing the service"
             )
 
-    def schedule_callback(self, callback: str, *arguments: Any) -> None:
-        """Queue a callback for `dispatch`, if the application has registered it."""
-        if found := self.callbacks.get(callback):
-            self.ready.append(lambda: found(*arguments))
+    def schedule_callback(self, name: str, *arguments: Any, owner: Handle | None = None) -> None:
+        """Queue a callback for `dispatch`. It is cancelled if `owner` is invalidated first."""
+        self.schedule_lazily(name, lambda: arguments, owner or self)
 
-    def begin(self, request: Any, invocation: Invocation) -> None:
-        """Send a request whose response will be passed to a callback."""
-        connection = self.connection
-        number = connection.run_locked(lambda: connection.core.send_request(request))
-        self.invocations[connection, number] = invocation._replace(request=request)
+    def schedule_lazily(
+        self, name: str, arguments: Callable[[], tuple[Any, ...]], owner: Handle
+    ) -> None:
+        """Queue a callback whose arguments are determined when it is dispatched."""
+        if name in self.callbacks:
+            self._ready.append(_Callback(name, arguments, owner))
 
     def update_readiness(self) -> None:
         """Make the descriptor readable if work has already been taken from the socket."""
-        if not self.is_open:
-            return
-        has_work = bool(self.ready or self._inbox or any(map(_is_finished, self.invocations)))
-        with suppress(BlockingIOError):
-            os.eventfd_read(self._wakeup_fd)
-        if self.ready:
-            self.connection.wake()  # another thread may be blocked in dispatch()
-        if has_work or self.connection.core.lost is not None:
-            os.eventfd_write(self._wakeup_fd, 1)
+        with self.mutex:
+            if not self.is_valid:
+                return
+            has_work = bool(self._ready or self._inbox or any(map(_is_finished, self.invocations)))
+            with suppress(BlockingIOError):
+                os.eventfd_read(self._wakeup_fd)
+            if self._ready:
+                self.connection.wake()  # another thread may be blocked in dispatch()
+            if has_work or self.connection.core.lost is not None:
+                os.eventfd_write(self._wakeup_fd, 1)
 
     def dispatch(self, flag: int) -> None:
         """Run pending callbacks. Raises ConnectionLost if the daemon exits and does not return."""
@@ -223,10 +217,10 @@ class Service:
                 if flag == DISPATCH_ONE:
                     self.update_readiness()
                     return
-            if self.is_open and connection.core.lost is not None:
+            if self.is_valid and connection.core.lost is not None:
                 self._reconnect(connection)
                 continue  # reconnecting may have queued notifications
-            if not self.is_open or flag != DISPATCH_BLOCKING:
+            if not self.is_valid or flag != DISPATCH_BLOCKING:
                 self.update_readiness()
                 return
             connection.wait_for_change(seen, None)
@@ -235,158 +229,117 @@ class Service:
         try:
             self.link.reconnect(lost, now() + TIMEOUT_SECONDS)
         except ConnectionLost:
-            if self.is_open:  # otherwise another thread finalized the service
+            if self.is_valid:  # otherwise another thread finalized the service
                 raise
 
     def _call_next(self) -> bool:
-        with self._lock:
-            if self.is_open:
-                self._collect()
-            call = self.ready.popleft() if self.ready and self.is_open else None
-        if call is not None:
-            call()
-        return call is not None
+        with self.mutex:
+            callback = self._take_callback()
+            if callback is None:
+                return False
+            arguments = callback.arguments()
+        self.callbacks[callback.name](*arguments)
+        return True
 
-    def _collect(self) -> None:
-        """Turn responses and notifications into callbacks until one is ready."""
-        for key in [item for item in self.invocations if _is_finished(item)]:
-            connection, number = key
-            answer = connection.run_locked(partial(connection.core.pop_response, number))
-            self._finish(self.invocations.pop(key), _UNKNOWN if answer is None else answer)
-        while (
-            not self.ready and (notice := self.connection.run_locked(self._inbox.take)) is not None
-        ):
-            self.on_notification(self, notice)
+    def _take_callback(self) -> _Callback | None:
+        """Return the next callback that has not been cancelled, or None."""
+        while self.is_valid:
+            self.collect_answers()
+            if self._ready:
+                if (callback := self._ready.popleft()).owner.is_valid:
+                    return callback
+            elif (notification := self.connection.run_locked(self._inbox.take)) is not None:
+                self.route(notification)
+            else:
+                break
+        return None
 
-    def _finish(self, invocation: Invocation, answer: Any) -> None:
-        spec, number, object_handle, request = invocation
-        try:
-            result, code = unwrap_result(answer), CsError.OK
-        except Refusal as refusal:
-            self.schedule_callback(spec.callback, number, *[None] * spec.output_count, refusal.code)
-            return
-        self.schedule_callback(
-            spec.callback, number, *self.outputs(spec, result, request, object_handle), code
-        )
+    def route(self, notification: Any) -> None:
+        """Pass on a notification, or hold it back if its object has no handle yet."""
+        number = getattr(notification, "handle", 0) or getattr(notification, "lock", 0)
+        if not number or number in self.objects:
+            self.on_notification(self.objects.get(number), notification)
+        elif not isinstance(notification, EventDelivered):  # subscribing takes a handle
+            self._early_notifications.append(notification)
 
-    def outputs(
-        self, spec: Function, result: Any, request: Any, object_handle: ObjectHandle | None = None
-    ) -> tuple[Any, ...]:
-        """Convert a result to output parameters, replacing object IDs with application handles."""
-        match result:
-            case Opened(number):
-                new = ObjectHandle(self, number)
-                if isinstance(request, OpenQueue):
-                    new.queue = request.name
-                return (new.handle,)
-            case Locked(number, status) if object_handle is not None:
-                object_handle.number = number
-                if not number:
-                    object_handle.invalidate()
-                self.claim(number)
-                return (status,)
-        return spec.outputs_of(result)
-
-    def handle_for(self, number: int) -> int:
-        """Return the application handle for an object ID, or 0 if it has none."""
-        objects = list(self.objects.values())  # other threads may add handles
-        return next((item.handle for item in objects if item.number == number), 0)
-
-    def claim(self, number: int) -> None:
-        """Deliver the notifications that arrived before object `number` had a handle."""
-        with self._lock:
-            early_notifications = [item for item in self.early_notifications if item[0] == number]
-            for notice in early_notifications:
-                self.early_notifications.remove(notice)
-                self.on_notification(self, notice)
-        if early_notifications:
+    def register(self, target: "ObjectHandle") -> None:
+        """Route notifications to `target`, starting with those that arrived before it existed."""
+        with self.mutex:
+            self.objects[target.number] = target
+            early = [item for item in self._early_notifications if item[0] == target.number]
+            for notification in early:
+                self._early_notifications.remove(notification)
+                self.route(notification)
+        if early:
             self.update_readiness()
 
 
-_UNKNOWN: Final = Refusal(
-    CsError.TIMEOUT, "the daemon disconnected: the outcome of the request is unknown"
-)
+class ObjectHandle(Handle):
+    """An open checkpoint, channel, queue or lock resource."""
+
+    def __init__(
+        self, service: Service, number: int, name: bytes = b"", parent: Handle | None = None
+    ) -> None:
+        self.service = service
+        self.number = number
+        """The session's ID for the object, or 0 until the daemon has assigned one."""
+        self.name = name
+        self.incarnation = b""
+        """Identifies the object in requests that go by name, which another may have taken."""
+        self.subscriptions: set[int] = set()
+        """The IDs of a channel's subscriptions."""
+        self.section_bytes_max: int | None = None
+        """A checkpoint's maximum section size, once it has been queried."""
+        super().__init__(parent or service)
+        if number:
+            service.register(self)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether this is a lock that was lost along with the connection or its resource."""
+        return self.number in self.service.link.connection.core.handles.lost
+
+    def close(self) -> None:
+        """Close the object, which releases its locks and cancels its pending callbacks."""
+        for child in list(self.children.values()):
+            if isinstance(child, ObjectHandle) and child.is_lost:
+                child.invalidate()  # a lost lock would make the request fail
+        try:
+            self.service.ask(Close(self.number))
+        except ClusterError as error:
+            if error.code is CsError.BAD_HANDLE:  # the daemon has already closed it
+                self.invalidate()
+            raise
+        self.service.collect_answers()  # locks that were granted just before
+        self.invalidate()
+
+    def invalidate(self) -> None:
+        """Invalidate the handle, and stop restoring the object after reconnections."""
+        super().invalidate()
+        if self.service.objects.get(self.number) is self:
+            self.service.objects.pop(self.number, None)
+            connection = self.service.link.connection
+            connection.run_locked(lambda: connection.core.handles.release_lock(self.number))
+            connection.run_locked(lambda: connection.core.close_handle(self.number))
 
 
-def _is_finished(invocation: tuple[Connection, int]) -> bool:
+def _is_finished(invocation: Invocation) -> bool:
     """Return True if the invocation has a response or will never get one."""
     connection, number = invocation
     return connection.core.has_response(number) or connection.core.lost is not None
 
 
-# -- table-driven calls ------------------------------------------------------------------------
+def find_service(handle: int, name: str) -> Service:
+    """Return the service `name` for `handle`, or raise ClusterError with code BAD_HANDLE."""
+    service = find(handle, Service)
+    if service.name != name:
+        raise ClusterError(CsError.BAD_HANDLE)
+    return service
 
 
-def find_service(handle: int) -> Service:
-    """Return the service for `handle`, or raise ClusterError with code BAD_HANDLE."""
-    found = handles.get(handle)
-    if not isinstance(found, Service):
+def find_object(handle: int, name: str) -> ObjectHandle:
+    """Return an open object of the service `name`, or raise ClusterError with code BAD_HANDLE."""
+    found = find(handle, ObjectHandle)
+    if found.service.name != name:
         raise ClusterError(CsError.BAD_HANDLE)
     return found
-
-
-def find_object(handle: int) -> ObjectHandle:
-    """Return the object for `handle`, or raise ClusterError with code BAD_HANDLE."""
-    found = handles.get(handle)
-    if not isinstance(found, ObjectHandle):
-        raise ClusterError(CsError.BAD_HANDLE)
-    return found
-
-
-def call(spec: Function, handle: int, *arguments: Any) -> Any:
-    """Execute a standard function, and return the error code and output parameters."""
-    part = None
-    try:
-        service, request, object_handle = _prepare(spec, handle, arguments)
-        timeout = None if spec.timeout is None else arguments[spec.timeout]
-        result = service.ask(request, timeout)
-    except ClusterError as error:
-        code = error.code
-        part = getattr(error, "part", None)
-    except UsageError:
-        code = CsError.INVALID_PARAM
-    else:
-        if spec.is_close and object_handle is not None:
-            object_handle.invalidate()
-        outputs = service.outputs(spec, result, request)
-        return (
-            (CsError.OK, *outputs, *[None] * spec.has_error_index)
-            if spec.output_count
-            else CsError.OK
-        )
-    empty_outputs: list[Any] = [None] * spec.output_count
-    if spec.has_error_index:
-        empty_outputs[-1] = part
-    return (code, *empty_outputs) if empty_outputs else code
-
-
-def call_async(spec: Function, handle: int, invocation: int, *arguments: Any) -> CsError:
-    """Start an asynchronous call and return its error code. The callback gets the result."""
-    if spec.timeout is not None:
-        arguments = (*arguments[: spec.timeout], _FOREVER, *arguments[spec.timeout :])
-    try:
-        service, request, object_handle = _prepare(spec, handle, arguments)
-        service.require_callback(spec.callback)
-        service.begin(request, Invocation(spec, invocation, None))
-        if spec.is_close and object_handle is not None:
-            object_handle.invalidate()
-    except ClusterError as error:
-        return error.code
-    except UsageError:
-        return CsError.INVALID_PARAM
-    return CsError.OK
-
-
-_FOREVER: Final = (1 << 63) - 1
-
-
-def _prepare(
-    spec: Function, handle: int, arguments: tuple[Any, ...]
-) -> tuple[Service, Any, ObjectHandle | None]:
-    if not spec.takes_object:
-        service, request = find_service(handle), spec.request(*arguments)
-        if spec.require_callback and (callback := spec.require_callback(request)):
-            service.require_callback(callback)
-        return service, request, None
-    object_handle = find_object(handle)
-    return object_handle.service, spec.request(object_handle.number, *arguments), object_handle

@@ -1,18 +1,28 @@
 """The standard functions that map to a single request.
 
 Each entry converts the function's parameters, other than the leading handle, to a request.
+Those with an asynchronous form check their arguments, which it must reject immediately if invalid.
 """
 
 from collections.abc import Callable
+from functools import wraps
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais._client.values import Name, encoded
+from unisono.ais._services.arguments import (
+    check_open_channel,
+    check_open_checkpoint,
+    check_open_queue,
+)
+from unisono.ais._services.collection import check_name
 from unisono.ais._wire import ckpt, clm, evt, lck, msg
-from unisono.ais._wire.ckpt import CheckpointAttributes, Part, Range
+from unisono.ais._wire.ckpt import CheckpointAttributes, Part
 from unisono.ais._wire.msg import QueueAttributes
-from unisono.ais._wire.objects import Close, Kind, Unlink
-from unisono.ais.sa.service import Function
+from unisono.ais._wire.objects import Kind, Unlink
+from unisono.ais.sa.checkpoints import read_request
+from unisono.ais.sa.functions import Function
+from unisono.ais.sa.service import ObjectHandle
 
 
 def _as_output(result: Any) -> tuple[Any, ...]:
@@ -20,19 +30,35 @@ def _as_output(result: Any) -> tuple[Any, ...]:
 
 
 def _object_function(request: Callable[..., Any], **kwargs: Any) -> Function:
-    """Describe a function whose first parameter is an object handle."""
-    return Function(request, takes_object=True, **kwargs)
+    """Describe a function on an open object, given a `request` that takes the object's ID."""
+
+    @wraps(request, updated=())
+    def build(target: ObjectHandle, *arguments: Any) -> Any:
+        return request(target.number, *arguments)
+
+    return Function(build, takes_object=True, **kwargs)
 
 
 def _unlink(kind: Kind) -> Function:
     return Function(lambda name: Unlink(kind, encoded(name)))
 
 
+def _valid_name(name: Name) -> bytes:
+    check_name(encoded(name))
+    return encoded(name)
+
+
+def _open_channel(name: Name, flags: int, timeout: int) -> evt.OpenChannel:
+    check_open_channel(flags)
+    return evt.OpenChannel(_valid_name(name), flags, timeout=timeout)
+
+
 def _open_checkpoint(
     name: Name, attributes: tuple[int, ...] | None, flags: int, timeout: int
 ) -> ckpt.OpenCheckpoint:
     converted = None if attributes is None else CheckpointAttributes(*attributes)
-    return ckpt.OpenCheckpoint(encoded(name), flags, converted, timeout=timeout)
+    check_open_checkpoint(flags, converted)
+    return ckpt.OpenCheckpoint(_valid_name(name), flags, converted, timeout=timeout)
 
 
 def _create_section(
@@ -48,8 +74,14 @@ def _open_queue(
     converted = None
     if attributes is not None:
         creation, sizes, retention = attributes
+        if creation & ~1:
+            raise ClusterError(
+                CsError.BAD_FLAGS,
+                f"invalid creation flags {creation:#x}: expected 0 or SA_MSG_QUEUE_PERSISTENT",
+            )
         converted = QueueAttributes(tuple(sizes), bool(creation), retention)
-    return msg.OpenQueue(encoded(name), flags, converted, timeout=timeout)
+    check_open_queue(flags, converted)
+    return msg.OpenQueue(_valid_name(name), flags, converted, timeout=timeout)
 
 
 def _open_resource(name: Name, flags: int, timeout: int) -> lck.OpenResource:
@@ -57,7 +89,7 @@ def _open_resource(name: Name, flags: int, timeout: int) -> lck.OpenResource:
         raise ClusterError(
             CsError.BAD_FLAGS, f"invalid flags {flags:#x}: expected 0 or SA_LCK_RESOURCE_CREATE"
         )
-    return lck.OpenResource(encoded(name), bool(flags), timeout=timeout)
+    return lck.OpenResource(_valid_name(name), bool(flags), timeout=timeout)
 
 
 def _receive_callback(request: msg.OpenQueue) -> str:
@@ -65,19 +97,10 @@ def _receive_callback(request: msg.OpenQueue) -> str:
     return "saMsgMessageReceivedCallback" if wants_callback else ""
 
 
-def _send(to: Name, message: msg.Send, timeout: int) -> msg.Send:
-    return message._replace(destination=encoded(to), timeout=timeout)
+def _received_outputs(received: msg.Received) -> tuple[Any, ...]:
+    was_call = received.expects_reply or received.is_abandoned
+    return received, received.sent, received.ident if was_call else 0
 
-
-def _call(to: Name, message: msg.Send, timeout: int, reply_bytes_max: int) -> msg.Send:
-    return _send(to, message, timeout)._replace(reply_bytes_max=reply_bytes_max)
-
-
-def _reply(reply: msg.Send, sender: int, timeout: int) -> msg.Reply:
-    return msg.Reply(sender, reply.data, reply.type, reply.version, reply.claim, timeout)
-
-
-_close: Final = _object_function(Close, is_close=True)
 
 FUNCTIONS: Final[dict[str, Function]] = {
     # -- CLM
@@ -96,7 +119,6 @@ FUNCTIONS: Final[dict[str, Function]] = {
         output_names="checkpoint",
         timeout=3,
     ),
-    "saCkptCheckpointClose": _close,
     "saCkptCheckpointUnlink": _unlink(Kind.CHECKPOINT),
     "saCkptCheckpointRetentionDurationSet": _object_function(ckpt.SetRetention),
     "saCkptActiveReplicaSet": _object_function(ckpt.SetActiveReplica),
@@ -116,27 +138,20 @@ FUNCTIONS: Final[dict[str, Function]] = {
         has_error_index=True,
     ),
     "saCkptSectionOverwrite": _object_function(ckpt.Overwrite),
-    "saCkptCheckpointRead": _object_function(
-        lambda number, ranges: ckpt.Read(number, tuple(Range(*each) for each in ranges)),
-        outputs_of=tuple,
-        output_names="data index",
-        has_error_index=True,
+    "saCkptCheckpointRead": Function(
+        read_request, tuple, takes_object=True, output_names="data index", has_error_index=True
     ),
-    "saCkptCheckpointSynchronize": _object_function(
-        ckpt.Synchronize, callback="saCkptCheckpointSynchronizeCallback", timeout=0
-    ),
+    "saCkptCheckpointSynchronize": _object_function(ckpt.Synchronize, timeout=0),
     "saCkptCheckpointTrack": _object_function(lambda number: ckpt.TrackSections(number, True)),
     "saCkptCheckpointTrackStop": _object_function(lambda number: ckpt.TrackSections(number, False)),
     # -- EVT
     "saEvtChannelOpen": Function(
-        lambda name, flags, timeout: evt.OpenChannel(encoded(name), flags, timeout=timeout),
+        _open_channel,
         callback="saEvtChannelOpenCallback",
         output_names="channel",
         timeout=2,
     ),
-    "saEvtChannelClose": _close,
     "saEvtChannelUnlink": _unlink(Kind.CHANNEL),
-    "saEvtEventUnsubscribe": _object_function(evt.Unsubscribe),
     "saEvtEventRetentionTimeClear": _object_function(evt.ClearRetention),
     # -- MSG
     "saMsgQueueOpen": Function(
@@ -146,7 +161,6 @@ FUNCTIONS: Final[dict[str, Function]] = {
         timeout=3,
         require_callback=_receive_callback,
     ),
-    "saMsgQueueClose": _close,
     "saMsgQueueStatusGet": Function(
         lambda name: msg.GetQueueStatus(encoded(name)), _as_output, output_names="status"
     ),
@@ -161,28 +175,19 @@ FUNCTIONS: Final[dict[str, Function]] = {
         lambda group, queue: msg.RemoveQueue(encoded(group), encoded(queue))
     ),
     "saMsgQueueGroupDelete": _unlink(Kind.GROUP),
-    "saMsgMessageSend": Function(_send, callback="saMsgMessageDeliveredCallback", timeout=2),
     "saMsgMessageGet": _object_function(
         msg.Get,
-        outputs_of=lambda got: (got, got.sent, got.ident if got.expects_reply else 0),
+        outputs_of=_received_outputs,
         output_names="message sent sender",
         timeout=1,
     ),
     "saMsgMessageCancel": _object_function(msg.CancelGets),
-    "saMsgMessageSendReceive": Function(
-        _call, lambda replied: (replied, replied.sent), output_names="reply sent", timeout=2
-    ),
-    "saMsgMessageReply": Function(_reply, callback="saMsgMessageDeliveredCallback", timeout=2),
     # -- LCK
     "saLckResourceOpen": Function(
         _open_resource,
         callback="saLckResourceOpenCallback",
         output_names="resource",
         timeout=2,
-    ),
-    "saLckResourceClose": _close,
-    "saLckResourceUnlock": _object_function(
-        lck.Unlock, callback="saLckResourceUnlockCallback", is_close=True, timeout=0
     ),
     "saLckLockPurge": _object_function(lck.Purge),
 }

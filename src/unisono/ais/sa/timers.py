@@ -18,8 +18,9 @@ from unisono._base.ids import SECOND
 from unisono._linux.wall_clock import wall_time
 from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
+from unisono.ais.sa.versions import LATEST, is_supported
 
-VERSION: Final = ("A", 1, 1)
+VERSION: Final = LATEST["Tmr"]
 ABSOLUTE, DURATION = 1, 2
 CLOCK_TICK: Final = 1_000
 WALL_CLOCK_POLL_SECONDS: Final = 1.0
@@ -135,7 +136,7 @@ def _initialize(
     callbacks: Mapping[str, Callable[..., None]] | None = None, version: Sequence[Any] = VERSION
 ) -> Any:
     """Create a timer service and return the error code, its handle and the supported version."""
-    if version[0] != VERSION[0] or version[1] > VERSION[1]:
+    if not is_supported("Tmr", version):
         return CsError.VERSION, None, VERSION
     handle = next(_handle_numbers)
     _services[handle] = TimerService((callbacks or {}).get("saTmrTimerExpiredCallback"))
