@@ -9,6 +9,7 @@ import re
 import signal
 import sys
 import time
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -37,28 +38,31 @@ def run(scenario: Scenario) -> None:
     pid = _await_new_process(scenario, supervisor, 0)
 
     scenario.step(f"Process {pid} crashes (SIGKILL)")
-    os.kill(pid, signal.SIGKILL)
+    _signal(pid, signal.SIGKILL)
     pid = _await_new_process(scenario, supervisor, pid)
 
     scenario.step(f"Process {pid} hangs (SIGSTOP) and misses its heartbeat")
-    os.kill(pid, signal.SIGSTOP)
+    _signal(pid, signal.SIGSTOP)
     hung, pid = pid, _await_new_process(scenario, supervisor, pid)
     scenario.check("the hung process was killed", not _exists(hung))
 
     scenario.step("The daemon of node 1 freezes (SIGSTOP), so it cannot report the loss of quorum")
     nodes[0].send_signal(signal.SIGSTOP)
     frozen_at = time.monotonic()
-    scenario.eventually("the supervisor stops the program anyway", lambda: not _exists(pid))
+    scenario.eventually(
+        "the supervisor stops the program anyway", lambda: not _exists(_steps(supervisor)[-1].pid)
+    )
+    last = _steps(supervisor)[-1]
     scenario.show(f"that took {time.monotonic() - frozen_at:.1f} s")
     scenario.eventually(
         "nodes 2 and 3 continue without node 1",
         lambda: (member_status(nodes[1]) or {}).get("members") == [2, 3],
     )
-    scenario.check("the program stays stopped", _steps(supervisor)[-1].pid == pid)
+    scenario.check("the program stays stopped", _steps(supervisor)[-1] == last)
 
     scenario.step("The daemon resumes and rejoins the cluster")
     nodes[0].send_signal(signal.SIGCONT)
-    _await_new_process(scenario, supervisor, pid)
+    _await_new_process(scenario, supervisor, last.pid)
     numbers = [step.number for step in _steps(supervisor)]
     # A step is repeated if the program dies after printing it but before storing it.
     scenario.check(
@@ -86,6 +90,11 @@ def _await_new_process(scenario: Scenario, supervisor: ChildProcess, previous: i
 def _steps(supervisor: ChildProcess) -> list[Step]:
     lines = re.findall(r"step (\d+) in process (\d+)\n", supervisor.log.read_text())
     return [Step(int(number), int(pid)) for number, pid in lines]
+
+
+def _signal(pid: int, number: int) -> None:
+    with suppress(ProcessLookupError):  # on an overloaded host, it may have missed a heartbeat
+        os.kill(pid, number)
 
 
 def _exists(pid: int) -> bool:
