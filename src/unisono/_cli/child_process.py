@@ -107,7 +107,7 @@ class ChildProcess:
     def start(self) -> None:
         """Start the process. Raises UnisonoError if the program is not installed."""
         program, *arguments = self._command
-        launcher = [sys.executable, "-I", "-S", "-B", str(_LAUNCHER), str(os.getpid()), "0", "0"]
+        launcher = [sys.executable, "-I", "-S", "-B", str(_LAUNCHER), str(os.getpid())]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*launcher, require_program(program), *arguments],

@@ -1,9 +1,9 @@
 """Execute a program that the kernel kills when its parent exits, for whatever reason.
 
-Usage: python -I -S bound_process.py PARENT_PID SOURCE_FD TARGET_FD PROGRAM [ARGUMENT ...]
+Usage: python -I -S bound_process.py PARENT_PID PROGRAM [ARGUMENT ...]
 
-The script sets PR_SET_PDEATHSIG, which survives execve(2), and moves descriptor SOURCE_FD to
-TARGET_FD. It runs in an isolated interpreter, so it cannot import `unisono`.
+The script sets PR_SET_PDEATHSIG, which survives execve(2). It runs in an isolated interpreter,
+so it cannot import `unisono`.
 """
 
 import ctypes
@@ -17,14 +17,11 @@ _EXIT_NOT_STARTED: Final = 126
 
 
 def main() -> None:
-    parent, source, target = map(int, sys.argv[1:4])
+    parent = int(sys.argv[1])
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:  # the parent exited before prctl took effect
         sys.exit(_EXIT_NOT_STARTED)
-    if source != target:
-        os.dup2(source, target)
-        os.close(source)
-    program = sys.argv[4:]
+    program = sys.argv[2:]
     try:
         os.execvp(program[0], program)
     except OSError as error:

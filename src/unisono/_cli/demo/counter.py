@@ -23,7 +23,9 @@ def count(worker: sam.Worker) -> None:
 
 def main() -> None:
     """Supervise `count` until SIGTERM."""
-    supervisor = sam.Supervisor(count, interval=2, grace=0.5, quorum=True, instance=sys.argv[1])
+    supervisor = sam.Supervisor(
+        count, interval=2, grace=0.5, quorum=True, quorum_timeout=3, instance=sys.argv[1]
+    )
     signal.signal(signal.SIGTERM, lambda *_: supervisor.stop())
     supervisor.run()
 

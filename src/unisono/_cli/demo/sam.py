@@ -50,7 +50,8 @@ def run(scenario: Scenario) -> None:
     nodes[0].send_signal(signal.SIGSTOP)
     frozen_at = time.monotonic()
     scenario.eventually(
-        "the supervisor stops the program anyway", lambda: not _exists(_steps(supervisor)[-1].pid)
+        "the supervisor stops the program when its quorum lease expires",
+        lambda: not _exists(_steps(supervisor)[-1].pid),
     )
     last = _steps(supervisor)[-1]
     scenario.show(f"that took {time.monotonic() - frozen_at:.1f} s")
