@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from tests.interop.fencing_chaos import oracle
 from tests.interop.fencing_chaos.__main__ import main
 from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
+from tests.interop.fencing_chaos.runner import Settings, run
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
     Batch,
@@ -47,6 +49,18 @@ def test_answers_agree_with_qemu_processes(
     summary = json.loads(output)
     assert summary["requests"] >= requests
     assert all(mode["required"] for mode in summary["modes"].values())
+
+
+@pytest.mark.usefixtures("tools")
+def test_vm_restored_on_another_host_can_be_fenced(tmp_path: Path) -> None:
+    """The first host's libvirt goes on reporting the VM as saved."""
+    steps = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start", "save")]
+    steps += [GuestAction("restore", VM, 2)]
+    steps += [Batch((Request(operation, VM, VM),)) for operation in ("off", "status")]
+    settings = Settings(Path(sys.executable).parent, tmp_path)
+    summary = run(Mode.CLUSTER, 2, settings, print, steps)
+    assert summary.answers == {"healthy off: done": 1, "healthy status: is off": 1}
+    assert not summary.violations
 
 
 def broken_rules(

@@ -189,6 +189,9 @@ class Hypervisor:
             world.start(machine, self._host)
         return Result(Outcome.DONE, was_stopped=True)
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        pass
+
     def watch(self, changed: Callable[[], None]) -> None:
         self._world.watchers[self._host] = changed
 

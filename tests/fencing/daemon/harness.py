@@ -68,6 +68,9 @@ class FakeHypervisor:
     async def has_migrated(self, machine: Machine) -> bool:
         return machine.name in self.left
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        pass
+
     def mark_off(self, machine: Machine) -> None:
         self.left.discard(machine.name)
 

@@ -44,7 +44,7 @@ class FakeQemu:
     """
 
     def __init__(self, path: Path, mode: str, program: str, arguments: Sequence[str]) -> None:
-        self._path, self._mode = path, mode
+        self._path, self.mode = path, mode
         self.name, self.uuid = "web", UUID
         self._loop = asyncio.get_running_loop()
         self._connections: list[socket.socket] = []
@@ -78,7 +78,7 @@ class FakeQemu:
     def _accept(self) -> None:
         connection, _ = self._listener.accept()
         self._connections.append(connection)
-        if self._mode != "silent":
+        if self.mode != "silent":
             self._send(connection, {"QMP": {}})
             self._loop.add_reader(connection, self._execute, connection)
 
@@ -91,12 +91,12 @@ class FakeQemu:
             self._loop.remove_reader(connection)
             return
         command = json.loads(line)["execute"]
-        if command == "quit" and self._mode == "stubborn":
+        if command == "quit" and self.mode == "stubborn":
             return
         results = {
             "query-name": {"name": self.name},
             "query-uuid": {"UUID": self.uuid},
-            "query-status": {"running": False, "status": self._mode},
+            "query-status": {"running": False, "status": self.mode},
         }
         self._send(connection, {"event": "POWERDOWN"})
         self._send(connection, {"return": results.get(command, {})})
@@ -186,6 +186,25 @@ async def test_migrated_vm_is_not_reset_or_reported_off(
         assert result == Result(Outcome.UNKNOWN, MIGRATED)
         assert process.poll() == 0
         assert await backend.execute(OFF, "web") == result, "a retry has no more evidence"
+
+
+async def test_destination_is_migrating_until_its_memory_has_arrived(
+    start: Start, backend: LocalBackend
+) -> None:
+    qemu = start("web.sock", "inmigrate", "-incoming", "defer")
+    assert (await backend.inventory()).migrating == {UUID}
+    qemu.mode = "running"
+    assert not (await backend.inventory()).migrating
+
+
+@pytest.mark.parametrize("state", ["inmigrate", "finish-migrate"])
+async def test_reboot_waits_for_the_outcome_of_a_handover(
+    start: Start, backend: LocalBackend, state: str
+) -> None:
+    qemu = start("web.sock", state)
+    asyncio.get_running_loop().call_later(1, setattr, qemu, "mode", "running")
+    assert (await backend.execute(REBOOT, "web")).outcome is Outcome.DONE
+    assert qemu.process.poll() is None
 
 
 async def test_process_that_took_over_socket_is_not_stopped(

@@ -9,9 +9,10 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
-from tests.interop.fencing_chaos.runner import Settings, Summary, run
+from tests.interop.fencing_chaos.runner import Settings, Summary, read_log, run
 from tests.interop.fencing_chaos.steps import Mode
 
 
@@ -36,9 +37,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     directory = (options.directory or Path(tempfile.mkdtemp(prefix="fencing-chaos-"))).absolute()
-    settings = Settings(
-        options.programs.absolute(), directory, options.seed, options.keep_going, options.replay
-    )
+    settings = Settings(options.programs.absolute(), directory, options.seed, options.keep_going)
     modes = [
         mode for mode in options.modes if not options.replay or (options.replay / mode).exists()
     ]
@@ -48,7 +47,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(f"logs: {directory}", file=sys.stderr)
 
     def run_mode(mode: Mode) -> Summary:
-        return run(mode, share, settings, lambda text: print(f"{mode}: {text}", file=sys.stderr))
+        steps = read_log(options.replay / mode) if options.replay else None
+        return run(mode, share, settings, partial(report, mode), steps)
 
     with ThreadPoolExecutor(options.jobs) as threads:
         summaries = dict(zip(modes, threads.map(run_mode, modes), strict=True))
@@ -63,6 +63,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print_summary(mode, summary)
         print(f"{requests} requests, {violations} violations")
     return 1 if violations else 0
+
+
+def report(mode: Mode, text: str) -> None:
+    sys.stderr.write(f"{mode}: {text}\n")
 
 
 def print_summary(mode: Mode, summary: Summary) -> None:

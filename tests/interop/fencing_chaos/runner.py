@@ -3,7 +3,7 @@
 import json
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -46,8 +46,6 @@ class Settings:
     """Receives a subdirectory for each mode, with the log of steps and the daemons' logs."""
     seed: int = 1
     keep_going: bool = False
-    replay: Path | None = None
-    """The `directory` of an earlier run, whose steps are executed instead of random ones."""
 
 
 @dataclass
@@ -87,8 +85,17 @@ class History:
         self.processes = processes
 
 
-def run(mode: Mode, requests: int, settings: Settings, report: Callable[[str], None]) -> Summary:
-    """Run one mode until `requests` requests have been judged, passing progress to `report`."""
+def run(
+    mode: Mode,
+    requests: int,
+    settings: Settings,
+    report: Callable[[str], None],
+    steps: Iterable[Step] | None = None,
+) -> Summary:
+    """Execute `steps`, or random ones, until `requests` requests have been judged.
+
+    `report` receives the progress and the first violation of each kind.
+    """
     directory = settings.directory / mode
     directory.mkdir(parents=True)
     started = time.monotonic()
@@ -97,8 +104,7 @@ def run(mode: Mode, requests: int, settings: Settings, report: Callable[[str], N
         site.boot()
         runner = Runner(site, stack.enter_context((directory / LOG_NAME).open("w")), report)
         summary = runner.summary
-        replay = settings.replay
-        for step in _read_log(replay / mode) if replay else Generator(site, settings.seed).steps():
+        for step in Generator(site, settings.seed).steps() if steps is None else steps:
             runner.execute(step)
             if summary.requests >= requests or (summary.violations and not settings.keep_going):
                 break
@@ -107,7 +113,8 @@ def run(mode: Mode, requests: int, settings: Settings, report: Callable[[str], N
     return summary
 
 
-def _read_log(directory: Path) -> Iterator[Step]:
+def read_log(directory: Path) -> Iterator[Step]:
+    """Yield the steps that an earlier run logged in a mode's directory."""
     for line in (directory / LOG_NAME).read_text().splitlines():
         if step := json.loads(line).get("step"):
             yield decode_step(step)

@@ -20,7 +20,6 @@ from unisono._base.errors import ClusterError, CommitUnknown, StorageError, Usag
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._fencing.core.backend import Backend
 from unisono._fencing.core.cluster import Cluster, Job, QueryJob
 from unisono._fencing.core.operations import (
     CommandResult,
@@ -34,6 +33,7 @@ from unisono._fencing.core.operations import (
 )
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Report
 from unisono._fencing.daemon.node_list import read_node_ids
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
@@ -71,7 +71,7 @@ class HostGroup:
 
     def __init__(
         self,
-        local: Backend,
+        local: LocalBackend,
         settings: ClusterSettings,
         log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
@@ -204,6 +204,8 @@ class HostGroup:
         if is_change:
             if self.cluster.has_claimed and not unavailable_reason:
                 self.claims = self.cluster.records.machines.claims_of(self.cluster.node)
+                others = self.cluster.members - {self.cluster.node}
+                self.local.supersede_saved(self.cluster.records.machines, others)
             self._change.set()
             self._change = asyncio.Event()
             for changed in self._watchers:

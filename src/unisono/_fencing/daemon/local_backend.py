@@ -143,6 +143,11 @@ class LocalBackend:
         for hypervisor in self._hypervisors:
             hypervisor.watch(changed)
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Tell the hypervisors that another host runs a VM that is saved here."""
+        for hypervisor in self._hypervisors:
+            hypervisor.mark_running_elsewhere(uuid)
+
     async def replace(self, hypervisors: Sequence[Hypervisor]) -> None:
         """Switch to a new set of hypervisors, closing removed ones once they are idle."""
         dropped = [hypervisor for hypervisor in self._hypervisors if hypervisor not in hypervisors]

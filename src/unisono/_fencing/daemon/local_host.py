@@ -5,15 +5,16 @@ since that inventory was begun. While the hook is active, the host can run no ot
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from itertools import count
 from typing import Final, NamedTuple
 
-from unisono._fencing.core.backend import Backend, Inventory
+from unisono._fencing.core.backend import Inventory
 from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.hook_script import PROBE_UUID
-from unisono._fencing.core.machine_records import combine, list_states
+from unisono._fencing.core.machine_records import MachineRecords, combine, list_states
 from unisono._fencing.core.operations import Listing
+from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 
 INVENTORY_SECONDS_MAX: Final = 2.0
@@ -46,7 +47,7 @@ class Scan(NamedTuple):
 class LocalHost:
     """Scans the local hypervisors. `hook` identifies the active libvirt hook, or returns None."""
 
-    def __init__(self, backend: Backend, hook: Callable[[], object] = lambda: None) -> None:
+    def __init__(self, backend: LocalBackend, hook: Callable[[], object] = lambda: None) -> None:
         self.backend = backend
         self.is_stale = asyncio.Event()
         """Set when the report may have changed."""
@@ -71,6 +72,13 @@ class LocalHost:
         """
         self._admitted[uuid] = Listing(name, uuid, PowerState.MIGRATING), next(self._ticks)
         self.is_stale.set()
+
+    def supersede_saved(self, machines: MachineRecords, others: Collection[int]) -> None:
+        """Tell the backend which of its saved VMs are running on one of the nodes `others`."""
+        for vm in self._latest.machines:
+            if vm.power_state is PowerState.SAVED and (record := machines.records.get(vm.uuid)):
+                if any(record.copies.get(node) is PowerState.ON for node in others):
+                    self.backend.mark_running_elsewhere(vm.uuid)
 
     def report(self) -> Report:
         """Return what the cluster must know about this host."""

@@ -1,4 +1,4 @@
-"""Remembers the domains whose managed save image has been removed.
+"""Remembers the domains whose saved memory has been removed, or superseded on another host.
 
 libvirt reports such a domain as "shut off (saved)" until its next start, exactly like one that
 `virsh save` wrote to a file. The former is off; the latter can still be restored.
@@ -20,7 +20,7 @@ class DiscardedImages:
                 self.uuids = {path.name for path in directory.iterdir()}
 
     def add(self, uuid: str) -> None:
-        """Record that the domain's image is gone."""
+        """Record that the domain's image is gone or obsolete."""
         self.uuids.add(uuid)
         if self._directory is not None:
             with suppress(OSError):

@@ -46,6 +46,9 @@ class Hypervisor(Protocol):
     def mark_off(self, machine: Machine) -> None:
         """Note that the VM was just powered off, so its earlier migrations no longer count."""
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Note that another host runs the VM, so a file to which it was saved here is obsolete."""
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Power a VM on; raise HypervisorError on failure."""
 

@@ -66,6 +66,8 @@ class LibvirtHypervisor:
         self._discarded = DiscardedImages(
             state_dir / f"discarded-images-{crc32(uri.encode()):08x}" if state_dir else None
         )
+        self._saved_to_file: set[str] = set()
+        """UUIDs that the latest scan found saved without a managed image."""
         self._marked_off: set[str] = set()
         """UUIDs passed to `mark_off`, for as long as events prove that they have stayed off."""
         self._scan: asyncio.Task[Inventory] | None = None
@@ -130,6 +132,15 @@ class LibvirtHypervisor:
         if self._events >= 0 and len(self._marked_off) < FENCING_MACHINES_MAX:
             self._marked_off.add(machine.uuid)
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Count a domain that `virsh save` wrote to a file as off, as after a start on this host.
+
+        libvirt would report it as saved for ever, and every `off` would fail.
+        """
+        if uuid in self._saved_to_file and uuid not in self._discarded.uuids:
+            self._discarded.add(uuid)
+            self._changed()
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Start the domain, preferably from the XML saved by `stop`."""
         await self._power(domains.create, machine, stopped.description if stopped else None)
@@ -160,9 +171,9 @@ class LibvirtHypervisor:
         discarded = set(self._discarded.uuids)
         pid_files = PID_FILES.get(self.location)
         found = await self._call(self._queries, domains.list_domains, self._libvirt, pid_files)
-        if discarded:
-            for uuid in discarded - {d.uuid for d in found if d.condition is Condition.SAVED}:
-                self._discarded.discard(uuid)
+        self._saved_to_file = {d.uuid for d in found if d.condition is Condition.SAVED}
+        for uuid in discarded - self._saved_to_file:
+            self._discarded.discard(uuid)
         return [
             domain._replace(condition=Condition.OFF)
             if domain.uuid in self._discarded.uuids and domain.condition is Condition.SAVED
@@ -282,6 +293,7 @@ class LibvirtHypervisor:
         migrated = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
             self._marked_off.discard(uuid)
+            self._saved_to_file.discard(uuid)
             self._discarded.discard(uuid)
         self._changed()
 

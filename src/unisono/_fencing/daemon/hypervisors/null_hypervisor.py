@@ -38,6 +38,9 @@ class NullHypervisor:
     def mark_off(self, machine: Machine) -> None:
         """Do nothing, because simulated VMs never migrate."""
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Do nothing, because this driver keeps no record of saved VMs."""
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Mark the VM as on."""
         self._set(machine, is_on=True)

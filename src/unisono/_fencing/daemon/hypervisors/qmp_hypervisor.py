@@ -31,7 +31,10 @@ from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 RETRY_SECONDS: Final = 2.0
 """Delay before an unresponsive socket is probed again."""
 POLL_INTERVAL_SECONDS: Final = 0.01
-MIGRATED_STATES: Final = ("inmigrate", "finish-migrate", "postmigrate")
+HANDOVER_STATES: Final = ("inmigrate", "finish-migrate")
+"""QEMU run states in which it is still open which end of a migration will run the VM."""
+HANDOVER_SECONDS_MAX: Final = 2.0
+MIGRATED_STATES: Final = (*HANDOVER_STATES, "postmigrate")
 """QEMU run states in which the VM has migrated away or has not yet arrived."""
 QUIT_SECONDS_MAX: Final = 5.0
 """Time allowed for QEMU to exit after `quit`, before it is killed."""
@@ -69,6 +72,8 @@ class QmpHypervisor:
         """The pid behind each socket, which is asked again only if the socket is replaced."""
         self._unresponsive: dict[Path, str] = {}
         """The error for each unresponsive socket. These sockets are retried in the background."""
+        self._arrived: set[int] = set()
+        """The pidfds of the processes that are known not to be waiting for a migration."""
         self._changed: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
         self._retries: asyncio.Task[None] | None = None
@@ -96,11 +101,12 @@ class QmpHypervisor:
         if self._unresponsive and (self._retries is None or self._retries.done()):
             self._retries = asyncio.create_task(self._retry_unresponsive())
         self._adopt_processes_without_socket()
+        incoming = await self._find_incoming()
         machines = (
             candidate.machine._replace(is_on=candidate.is_running)
             for candidate in self._known.values()
         )
-        return Inventory(tuple(machines), tuple(self._unresponsive.values()))
+        return Inventory(tuple(machines), tuple(self._unresponsive.values()), migrating=incoming)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
@@ -115,6 +121,9 @@ class QmpHypervisor:
     def mark_off(self, machine: Machine) -> None:
         """Do nothing, because this driver keeps no record of migrations."""
 
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Do nothing, because this driver keeps no record of saved VMs."""
+
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Raise HypervisorError, because this driver cannot launch QEMU."""
         raise HypervisorError(
@@ -128,7 +137,7 @@ class QmpHypervisor:
             return False
         with suppress(HypervisorError):  # the caller falls back to `stop`
             async with _monitor(processes[0]) as monitor:
-                if await _cancel_migration(monitor) in MIGRATED_STATES:
+                if await _await_handover(monitor) in MIGRATED_STATES:
                     return False
                 await monitor.execute("system_reset")
                 await monitor.await_event("RESET")
@@ -180,6 +189,30 @@ class QmpHypervisor:
         self._unresponsive.pop(path, None)
         self._remember(process)
         self._identified[path] = socket_id, process.command.pid
+
+    async def _find_incoming(self) -> frozenset[str]:
+        """Return the UUIDs of the VMs whose only processes here still wait for their memory.
+
+        A reboot must reset the source of a migration and end the destination, not the reverse.
+        """
+        await asyncio.gather(
+            *(self._check_arrival(p) for p in self._known.values() if self._is_incoming(p))
+        )
+        running = [process for process in self._known.values() if process.is_running]
+        arrived = {process.machine.uuid for process in running if not self._is_incoming(process)}
+        return frozenset(process.machine.uuid for process in running) - arrived - {""}
+
+    def _is_incoming(self, process: _Process) -> bool:
+        is_pending = process.descriptor not in self._arrived
+        return is_pending and "-incoming" in process.command.arguments and process.is_running
+
+    async def _check_arrival(self, process: _Process) -> None:
+        with suppress(HypervisorError):  # a hung process must not delay every inventory
+            async with _monitor(process) as monitor:
+                if await _run_state(monitor) == "inmigrate":
+                    return
+        if self._known.get(process.descriptor) == process:
+            self._arrived.add(process.descriptor)
 
     def _adopt_processes_without_socket(self) -> None:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
@@ -248,6 +281,7 @@ class QmpHypervisor:
 
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
+        self._arrived.discard(process.descriptor)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
 
@@ -315,6 +349,20 @@ async def _monitor(process: _Process) -> AsyncIterator[Qmp]:
 async def _cancel_migration(monitor: Qmp) -> object:
     """Cancel any outgoing migration, which could keep the VM alive, and return the run state."""
     await monitor.execute("migrate_cancel")
+    return await _run_state(monitor)
+
+
+async def _await_handover(monitor: Qmp) -> object:
+    """Cancel any outgoing migration, and return the run state once the outcome is settled."""
+    state = await _cancel_migration(monitor)
+    deadline = asyncio.get_running_loop().time() + HANDOVER_SECONDS_MAX
+    while state in HANDOVER_STATES and asyncio.get_running_loop().time() < deadline:
+        await asyncio.sleep(POLL_INTERVAL_SECONDS)
+        state = await _run_state(monitor)
+    return state
+
+
+async def _run_state(monitor: Qmp) -> object:
     return (await monitor.execute("query-status")).get("status")
 
 
