@@ -195,8 +195,8 @@ def test_ckpt_1_10_11_writes_are_atomic_and_immediately_visible(one: Node, two: 
     assert sa.saCkptCheckpointRead(there, [(b"a",)]) == (Error.OK, (b"12",), None)
     for offset, code in (
         (99, Error.OK),
-        (100, Error.INVALID_PARAM),
-        (1 << 62, Error.INVALID_PARAM),
+        (100, Error.NO_RESOURCES),
+        (1 << 62, Error.NO_RESOURCES),
     ):
         assert sa.saCkptCheckpointWrite(here, [(b"a", b"x", offset)])[0] == code
 

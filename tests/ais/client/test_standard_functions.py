@@ -206,6 +206,7 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("ChannelOpenAsync", ("$", 1, "x", 7), Error.INIT),
         ("ChannelUnlink", ("$", "x"), Error.NOT_EXIST),
         ("EventAttributesSet", ("$e", (b"a",), 4, 0), Error.INVALID_PARAM),
+        ("EventAttributesSet", ("$e", (b"a",), 0, 0, b""), Error.INVALID_PARAM),
         ("EventPublish", ("$e", b""), Error.INVALID_PARAM),
         ("EventAttributesSet", ("$e", (b"a",), 0, 0), Error.OK),
         ("EventPublish", ("$e", bytes(AIS_EVENT_BYTES_MAX + 1)), Error.TOO_BIG),

@@ -409,4 +409,9 @@ def test_cluster_clock_follows_state() -> None:
     assert clock.read(21) == 1501
     clock.adopt(700, 30)
     assert clock.read(31) == 701
-    assert clock.convert(5005, wall=5000, monotonic=31) == 706
+
+
+def test_clock_conversion_ignores_jitter_but_follows_a_step() -> None:
+    clock = ClusterClock(wall=1_000 * SECOND, monotonic=0)
+    assert clock.convert(2_000 * SECOND, wall=1_000 * SECOND, monotonic=700) == 2_000 * SECOND
+    assert clock.convert(2_000 * SECOND, wall=1_060 * SECOND, monotonic=0) == 1_940 * SECOND

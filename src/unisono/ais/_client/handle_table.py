@@ -160,14 +160,8 @@ class HandleTable:
     def _assign_id(self, daemon_id: int) -> int:
         if not self._has_reconnected:
             return daemon_id
-        in_use = (
-            self.open_requests,
-            self.locks,
-            self.lost,
-            self._close_reasons,
-        )  # IDs restart with a new state
-        is_free = not any(daemon_id in each for each in in_use)
-        number = daemon_id if is_free else next(self._spare_ids)
+        # The daemon's IDs restart with a new state, and the application may still hold an old one.
+        number = next(self._spare_ids)
         self._daemon_ids[number], self._application_ids[daemon_id] = daemon_id, number
         return number
 

@@ -6,15 +6,23 @@ while the daemon cannot serve, so an outage of the whole cluster expires nothing
 that was away on its own catches up from the operations of the others.
 """
 
+from typing import Final
+
+from unisono._base.ids import SECOND
+
+_SKEW_TOLERANCE_NS: Final = SECOND // 100
+
 
 class ClusterClock:
     """A local estimate of the replicated state's current time."""
 
-    __slots__ = ("_offset", "_paused_at")
+    __slots__ = ("_offset", "_paused_at", "_skew")
 
     def __init__(self, wall: int, monotonic: int) -> None:
         self._offset = wall - monotonic
         self._paused_at: int | None = None
+        self._skew = 0
+        """How far the cluster time is ahead of the local wall clock, within the tolerance."""
 
     def read(self, monotonic: int) -> int:
         """Return the cluster time that corresponds to a monotonic time."""
@@ -38,5 +46,12 @@ class ClusterClock:
         self._offset += cluster_time - self.read(monotonic)
 
     def convert(self, time: int, wall: int, monotonic: int) -> int:
-        """Convert a local wall-clock time to cluster time."""
-        return time - wall + self.read(monotonic)
+        """Convert a local wall-clock time to cluster time.
+
+        The two clocks are not read at the same instant. That jitter is ignored, so that equal
+        times remain equal, for example a section's expiration and the limit of an iteration.
+        """
+        skew = self.read(monotonic) - wall
+        if abs(skew - self._skew) > _SKEW_TOLERANCE_NS:
+            self._skew = skew
+        return time + self._skew

@@ -55,15 +55,20 @@ def free_event(handle: int) -> None:
 
 @standard_function("saEvtEventAttributesSet")
 def set_attributes(
-    handle: int, patterns: Sequence[bytes], priority: int, retention: int, publisher: Name = b""
+    handle: int,
+    patterns: Sequence[bytes],
+    priority: int,
+    retention: int,
+    publisher: Name | None = None,
 ) -> None:
-    """Set the attributes of an allocated event."""
+    """Set the attributes of an allocated event. A `publisher` of None is left unchanged."""
     event_object = find(handle, Event)
     if event_object.received:
         raise ClusterError(CsError.ACCESS, "cannot change the attributes of a received event")
-    if not 0 <= priority <= evt.LOWEST_PRIORITY:
+    if not 0 <= priority <= evt.LOWEST_PRIORITY or publisher in ("", b""):
         raise ClusterError(CsError.INVALID_PARAM)
-    event_object.attributes = Attributes(tuple(patterns), priority, retention, encoded(publisher))
+    name = event_object.attributes.publisher if publisher is None else encoded(publisher)
+    event_object.attributes = Attributes(tuple(patterns), priority, retention, name)
 
 
 @standard_function(
