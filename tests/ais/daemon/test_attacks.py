@@ -134,7 +134,7 @@ async def test_at_03_same_user_with_other_group_is_denied(victim: Victim) -> Non
 
 async def test_at_04_read_only_handle_cannot_write(victim: Victim) -> None:
     for bob in victim.bobs:
-        handle = (await bob.ask(OpenCheckpoint(b"readable", 1))).handle
+        handle = (await bob.ask(OpenCheckpoint(b"readable", 1, expect=(Entry(0, uid=ANN),)))).handle
         assert await bob.ask(Overwrite(handle, b"", b"his")) == CsError.ACCESS
 
 
@@ -160,7 +160,7 @@ async def test_at_12_claimed_name_does_not_replace_verified_sender(
     handle = (await ann.ask(evt.OpenChannel(b"open", 7, everybody))).handle
     everything = (evt.Filter(evt.FilterKind.PASS_ALL),)
     await ann.ask(evt.Subscribe(handle, 1, everything, (Entry(0, everybody=True),)))
-    sender = (await bob.ask(evt.OpenChannel(b"open", 1))).handle
+    sender = (await bob.ask(evt.OpenChannel(b"open", 1, expect=everybody))).handle
     await bob.ask(evt.Publish(sender, (b"p",), b"data", claim=b"root"))
     await ann.until(lambda: ann.notifications)
     event = ann.notifications.pop().event
@@ -172,7 +172,7 @@ async def test_at_17_unwanted_events_do_not_fill_subscriber_queue(victim: Victim
     ann, bob = victim.ann, victim.bobs[0]
     handle = (await ann.ask(evt.OpenChannel(b"open", 7, everybody))).handle
     await ann.ask(evt.Subscribe(handle, 1, (evt.Filter(evt.FilterKind.PASS_ALL),)))
-    sender = (await bob.ask(evt.OpenChannel(b"open", 1))).handle
+    sender = (await bob.ask(evt.OpenChannel(b"open", 1, expect=everybody))).handle
     for _ in range(1_200 // 100):
         numbers = [await bob.begin(evt.Publish(sender, (b"p",), b"his")) for _ in range(100)]
         await bob.until(lambda last=numbers[-1]: last in bob.responses)

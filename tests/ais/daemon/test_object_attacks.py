@@ -122,7 +122,7 @@ async def test_narrowed_policy_stops_event_delivery(participants: Participants) 
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
     handles = []
     for bob in participants.bobs:
-        handles.append((await bob.ask(evt.OpenChannel(b"news", 2))).handle)
+        handles.append((await bob.ask(evt.OpenChannel(b"news", 2, expect=(EVERYBODY,)))).handle)
         await bob.ask(evt.Subscribe(handles[-1], 1, EVERYTHING, (EVERYBODY,)))
     await ann.ask(evt.Publish(channel, (b"p",), b"for all"))
     assert await ann.ask(SetPolicy(Kind.CHANNEL, b"news", (OWNER,))) == Done()
@@ -132,7 +132,7 @@ async def test_narrowed_policy_stops_event_delivery(participants: Participants) 
             lambda bob=bob: any(isinstance(notice, Closed) for notice in bob.notifications)
         )
         assert await bob.ask(evt.Subscribe(handle, 2, EVERYTHING)) == CsError.BAD_HANDLE
-        assert await bob.ask(evt.OpenChannel(b"news", 2)) == CsError.ACCESS
+        assert await bob.ask(evt.OpenChannel(b"news", 2, expect=(EVERYBODY,))) == CsError.ACCESS
         events = [
             notice.event.data
             for notice in bob.notifications
@@ -150,12 +150,14 @@ async def test_only_publisher_can_clear_retained_event(
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
     ident = (await ann.ask(evt.Publish(channel, (b"p",), b"hers", retention=1_000 * SECOND))).event
     for bob in participants.bobs:
-        handle = (await bob.ask(evt.OpenChannel(b"news", 3))).handle
+        handle = (await bob.ask(evt.OpenChannel(b"news", 3, expect=(EVERYBODY,)))).handle
         assert await bob.ask(evt.ClearRetention(handle, ident)) == CsError.ACCESS
         assert await bob.ask(evt.ClearRetention(handle, ident + 1)) == CsError.NOT_EXIST
     greedy = participants.bobs[0]
     for _ in range(AIS_HANDLES_PER_CONNECTION_MAX // 100 + 1):
-        numbers = [await greedy.begin(evt.OpenChannel(b"news", 2)) for _ in range(100)]
+        numbers = [
+            await greedy.begin(evt.OpenChannel(b"news", 2, expect=(EVERYBODY,))) for _ in range(100)
+        ]
         await greedy.until(lambda numbers=numbers: numbers[-1] in greedy.responses)
         await greedy.send(encode_frame(FrameKind.CONFIRMED, sequence=greedy.sequence))
     codes = [response.code for response in greedy.responses.values()]
@@ -172,7 +174,7 @@ async def test_duplicate_or_foreign_reply_is_rejected(
     """Covers AT-22 and 23."""
     ann, (bob, other) = participants.ann, participants.bobs
     queue = (await bob.ask(msg.OpenQueue(b"jobs", 1, QUEUE, EVERYBODY_SENDS))).handle
-    question = await ann.begin(msg.Send(b"jobs", b"who?", reply_bytes_max=10))
+    question = await ann.begin(msg.Send(b"jobs", b"who?", reply_bytes_max=10, expect=(EVERYBODY,)))
     received = await bob.ask(msg.Get(queue))
     assert (received.sender.uid, received.data) == (ANN, b"who?")
     assert await other.ask(msg.Reply(received.ident, b"me")) == CsError.NOT_EXIST
@@ -213,7 +215,9 @@ async def send_random_requests(services: Services, node: int, seed: int, count: 
         connections += 1
         for _ in range(min(count, 200)):
             kind = random.choice(list(MESSAGES.values()))
-            request = sample(kind, random, name=(b"hers", b"his"), handle=(1_001, 1_002, 1_010))
+            request = sample(
+                kind, random, name=(b"hers", b"his"), handle=(1_001, 1_002, 1_010), policy=((),)
+            )
             await bob.begin_raw(mutated(encode_message(request), random))
             await asyncio.sleep(0)  # let other clients run
             count -= 1
