@@ -23,7 +23,7 @@ pytestmark = pytest.mark.timeout(240)
 SABOTAGE = {
     "fence": (
         "fence._run_agent = lambda *_: 0",  # an agent that claims success without doing anything
-        "the process of web1 had exited",
+        "the process of web had exited",
     ),
     "ais": (
         "from unisono.ais.blocking import Checkpoint; Checkpoint.set = lambda *_: None",

@@ -13,6 +13,7 @@ import pytest
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from tests.support.cases import in_one_test
+from unisono import ais
 from unisono._cli import child_process, run
 
 SECONDS_MAX = 40.0
@@ -137,6 +138,26 @@ def test_run_passes_instance_to_command_and_returns_its_status() -> None:
         output, errors = cluster.communicate(timeout=SECONDS_MAX)
     assert (cluster.returncode, errors.count("\n")) == (3, 1)
     assert not Path(output.strip()).exists()
+
+
+@pytest.mark.long
+def test_run_serves_ais_and_restarts_its_killed_daemon() -> None:
+    with _command("run", "1") as cluster:
+        instance = Path(_expect(cluster, "export UNISONO_INSTANCE=").partition("=")[2].strip())
+        with (
+            ais.blocking.connect(instance, timeout=SECONDS_MAX) as session,
+            session.checkpoint("table") as table,
+        ):
+            table.set("key", b"value")
+            pid_file = instance / "unisono-aisd.pid"
+            os.kill(int(pid_file.read_text()), signal.SIGKILL)
+            _expect(cluster, "the AIS daemon of node 1 was killed by SIGKILL")
+            assert table.get("key") == b"value"
+        pid = int(pid_file.read_text())
+        cluster.terminate()
+        cluster.communicate(timeout=SECONDS_MAX)
+    assert not instance.exists()
+    assert not Path(f"/proc/{pid}").exists()
 
 
 def test_run_reports_daemon_that_fails_to_start(

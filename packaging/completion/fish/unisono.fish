@@ -50,8 +50,8 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run send listen status view doctor reload keygen keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --count --daemon --hash --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --libqb --lines --listen --multicast-address --nodes --profile --random-file --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --vsock -A -C -D -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v
+set -g _shtab_unisono_commands demo run send listen lock status view doctor reload keygen keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
+set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --conflict-exit-code --count --daemon --data-dir --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --multicast-address --namespace --nodes --peers --profile --random-file --restart --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -75,6 +75,26 @@ complete -c unisono -n '_shtab_unisono_using listen' -s h -l help -d 'show this 
 complete -c unisono -n '_shtab_unisono_using listen' -l count -x -d 'exit after N messages (default: run until interrupted)'
 complete -c unisono -n '_shtab_unisono_using listen' -l json -d 'print one JSON object per line; messages are in `text`, or in `base64` if not UTF-8'
 complete -c unisono -n '_shtab_unisono_using listen' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a lock -d 'run a command on one node at a time'
+complete -c unisono -n '_shtab_unisono_using lock' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using lock' -s n -l no-wait -d 'fail if the lock is held or has no majority'
+complete -c unisono -n '_shtab_unisono_using lock' -s w -l timeout -x -d 'fail if the lock is not acquired in this time (default: wait indefinitely)'
+complete -c unisono -n '_shtab_unisono_using lock' -s E -l conflict-exit-code -x -d 'exit status if another process holds the lock (default: 1)'
+complete -c unisono -n '_shtab_unisono_using lock' -l no-linger -d 'exit when finished, even if the other processes then lose their majority (default: stay until they no longer need this one)'
+complete -c unisono -n '_shtab_unisono_using lock' -l restart -xka "never on-loss on-failure always" -d 'when to queue for the lock again: after losing it, also after COMMAND has failed, or whenever COMMAND has ended (default: never)'
+complete -c unisono -n '_shtab_unisono_using lock' -l grace -x -d 'time between SIGTERM and SIGKILL (default: 5)'
+complete -c unisono -n '_shtab_unisono_using lock' -l lease -x -d 'how long COMMAND may run without a renewal of the lock (default: long enough for a membership change, 15 to 18 for three nodes)'
+complete -c unisono -n '_shtab_unisono_using lock' -l heartbeat -x -d 'stop COMMAND unless it writes to descriptor $UNISONO_SAM_FD this often; the first write may take up to 30 seconds'
+complete -c unisono -n '_shtab_unisono_using lock' -l peers -x -d 'use no daemon, and form a cluster of the processes at these addresses'
+complete -c unisono -n '_shtab_unisono_using lock' -l listen -x -d 'this process'"'"'s entry in --peers'
+complete -c unisono -n '_shtab_unisono_using lock' -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'key shared by --peers; created if missing'
+complete -c unisono -n '_shtab_unisono_using lock' -l cluster -x -d 'name of the cluster of --peers (default: lock)'
+complete -c unisono -n '_shtab_unisono_using lock' -l data-dir -xka "(__fish_complete_directories)" -d 'store locks and tokens here, so that they survive when all processes have exited'
+complete -c unisono -n '_shtab_unisono_using lock' -l namespace -x -d 'separates applications that share a cluster (default: default)'
+complete -c unisono -n '_shtab_unisono_using lock' -l voters -x -d 'with a daemon: number of nodes that use the namespace (default: all)'
+complete -c unisono -n '_shtab_unisono_using lock' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using lock' -s v -l verbose -d 'also report normal progress on stderr'
+complete -c unisono -n '_shtab_unisono_using lock' -l json -d 'report all events on stderr, one JSON object per line'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a status -d 'show members, links, groups and rates'
 complete -c unisono -n '_shtab_unisono_using status' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using status' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'

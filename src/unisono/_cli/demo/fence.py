@@ -4,6 +4,7 @@ The guests are children of the demo, so the kernel tells it whether they are run
 to take the daemon's word for it.
 """
 
+import secrets
 import shutil
 import signal
 import socket
@@ -31,30 +32,31 @@ def run(scenario: Scenario) -> None:
         scenario.step(f"Start three diskless guests with {Path(qemu).name}")
     else:
         scenario.step("QEMU is not installed: start three stand-in processes that speak QMP")
-    web1 = _start_guest(scenario, qemu, "web1", here)
-    web2 = _start_guest(scenario, qemu, "web2", here)
-    web3 = _start_guest(scenario, qemu, "web3", elsewhere)
-    scenario.show(f"web1 is process {web1.pid}, web2 is {web2.pid} and web3 is {web3.pid}")
+    # The daemon also looks for VMs in the process table, so names must be unique on this host.
+    suffix = secrets.token_hex(3)
+    web = _start_guest(scenario, qemu, f"web-{suffix}", here)
+    db = _start_guest(scenario, qemu, f"db-{suffix}", here)
+    mail = _start_guest(scenario, qemu, f"mail-{suffix}", elsewhere)
 
-    scenario.step("Start unisono-fenced, which can reach web1 and web2 but not web3")
+    scenario.step("Start unisono-fenced, which is given the monitors of web and db, but not mail")
     daemon, options = _start_daemon(scenario, here)
     agent = partial(_run_agent, scenario, options)
     scenario.check("the host answers the fence agent", agent("-o", "list") == SUCCESS)
 
-    scenario.step("web1 hangs (SIGSTOP) and ignores its monitor, so the daemon has to kill it")
-    web1.send_signal(signal.SIGSTOP)
-    status = agent("-o", "off", "-n", "web1")
-    is_gone = not web1.pid
+    scenario.step("web hangs (SIGSTOP) and ignores its monitor, so the daemon has to kill it")
+    web.send_signal(signal.SIGSTOP)
+    status = agent("-o", "off", "-n", web.name)
+    is_gone = not web.pid
     scenario.show(_last_request(daemon))
     scenario.check("the agent reports success", status == SUCCESS)
-    scenario.check("by then, the process of web1 had exited", is_gone)
-    scenario.check("web2 is still running", web2.pid)
+    scenario.check("by then, the process of web had exited", is_gone)
+    scenario.check("db is still running", db.pid)
 
-    scenario.step("web3 is not running on this host, but that does not prove that it is off")
-    statuses = [agent("-o", action, "-n", "web3") for action in ("status", "off")]
+    scenario.step("The daemon cannot find mail, but that does not prove that it is off")
+    statuses = [agent("-o", action, "-n", mail.name) for action in ("status", "off")]
     scenario.show(_last_request(daemon))
     scenario.check('both requests fail instead of reporting "off"', statuses == [FAIL, FAIL])
-    scenario.check("web3 is indeed still running", web3.pid)
+    scenario.check("mail is indeed still running", mail.pid)
 
 
 def _start_guest(scenario: Scenario, qemu: str | None, name: str, sockets: Path) -> ChildProcess:
@@ -65,6 +67,7 @@ def _start_guest(scenario: Scenario, qemu: str | None, name: str, sockets: Path)
     guest = ChildProcess(name, [*program, *identity], scenario.directory / f"{name}.log")
     scenario.start(guest)
     guest.wait_until(monitor.exists, "open its monitor")
+    scenario.show(f"{name} is process {guest.pid}")
     return guest
 
 

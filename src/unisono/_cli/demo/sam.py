@@ -32,7 +32,7 @@ def run(scenario: Scenario) -> None:
     nodes = make_daemons(scenario.directory, 3)
     scenario.start(*nodes)
     await_members(nodes)
-    command = [sys.executable, "-m", "unisono._cli.demo.counter", str(nodes[0].directory)]
+    command = [sys.executable, "-Pm", "unisono._cli.demo.counter", str(nodes[0].directory)]
     supervisor = ChildProcess("the supervisor", command, scenario.directory / "counter.log")
     scenario.start(supervisor)
     pid = _await_new_process(scenario, supervisor, 0)
