@@ -238,3 +238,16 @@ def test_refused_connection_attempts_are_observed(family: socket.AddressFamily) 
                 connection.connect_ex((here, port))
         seen = attempts.collect()
     assert seen == [(here, port) for port in (50_000, 50_005, 50_010)]
+
+
+def test_check_warns_about_independent_hosts(monkeypatch: pytest.MonkeyPatch, run: Run) -> None:
+    def two_hosts(*_arguments: object) -> list[transports.Response]:
+        responses = [transports.Response(HOST_LIST), transports.Response(HOST_LIST)]
+        for number, response in enumerate(responses, 1):
+            response.host, response.machines = f"192.0.2.{number}", [("vm", UUID, number == 1)]
+        return responses
+
+    monkeypatch.setattr("unisono._fencing.cli.machines.send_request_to_all", two_hosts)
+    status, output, _ = run("check")
+    assert status == 0
+    assert "WARNING hosts      several hosts answer independently (192.0.2.1, 192.0.2.2)" in output

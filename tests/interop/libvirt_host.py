@@ -88,6 +88,12 @@ class Libvirtd:
             done = self._ask(*arguments)
             assert done.returncode == 0, done.stderr
 
+    def virsh(self, *arguments: str) -> str:
+        """Run a virsh command that must succeed, and return its output."""
+        done = self._ask(*arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
     def save_guest(self, name: str) -> None:
         """Suspend a VM to disk, as libvirt-guests does at host shutdown."""
         done = self._ask("managedsave", name)

@@ -57,7 +57,7 @@ def test_check_passes_against_fence_virtd(host: FencingHost) -> None:
 
 
 def test_check_detects_local_firewall(host: FencingHost) -> None:
-    filter_input(host, 2, "tcp dport 49152-65535 drop")
+    filter_input(host, 2, "tcp dport { 1229, 49152-65535 } drop")
     stage = check(host)[-1]
     assert host.process is not None
     host.process.kill()  # it would keep trying to connect
@@ -65,6 +65,13 @@ def test_check_detects_local_firewall(host: FencingHost) -> None:
         "firewall",
         "the callback from 10.77.0.1 was blocked",
     )
+
+
+def test_check_warns_if_only_fallback_port_is_open(host: FencingHost) -> None:
+    filter_input(host, 2, "tcp dport 49152-65535 reject with tcp reset")
+    stages = check(host, "test", "-t", "8")
+    assert [stage["name"] for stage in stages if stage["is_warning"]] == ["firewall"]
+    assert stages[-1]["text"] == "test can be fenced and is on"
 
 
 def test_check_suggests_tcpdump_if_request_is_lost(host: FencingHost) -> None:

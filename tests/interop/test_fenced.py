@@ -116,23 +116,6 @@ def test_hung_libvirt_vm_is_stopped_despite_pending_query(network: Network, tmp_
         assert not processes_of("hung")
 
 
-def test_saved_vm_is_on_until_its_state_is_discarded(network: Network, tmp_path: Path) -> None:
-    pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
-    text = configuration("libvirt", f'uri = "{URI}";')
-    with (
-        Libvirtd(network.host(1), tmp_path) as hypervisor,
-        FencingHost(tmp_path, text, OURS, network) as host,
-    ):
-        hypervisor.start_guest("saved")
-        hypervisor.save_guest("saved")
-        results = [
-            host.agent(*ASK, action, "-n", "saved").returncode
-            for action in ("status", "off", "status", "on", "status")
-        ]
-        assert results == [0, 0, 2, 0, 0]
-        assert len(processes_of("saved")) == 1
-
-
 def test_migration_source_does_not_report_vm_off(network: Network, tmp_path: Path) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     text = configuration("libvirt", f'uri = "{URI}";')
@@ -173,7 +156,8 @@ def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path
 def test_listener_picks_up_new_interface(network: Network, tmp_path: Path) -> None:
     text = configuration("null", 'machines = "web1";', "br9")
     with FencingHost(tmp_path, text, OURS, network) as host:
-        host.wait_for("waiting for interface br9")
+        host.wait_for("waiting for interface br9, and uses all interfaces")
+        assert host.agent(*ASK, "status", "-n", "web1").returncode == 0
         network.host(1).ip("link set eth0 down\nlink set eth0 name br9\nlink set br9 up")
         host.wait_for("listening on br9")
         assert host.agent(*ASK, "status", "-n", "web1").returncode == 0

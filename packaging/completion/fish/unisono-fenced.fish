@@ -64,6 +64,7 @@ complete -c unisono-fenced -n _shtab_unisono_fenced_using -s p -xka "(__fish_com
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s w -d 'ignored: the daemon always waits for hypervisors'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s l -d 'list the available listener and backend types'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s t -d 'check the configuration and exit'
+complete -c unisono-fenced -n _shtab_unisono_fenced_using -l protect-keys -d 'like -t, but also make the key files private'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s v -d 'print the version and exit'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -s c -d 'write a configuration file and a key'
 complete -c unisono-fenced -n _shtab_unisono_fenced_using -l instance -xka "(__fish_complete_directories)" -d 'directory for state and sockets, to run several daemons on one host'

@@ -7,6 +7,7 @@ and `read_keyfile` in Corosync's exec/totemconfig.c.
 
 import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -56,7 +57,23 @@ def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
     write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
 
 
-def read_key_file(path: Path, bytes_max: int) -> bytes:
+def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
+    """Remove other users' access to a key file that the current user owns.
+
+    Return the previous mode, or None if nothing had to or could be changed.
+    """
+    with suppress(OSError):
+        status = path.stat()
+        if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
+            mode = stat.S_IMODE(status.st_mode)
+            if mode & _OTHERS:
+                if not dry_run:
+                    path.chmod(mode & ~_OTHERS)
+                return mode
+    return None
+
+
+def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:
     """Return the contents of a key file, up to `bytes_max` + 1 bytes.
 
     Raises:
@@ -70,7 +87,8 @@ def read_key_file(path: Path, bytes_max: int) -> bytes:
     except OSError as error:
         raise ConfigError(f"cannot read the key file {path}: {error.strerror}") from error
     try:
-        _check(os.fstat(descriptor), path)
+        if checks_access:
+            _check(os.fstat(descriptor), path)
         with os.fdopen(descriptor, "rb", closefd=False) as file:
             return file.read(bytes_max + 1)
     finally:

@@ -231,6 +231,20 @@ def join_group(sock: socket.socket, group: str, *, interface_index: int) -> None
         sock.setsockopt(level, option, 0)
 
 
+def send_to_group(
+    sock: socket.socket, data: bytes, group: SocketAddress, interface_index: int, *, hops: int
+) -> None:
+    """Send a multicast datagram through one interface, or raise OSError."""
+    if sock.family == socket.AF_INET:
+        request = MREQN_LAYOUT.pack(bytes(4), bytes(4), interface_index)
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, hops)
+    else:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, interface_index)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, hops)
+    sock.sendto(data, group)
+
+
 def allow_broadcast(sock: socket.socket) -> None:
     """Let `sock` send to 255.255.255.255."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)

@@ -235,7 +235,7 @@ def test_metrics_unit_matches_the_command_and_its_user():
 def test_units_pass_systemd_analyze_verify(tmp_path):
     for unit in (PACKAGING / "systemd").glob("*.service"):
         # The executable is not installed here, which would cause a warning.
-        text = re.sub("(?m)^(ExecStart=)[^ ]+", r"\1/bin/true", unit.read_text())
+        text = re.sub("(?m)^(ExecStart(?:Pre)?=)[^ ]+", r"\1/bin/true", unit.read_text())
         (tmp_path / unit.name).write_text(text)
     result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", *tmp_path.iterdir()],

@@ -180,7 +180,38 @@ def test_request_is_retransmitted_with_fresh_nonce(run: Run, host: MulticastHost
     assert (status, errors) == (1, f"{TIMED_OUT}\nOperation failed\n{HINT}")
     received = [host.receive_request() for _ in range(4)]
     assert len({request.random for request in received}) == 4
-    assert len({(request.seqno, request.port) for request in received}) == 1
+    assert len({request.seqno for request in received}) == 1
+
+
+def test_retransmissions_offer_multicast_port_unless_port_is_set(
+    run: Run, host: MulticastHost
+) -> None:
+    run(*xvm(host, "-o", "off", "-n", "vm", "-t", "9"))
+    ports = [host.receive_request().port for _ in range(5)]
+    assert ports[0] != host.port
+    assert ports == [ports[0], host.port, host.port, host.port, ports[0]]
+    run(*xvm(host, "-o", "off", "-n", "vm", "-t", "3", "--callback-port", "20000-29999"))
+    assert host.receive_request().port == host.receive_request().port != host.port
+
+
+def test_first_callback_on_fallback_port_is_reset(
+    run: Run, host: MulticastHost, clock: AgentClock
+) -> None:
+    """A backlogged host may be answering an earlier request that named the same port."""
+
+    def serve_backlog() -> None:
+        own_port = host.receive_request()
+        assert host.receive_request().port == host.port
+        with pytest.raises(ConnectionResetError), host.call_back() as connection:
+            connection.recv(1)
+        host.requests.append(own_port)
+        with host.call_back() as connection:
+            assert authenticate(connection)
+            connection.sendall(DONE)
+
+    clock.is_frozen = lambda: clock.now > 0  # after the first retransmission
+    with running(serve_backlog):
+        assert run(*xvm(host, "-o", "off", "-n", "vm", "-r", "1"))[0] == 0
 
 
 def test_response_is_accepted_after_retransmission_fails(

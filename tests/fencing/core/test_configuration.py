@@ -213,3 +213,9 @@ def test_per_vm_keys_disable_default_shared_key() -> None:
     assert settings.listeners[0].key is None  # type: ignore[attr-defined]  # TcpSettings
     named = load(MINIMAL + own + 'listeners { tcp { key_file = "/all"; } }', "f").settings
     assert named.listeners[0].key == KeySettings("", ("/all",))  # type: ignore[attr-defined]  # TcpSettings
+
+
+def test_cpg_backend_defaults_to_uri_of_libvirt_section() -> None:
+    text = """fence_virtd { listener = "multicast"; backend = "cpg"; wait_for_init = "yes"; }
+    backends { libvirt { uri = "qemu:///system"; } }"""
+    assert load(text, "f").settings.backends[0].locations == ("qemu:///system",)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor
-from unisono._fencing.core.backend import Machine, Outcome, Result
+from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono._fencing.daemon import local_backend
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
@@ -247,3 +247,54 @@ async def test_off_fails_if_hypervisor_is_lost_before_verification(
     monkeypatch.setattr(running, "stop", stop_and_vanish)
     result = await backend(running, defined).execute(OFF, "test")
     assert result == Result(Outcome.FAILED, "the VM's state is unknown: connection lost")
+
+
+async def test_independent_host_answers_only_for_vms_that_it_runs(backend: Factory) -> None:
+    machines = FakeHypervisor(TEST)
+    local = backend(machines)
+    local.has_independent_peers = True
+    assert await local.execute(OFF, "test") == ENDED
+    for action in (OFF, REBOOT, STATUS):  # another host may have started it since
+        assert (await local.preview(action, "test")).outcome is Outcome.SILENT
+        assert (await local.execute(action, "test")).outcome is Outcome.FAILED
+    assert (await local.preview(DEVSTATUS, "test")).outcome is Outcome.DONE
+    assert (await local.execute(ON, "test")).outcome is Outcome.DONE
+    assert await local.execute(OFF, "test") == ENDED
+    await asyncio.sleep(local_backend.RESTART_SECONDS_MAX)
+    assert (await local.preview(ON, "test")).outcome is Outcome.SILENT
+    assert (await local.execute(ON, "test")).outcome is Outcome.FAILED
+
+
+async def test_independent_host_does_not_answer_for_saved_image(
+    backend: Factory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def inventory() -> Inventory:
+        return Inventory((TEST,), saved=frozenset([UUID]))
+
+    machines = FakeHypervisor()
+    monkeypatch.setattr(machines, "inventory", inventory)
+    local = backend(machines)
+    local.has_independent_peers = True
+    assert (await local.preview(OFF, "test")).outcome is Outcome.SILENT
+    assert (await local.execute(OFF, "test")).outcome is Outcome.FAILED
+    assert not machines.operations
+
+
+@pytest.mark.parametrize("target", ["test", "renamed", UUID])
+async def test_renamed_vm_is_stopped_under_any_identifier(backend: Factory, target: str) -> None:
+    running = FakeHypervisor(TEST._replace(name="renamed"))
+    local = backend(FakeHypervisor(OFFLINE), running)
+    assert (await local.execute(STATUS, target)).outcome is Outcome.DONE
+    assert await local.execute(OFF, target) == ENDED
+    assert not running.vms["renamed"].is_on
+
+
+async def test_vm_that_migrated_between_uris_restarts_where_it_ran(backend: Factory) -> None:
+    source, destination = FakeHypervisor(OFFLINE), FakeHypervisor(TEST)
+    source.left.add("test")
+    local = backend(source, destination)
+    assert await local.execute(OFF, "test") == ENDED
+    assert (await local.execute(STATUS, "test")).outcome is Outcome.IS_OFF
+    assert (await local.execute(ON, "test")).outcome is Outcome.DONE
+    assert destination.vms["test"].is_on
+    assert not source.operations

@@ -65,3 +65,17 @@ def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None
         os.close(watch)
     assert started.stderr == ""
     assert "Serving 0 VMs on tcp" in (tmp_path / "i" / "log").read_text()
+
+
+def test_readable_key_is_made_private(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file, key = tmp_path / "conf", tmp_path / "key"
+    file.write_text(
+        'fence_virtd { listener = "tcp"; backend = "null"; foreground = "no"; }'
+        f'listeners {{ tcp {{ key_file = "{key}"; address = "localhost"; }} }}'
+    )
+    key.write_bytes(bytes(4096))
+    key.chmod(0o644)
+    for option, mode in (("-t", 0o644), ("--protect-keys", 0o600)):
+        assert main([option, "-f", str(file)]) == 0
+        assert "(found mode 0644); replace the key" in capsys.readouterr().err
+        assert key.stat().st_mode & 0o777 == mode

@@ -53,7 +53,7 @@ PARAMETERS: Final = {
     "callback_port": (
         "string",
         "49152-65535",
-        "TCP port or port range on which hosts call back; it must be open in the firewall",
+        "TCP port or port range on which hosts call back; if unset, retries also offer ipport",
     ),
     "hosts": (
         "string",

@@ -4,6 +4,9 @@ The agent sends one UDP datagram from each local address and retransmits until a
 TCP. Every request listens on its own port, so that a late response cannot be attributed to the next
 request. Silent or unauthenticated connections do not delay other hosts.
 
+Existing firewalls often admit only fence_xvm's callback port, which is the multicast port. If no
+host calls back, retransmissions therefore offer that port too; see `_SharedPort`.
+
 Corresponds to client/mcast.c and common/mcast.c in fence-agents' agents/virt.
 """
 
@@ -20,6 +23,7 @@ from _socket import (
     IPV6_MULTICAST_HOPS,
     IPV6_MULTICAST_IF,
     IPV6_V6ONLY,
+    SO_LINGER,
     SO_REUSEADDR,
     SOCK_DGRAM,
     SOCK_STREAM,
@@ -35,7 +39,7 @@ from time import monotonic, sleep, time_ns
 
 from unisono._fencing.agent.exchange import Exchange, error_message, make_request, new_seqno
 from unisono._fencing.agent.options import pack_address
-from unisono._fencing.wire.protocol import BLOCK_BYTES, encode_request
+from unisono._fencing.wire.protocol import BLOCK_BYTES, DEVSTATUS, HOSTLIST, encode_request
 from unisono._linux.netlink import addresses_of
 
 TYPE_CHECKING = False
@@ -55,6 +59,11 @@ TIMED_OUT: Final = "Timed out waiting for response"
 READ_BYTES: Final = 4096
 LINGER_SECONDS: Final = 0.3
 """How long to wait for further hosts after the last one has called back."""
+OWN_PORT_ROUNDS: Final = 4
+"""Every fourth transmission names the request's own port. fence_virtd stalls for 5 s on each one
+that a firewall blocks, so the interval doubles while another agent is using the shared port."""
+DRAIN_SECONDS: Final = 0.2
+"""How long the shared port must be quiet before callbacks on it are accepted."""
 _TICK_NS: Final = 10_000_000
 _last_tick: Final = [0]
 """Clock tick that selected the callback port of this process's previous request."""
@@ -119,6 +128,43 @@ def _bind(family: int, port: int, *, is_fixed_port: bool) -> socket:
     return listener
 
 
+class _SharedPort:
+    """The fallback callback port, which successive requests and other agents use too.
+
+    A response does not identify its request, so a backlogged host could pass off "on", meant for an
+    abandoned status request, as the success of an off request. The first callbacks are therefore
+    reset. That lets such a host work through its backlog and reach the request's own port.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self.listener: socket | None = None
+        self.is_wanted = "callback_port" not in options.explicit
+        # Without a handshake, a host executes the request even if the connection is reset.
+        is_harmless = options.action in (DEVSTATUS, HOSTLIST) or not options.auth
+        self.trusted_at = 0.0 if is_harmless else float("inf")
+
+    def open(self) -> socket | None:
+        """Try to listen; return None if another agent has the port or it is privileged."""
+        try:
+            self.listener = _bind(
+                family_of(self._options), self._options.ipport, is_fixed_port=True
+            )
+        except OSError as error:
+            self.is_wanted = error.errno == EADDRINUSE
+        return self.listener
+
+    def rejects(self, connection: socket) -> bool:
+        """Reset a connection and return True if it may belong to an earlier request."""
+        now = monotonic()
+        if now >= self.trusted_at:
+            return False
+        connection.setsockopt(SOL_SOCKET, SO_LINGER, pack("ii", 1, 0))
+        connection.close()
+        self.trusted_at = now + DRAIN_SECONDS
+        return True
+
+
 class _CallbackServer:
     """Sends a request and authenticates the hosts that call back."""
 
@@ -132,21 +178,26 @@ class _CallbackServer:
         self._pending: dict[int, tuple[socket, Exchange, str]] = {}
         self._seqno = new_seqno()
         self._failure = TIMED_OUT
+        self._shared = _SharedPort(options)
+        self._round = 0
+        self._next_send = 0.0
 
     def authenticated_connections(self) -> Generator[tuple[socket, Exchange], None, None]:
         """Retransmit the request until the deadline, yielding each authenticated connection."""
         deadline = monotonic() + self._options.timeout
-        next_send = 0.0
         is_answered = False
         try:
             while (now := monotonic()) < deadline:
-                if now >= next_send:
-                    self._send(is_first=not next_send)
-                    next_send = now + self._options.retrans / 10
-                wait_ms = (min(next_send, deadline) - now) * 1000
+                if now >= self._next_send:
+                    self._transmit(may_fall_back=not is_answered)
+                    self._next_send = now + self._options.retrans / 10
+                wait_ms = (min(self._next_send, deadline) - now) * 1000
                 for descriptor, _ in self._poll.poll(wait_ms):
+                    shared = self._shared.listener
                     if descriptor == self._listener.fileno():
-                        descriptor = self._accept()
+                        descriptor = self._accept(self._listener)
+                    elif shared is not None and descriptor == shared.fileno():
+                        descriptor = self._accept(shared)
                     elif descriptor in self._pending:  # unless it was just evicted
                         self._receive(descriptor)
                     if (
@@ -163,8 +214,25 @@ class _CallbackServer:
         finally:
             for descriptor in list(self._pending):
                 self._drop(descriptor, "no longer needed")
+            if self._shared.listener is not None:
+                self._shared.listener.close()
 
-    def _send(self, *, is_first: bool) -> None:
+    def _transmit(self, *, may_fall_back: bool) -> None:
+        """Send the request, naming either its own port or the shared one."""
+        shared, number = self._shared, self._round
+        self._round += 1
+        rounds = OWN_PORT_ROUNDS if shared.listener is not None else 2 * OWN_PORT_ROUNDS
+        if number % rounds and may_fall_back and shared.is_wanted:
+            if shared.listener is None and (listener := shared.open()) is not None:
+                self._poll.register(listener, POLLIN)
+                self._on_event("listening", str(self._options.ipport))
+            if shared.listener is not None:
+                self._send(shared.listener, is_first=False)
+            if shared.is_wanted:
+                return
+        self._send(self._listener, is_first=not number)
+
+    def _send(self, listener: socket, *, is_first: bool) -> None:
         """Send the request from every local address; only a failed first attempt raises."""
         options = self._options
         family = family_of(options)
@@ -179,7 +247,11 @@ class _CallbackServer:
                 continue
             try:
                 _send_from(
-                    address, index, options.ttl, (group, options.ipport), self._datagram(address)
+                    address,
+                    index,
+                    options.ttl,
+                    (group, options.ipport),
+                    self._datagram(address, listener),
                 )
                 self._on_event("sent", inet_ntop(family, address))
                 sent += 1
@@ -189,22 +261,27 @@ class _CallbackServer:
         if is_first and not sent:
             raise failure_reason
 
-    def _datagram(self, address: bytes) -> bytes:
+    def _datagram(self, address: bytes, listener: socket) -> bytes:
         options = self._options
-        port: int = self._listener.getsockname()[1]
+        port: int = listener.getsockname()[1]
         request = make_request(options, self._seqno, address, port, family_of(options))
         return encode_request(request, self._key)
 
-    def _accept(self) -> int:
+    def _accept(self, listener: socket) -> int:
         """Accept a connection, send our challenge and return the file descriptor."""
         descriptor: int
-        descriptor, peer = self._listener._accept()  # type: ignore[attr-defined]  # as in socket.accept
+        descriptor, peer = listener._accept()  # type: ignore[attr-defined]  # as in socket.accept
         connection = socket(fileno=descriptor)
         hosts = self._options.hosts
         if hosts and pack_address(peer[0].partition("%")[0]) not in hosts:
             self._on_event("refused", peer[0])
             connection.close()
             return descriptor
+        if listener is not self._listener:
+            self._on_event("fallback", peer[0])
+            if self._shared.rejects(connection):
+                self._next_send, self._round = self._shared.trusted_at, 1
+                return descriptor
         if len(self._pending) == PENDING_CONNECTIONS_MAX:
             self._drop(next(iter(self._pending)), "too many pending connections")
         exchange = Exchange(self._options.auth, self._key, os.urandom(BLOCK_BYTES))

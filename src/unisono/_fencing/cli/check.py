@@ -43,6 +43,8 @@ class Stage(NamedTuple):
     is_ok: bool
     text: str
     remedies: tuple[str, ...] = ()
+    is_warning: bool = False
+    """True if fencing works, but with a limitation that the administrator should know."""
 
 
 class Events:
@@ -112,6 +114,12 @@ def _check_multicast(options: Options, key: bytes) -> Iterator[Stage]:
     yield Stage("request", True, f"sent to {group} port {options.ipport} from {', '.join(sent)}")
     if callbacks := events.details("called"):
         yield Stage("call-back", True, f"from {', '.join(callbacks)}")
+        if events.details("fallback"):
+            text = f"only the fallback port {options.ipport} was reached, which delays requests"
+            yield Stage("firewall", True, text, (
+                "Open TCP ports {}-{} on this machine".format(*options.callback_port),
+                f"Or set --callback-port {options.ipport} (callback_port for the cluster)",
+            ), is_warning=True)  # fmt: skip
         yield _check_authentication(options, key, response)
     else:
         yield _diagnose_no_callback(options, key, events.details("refused"), attempts)
@@ -227,30 +235,57 @@ def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
     except HostError as error:
         yield Stage("machines", False, str(error), ("Check the host daemon's log",))
         return
-    names = ", ".join(vm.name for vm in machines) or "none"
+    if len(hosts.responders) > 1:
+        yield _warn_about_independent_hosts(hosts.responders)
+    names = ", ".join(dict.fromkeys(vm.name for vm in machines)) or "none"
     target = options.plug
     if not target:
         yield Stage("machines", bool(machines), f"can be fenced from here: {names}", (
             () if machines else ("Check backends and groups in the hosts' fence_virt.conf",)
         ))  # fmt: skip
         return
-    known = next((vm for vm in machines if vm.matches(target)), None)
+    matches = [vm for vm in machines if vm.matches(target)]
+    known = max(matches, key=lambda vm: vm.is_on, default=None)
     response = hosts.send(STATUS, target, known.host if known else "")
     if response.result == DENIED:
         yield Stage("rights", False, f"this node is not permitted to fence {target}", (
             "Add a group to the host's fence_virt.conf with this node's ip and the VM's uuid",
         ))  # fmt: skip
-    elif known is not None and response.result not in (SUCCESS, STATUS_OFF):
-        reason = hosts.send(EXPLAIN, target, known.host).explanation
-        text = f"the hosts cannot vouch for {target}"
-        yield Stage("machine", False, f"{text}: {reason}" if reason else text, (
-            "Check the host daemons' logs",
-            "In cluster mode, a lost host blocks requests until `unisono fence confirm HOST`",
-        ))  # fmt: skip
     elif known is None:
         yield Stage("machine", False, f"no host lists {target}; known VMs: {names}", (
             "Use one of these names, and map cluster node names to them with pcmk_host_map",
         ))  # fmt: skip
+    elif len({vm.uuid or vm.name for vm in matches}) > 1 and len(hosts.responders) < 2:
+        uuids = ", ".join(vm.uuid for vm in matches)
+        yield Stage("machine", False, f"{target} matches several VMs: {uuids}", (
+            "Use the VM's UUID, or rename one of them",
+        ))  # fmt: skip
+    elif response.result not in (SUCCESS, STATUS_OFF):
+        reason = hosts.send(EXPLAIN, target, known.host).explanation
+        yield _diagnose_unknown_state(target, reason, is_independent=len(hosts.responders) > 1)
     else:
         state = "on" if response.result == SUCCESS else "off"
         yield Stage("machine", True, f"{target} can be fenced and is {state}")
+
+
+def _warn_about_independent_hosts(responders: list[str]) -> Stage:
+    text = (
+        f"several hosts answer independently ({', '.join(responders)}), so none of them can know "
+        "that a VM is off on the others"
+    )
+    return Stage("hosts", True, text, (
+        "Enable cluster mode: add a `cluster` section to fence_virt.conf on every host",
+        "Replace any fence_virtd: it answers for VMs that are running on another host",
+    ), is_warning=True)  # fmt: skip
+
+
+def _diagnose_unknown_state(target: str, reason: str, *, is_independent: bool) -> Stage:
+    """Explain that the hosts list a VM but do not report its status."""
+    remedies = [
+        "Check the host daemons' logs, or run `unisono doctor` on a host",
+        "If a lost host is certainly off, run `unisono fence confirm HOST` on another host",
+    ]
+    if is_independent:
+        remedies[1] = "Without cluster mode, a host answers only for the VMs that it is running"
+    text = f"{target} is listed, but the hosts cannot vouch for its state"
+    return Stage("machine", False, f"{text}: {reason}" if reason else text, tuple(remedies))

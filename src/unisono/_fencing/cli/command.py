@@ -217,9 +217,8 @@ def _print_stages(stages: Sequence[Stage], as_json: bool) -> int:
         print(json.dumps([stage._asdict() for stage in stages], indent=2))
     else:
         for stage in stages:
-            print(
-                f"{'ok' if stage.is_ok else 'FAILED':<7} {stage.name:<10} {printable(stage.text)}"
-            )
+            verdict = "WARNING" if stage.is_warning else "ok" if stage.is_ok else "FAILED"
+            print(f"{verdict:<7} {stage.name:<10} {printable(stage.text)}")
             for remedy in stage.remedies:
                 print(f"{'':18} - {remedy}")
     return 0 if all(stage.is_ok for stage in stages) else EXIT_FAILED

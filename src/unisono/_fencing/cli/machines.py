@@ -23,8 +23,8 @@ from unisono._fencing.wire.protocol import (
     SUCCESS,
 )
 
-QUERY_SECONDS_MAX: Final = 5
-"""Timeout for list requests and diagnostics, which hosts answer promptly or not at all."""
+QUERY_SECONDS_MAX: Final = 8
+"""Timeout for list requests and diagnostics. fence_virtd needs 5 s to give up on a blocked port."""
 EXPECTED_STATES: Final = {ON: "on", OFF: "off", REBOOT: "on"}
 """The expected power state after each action."""
 
@@ -64,8 +64,8 @@ class Hosts:
         self._options = options
         self._transport = transport
         self._key = key
-        self._has_multiple_responders = False
-        """True if more than one host responded to the last list request."""
+        self.responders: list[str] = []
+        """The hosts that responded to the last list request; only one does in cluster mode."""
 
     def machines(self) -> list[Machine]:
         """Return the VMs of all responding hosts; raise HostError if no host sends a list."""
@@ -73,9 +73,7 @@ class Hosts:
         responses = send_request_to_all(options, self._transport, self._key, _ignore)
         if not any(response.result == HOST_LIST for response in responses):
             raise failure(responses[-1])
-        self._has_multiple_responders = (
-            len({response.host for response in responses if response.host}) > 1
-        )
+        self.responders = sorted({response.host for response in responses if response.host})
         return [
             Machine(*row, response.host)
             for response in responses
@@ -90,7 +88,7 @@ class Hosts:
             HostError: If no host responds or the name is ambiguous.
         """
         found = [vm for vm in self.machines() if vm.matches(target)]
-        if len({(vm.name, vm.uuid) for vm in found}) > 1:
+        if len({vm.uuid or vm.name for vm in found}) > 1:
             candidates = ", ".join(f"{vm.name} ({vm.uuid}, host {vm.host})" for vm in found)
             raise HostError(
                 f"{target!r} matches several VMs: {candidates}; specify one by its UUID"
@@ -115,7 +113,7 @@ class Hosts:
         options = copy(self._options)
         options.action = action
         options.plug = machine
-        if host and self._has_multiple_responders and self._transport == MULTICAST:
+        if host and len(self.responders) > 1 and self._transport == MULTICAST:
             options.hosts = (pack_address(host.partition("%")[0]),)
         if action == HOSTLIST:
             options.timeout = min(options.timeout, QUERY_SECONDS_MAX)
@@ -125,17 +123,33 @@ class Hosts:
         """Perform a power operation and verify the result; raise HostError if no host responds."""
         known = self.find(target)
         name, host = (known.name or known.uuid, known.host) if known else (target, "")
-        before = self.state(target, host) if known else "unknown"
+        if known is None:
+            before = "unknown"
+        elif len(self.responders) > 1 and not known.is_on:
+            before = "off"
+        else:
+            before = self.state(target, host)
         response = self.send(action, target, host)
         if response.result != SUCCESS:
             reason = str(failure(response))
             if not known and not response.failure_reason:
                 reason = f"no host lists {target!r}: run `unisono fence check` to diagnose"
             return Report(name, response.host, before, before, False, reason)
-        state = self.state(target, host) if known else EXPECTED_STATES[action]
+        state = self._state_after(action, target, host) if known else EXPECTED_STATES[action]
         is_done = state == EXPECTED_STATES[action] or (action == REBOOT and before == "off")
         reason = "" if is_done else f"the host reported success, but {name} is {state}"
         return Report(name, response.host, before, state, is_done, reason)
+
+    def _state_after(self, action: int, target: str, host: str) -> str:
+        """Return the state after a successful operation.
+
+        One of several independent hosts confirms an off only once, and then no longer answers.
+        """
+        if action != OFF:
+            return self.state(target, host)
+        if len(self.responders) > 1:
+            return "off"
+        return "on" if self.send(STATUS, target, host).result == SUCCESS else "off"
 
 
 def failure(response: Response) -> HostError:

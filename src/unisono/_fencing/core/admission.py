@@ -59,6 +59,11 @@ class Admitted(NamedTuple):
         """The fields that stay the same when the agent retransmits the request."""
         return self.request.action, self.request.seqno, self.request.domain.lower()
 
+    @property
+    def endpoint(self) -> tuple[str, int]:
+        """The address and port at which the agent awaits the callback."""
+        return self.source.address, self.request.port
+
 
 class Refused(NamedTuple):
     """A rejected request's drop reason and log message."""
@@ -107,12 +112,13 @@ class Admission:
         key = rules.keys.signer(data, rules.hash_type_min)
         if key is None:
             return Refused(DropReason.SIGNATURE, _signature_hint(request, rules))
-        admitted = Admitted(request, key, Source(source, key.name), now)
+        address = _callback_address(request, source)
+        admitted = Admitted(request, key, Source(address, key.name), now)
         if request.hash_type and not self.served.add(request.action, request.digest):
             return Refused(DropReason.REPLAYED, "replay of a request that was already accepted")
         if not self.rates.admit(_SIGNED + bucket, now):
             return Refused(DropReason.RATE, "rate limit exceeded (see source_rate)")
-        if not self.active.begin(admitted.dedup_key, source, now):
+        if not self.active.begin(admitted.dedup_key, admitted.endpoint, now):
             return Refused(DropReason.REPEATED, "duplicate of a request in progress", admitted)
         return admitted
 
@@ -126,6 +132,17 @@ def _signature_hint(request: Request, rules: Rules) -> str:
         names = HASH_NAMES[request.hash_type], HASH_NAMES[rules.hash_type_min]
         return "request is signed with {}, but {} or stronger is required (see hash)".format(*names)
     return "signature does not match any key: compare the key files"
+
+
+def _callback_address(request: Request, source: str) -> str:
+    """Return the agent's address: the datagram's source, with one exception.
+
+    For a link-scoped IPv6 group, the kernel sends fence_xvm's request from the link-local address,
+    while the signed request names the global one.
+    """
+    if len(request.address) == 16 and source.startswith("fe80:"):
+        return str(ipaddress.IPv6Address(request.address))
+    return source
 
 
 def validate_stream_request(request: Request, _source: str) -> str:
@@ -143,7 +160,7 @@ def callback_validator(
     """
 
     def validate(request: Request, source: str) -> str:
-        agent = ipaddress.ip_address(source.partition("%")[0])
+        agent = ipaddress.ip_address(_callback_address(request, source).partition("%")[0])
         if request.address != agent.packed or request.family != _FAMILIES[len(agent.packed)]:
             return "callback address differs from the source address"
         if not any(request.port in port_range for port_range in ports):
@@ -153,7 +170,9 @@ def callback_validator(
             return (
                 f"callback address {agent} is outside the allowed networks (see callback_networks)"
             )
-        if agent.is_multicast or _is_broadcast(agent, network):
+        if agent.is_loopback and not network.network_address.is_loopback:
+            return f"callback address {agent} is a loopback address (see callback_networks)"
+        if agent.is_multicast or agent.is_unspecified or _is_broadcast(agent, network):
             return f"callback address {agent} is not a unicast address"
         return ""
 

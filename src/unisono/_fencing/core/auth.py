@@ -45,6 +45,11 @@ class KeyRing:
     def __len__(self) -> int:
         return len(self._keys)
 
+    @property
+    def secrets(self) -> list[bytes]:
+        """The secrets, starting with the shared key if there is one."""
+        return [key.secret for key in self._keys]
+
     def signer(self, data: bytes, hash_type_min: int) -> Key | None:
         """Return the key that signed the request with a sufficient hash, or None.
 

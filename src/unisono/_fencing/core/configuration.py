@@ -45,6 +45,10 @@ from unisono._fencing.wire.protocol import HASH_NAMES
 _PORTS: Final = range(1, 65_536)
 _UUID_CHARACTERS: Final = 36
 _Settings = TypeVar("_Settings")
+Resolve = Callable[[str, int], str]
+"""Returns the address of a host name for IP version 4 or 6, or the name itself if it has none."""
+_LENIENT_KEYS: Final = ("fence_virtd.foreground", "fence_virtd.debug")
+"""Keys for which fence_virtd reads any text that is not a number as 0."""
 
 
 class Loaded(NamedTuple):
@@ -54,11 +58,11 @@ class Loaded(NamedTuple):
     warnings: list[str]
 
 
-def load(text: str, file: str) -> Loaded:
+def load(text: str, file: str, resolve: Resolve = lambda name, _version: name) -> Loaded:
     """Parse and validate a configuration; raise ConfigErrors with one line per error."""
     root = parse(text, file)
     report = Diagnostics(file)
-    settings = _Reader(root, report).read()
+    settings = _Reader(root, report, resolve).read()
     if report.errors:
         report.raise_errors()
     return Loaded(settings, report.warnings)
@@ -86,13 +90,17 @@ class _Block:
             hint = suggest_name(value.name, SECTIONS[self.path].keys)
             self.report.warning(value.location, subject, f"unknown key is ignored{hint}")
             return
+        if row.status is Status.OBSOLETE:
+            self.report.warning(value.location, subject, f"has no effect: {row.description}")
+            return
         found = row.parse(value.text)
         if found is None:
             reason = f"found {printable(value.text)}; allowed: {row.allowed}"
-            self.report.error(value.location, subject, reason)
+            if subject in _LENIENT_KEYS:
+                self.report.warning(value.location, subject, f"is ignored: {reason}")
+            else:
+                self.report.error(value.location, subject, reason)
             return
-        if row.status is Status.OBSOLETE:
-            self.report.warning(value.location, subject, f"has no effect: {row.description}")
         self.given[value.name] = found
         self.all.append((value.name, value.text, value.location))
         self._locations[value.name] = value.location
@@ -133,8 +141,9 @@ class _Block:
 class _Reader:
     """Converts the syntax tree of one file to settings."""
 
-    def __init__(self, root: Node, report: Diagnostics) -> None:
+    def __init__(self, root: Node, report: Diagnostics, resolve: Resolve) -> None:
         self._root = root
+        self._resolve = resolve
         self._report = report
         self._daemon = self._block("fence_virtd", root.last("fence_virtd"))
         self._is_insecure = self._daemon.text("insecure") == "yes"
@@ -156,6 +165,7 @@ class _Reader:
             groups=self._groups(known_keys),
             cluster=self._cluster(),
             unknown=daemon.text("unknown"),
+            single_host=daemon.text("single_host") == "yes",
             start_on_reboot=daemon.text("start_on_reboot") == "yes",
             state_dir=daemon.text("state_dir"),
             requests_max=daemon.number("requests_max"),
@@ -245,10 +255,12 @@ class _Reader:
         if key is None:
             return BackendSettings(name, kind, (block.text("machines"),))
         locations = block.numbered(key)
+        if not locations and kind == "cpg":  # as in the example of fence_virt.conf(5)
+            parent = self._root.last("backends")
+            libvirt = self._block("backends.libvirt", parent.last("libvirt") if parent else None)
+            locations = libvirt.numbered(key)
         if not locations:
-            block.error(
-                key, f"not set; allowed: {block._row(key).description.removesuffix('; required.')}"
-            )
+            block.error(key, f"not set; allowed: {block._row(key).description.partition(';')[0]}")
             return None
         if kind == "cpg":
             self._has_cpg, kind = True, "libvirt"
@@ -304,6 +316,8 @@ class _Reader:
             return VsockSettings(**signed)  # type: ignore[arg-type]  # mixed dict
         is_ipv6 = block.text("family") == "ipv6"
         if kind == "tcp":
+            if block.text("address"):
+                block.given["address"] = self._resolve(block.text("address"), 6 if is_ipv6 else 4)
             address = _address(block, "::1" if is_ipv6 else "127.0.0.1", is_multicast=False)
             return TcpSettings(address=address, **signed)  # type: ignore[arg-type]  # mixed dict
         return MulticastSettings(

@@ -78,12 +78,12 @@ class ActiveRequests:
     __slots__ = ("_answered", "_running")
 
     def __init__(self) -> None:
-        self._running: dict[RequestKey, dict[str, Callback | None]] = {}
-        """For each request, a callback per source address; None once it has been tried."""
+        self._running: dict[RequestKey, dict[tuple[str, int], Callback | None]] = {}
+        """For each request, a callback per address and port; None once it has been tried."""
         self._answered: dict[RequestKey, int] = {}
         """Expiry time of each answered request, oldest first."""
 
-    def begin(self, request: RequestKey, source: str, now: int) -> bool:
+    def begin(self, request: RequestKey, source: tuple[str, int], now: int) -> bool:
         """Mark a request as active; return False if it is a duplicate."""
         for oldest in list(islice(self._answered, _EXPIRY_CHECKS_MAX)):
             if self._answered[oldest] <= now:
@@ -93,7 +93,9 @@ class ActiveRequests:
         self._running[request] = {source: None}
         return True
 
-    def add_callback(self, request: RequestKey, source: str, callback: Callback) -> None:
+    def add_callback(
+        self, request: RequestKey, source: tuple[str, int], callback: Callback
+    ) -> None:
         """Register another address at which an active request's agent can be called back."""
         callbacks = self._running.get(request, {})
         if 0 < len(callbacks) < FENCING_ADDRESSES_MAX:

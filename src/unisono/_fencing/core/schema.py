@@ -63,7 +63,12 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         keyword("unknown", "fail", "fail off silent",
             "Response for an unknown VM. fail: report failure. off: report the status as off "
             "and fail other actions, as fence_virtd does. silent: do not respond, for hosts "
-            "that share a multicast address."),
+            "that share a multicast address; without cluster mode, this also applies to VMs "
+            "that are defined here but not running."),
+        keyword("single_host", "no", "yes no",
+            "Declare that this host's VMs never run elsewhere. Otherwise a host without cluster "
+            "mode behaves as if `unknown` were silent once it has detected another host with the "
+            "same multicast address and key."),
         keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
         keyword("insecure", "no", "yes no", "Allow `none` for hash and auth."),
         text("state_dir", "Directory in which the replay cache is stored.",
@@ -78,7 +83,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
             "Maximum requests per second per source address, with bursts of four times as many. "
             "Further requests are dropped.", low=1, high=100_000),
         number("foreground", 0, "Set to 1 to stay in the foreground.", high=1),
-        number("debug", 0, "Any value other than 0 enables debug logging.", high=99),
+        number("debug", 0, "Any value other than 0 enables debug logging."),
         number("wait_for_init", 0, "The daemon always waits for unavailable backends.", _OBSOLETE),
         number("wait_for_backend", 0, "The daemon always waits for unavailable backends.",
             _OBSOLETE),
@@ -93,10 +98,12 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         *_KEYS, _FAMILY,
         text("address", "Multicast address.", derived_default=f"{GROUP_IPV4}, {GROUP_IPV6}"),
         _port("UDP port."),
-        text("interface", "Network interface.", derived_default="all"),
+        text("interface",
+            "Network interface. Until it appears for the first time, all interfaces are used.",
+            derived_default="all"),
         text("callback_networks",
             "Comma-separated networks in which agents may be called back, such as 192.0.2.0/24.",
-            derived_default="the interface's networks, excluding loopback"),
+            derived_default="the interface's networks; any but loopback if it has no address"),
         text("callback_ports",
             "Ports on which agents may be called back, such as 1229,32768-60999.",
             default="1-65535"),
@@ -105,7 +112,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
     section(
         "listeners.tcp", "Accepts requests over TCP.",
         *_KEYS, _FAMILY,
-        text("address", "Local address to listen on.", derived_default="127.0.0.1, ::1"),
+        text("address", "Local address or host name to listen on.", derived_default="127.0.0.1, ::1"),
         _port("TCP port."),
         repeated=True,
     ),
@@ -134,7 +141,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
         "backends.cpg",
             "For compatibility with fence_virtd: equivalent to the libvirt backend with a "
             "cluster section.",
-        *_numbered("uri", "Hypervisor URI, such as qemu:///system; required."),
+        *_numbered("uri", "Hypervisor URI; by default that of section libvirt."),
         text("name_mode", "Both names and UUIDs are always accepted.", _OBSOLETE),
         repeated=True,
     ),

@@ -132,6 +132,7 @@ class FencingSettings:
     cluster: ClusterSettings | None = None
     """Cluster mode settings, or None for a standalone host."""
     unknown: str = "fail"
+    single_host: bool = False
     start_on_reboot: bool = False
     state_dir: str = "/var/lib/unisono-fenced"
     requests_max: int = 2048

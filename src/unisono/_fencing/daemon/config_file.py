@@ -1,10 +1,11 @@
 """Reads the configuration file and the key files that it refers to.
 
-A key file that other users can read is rejected, with the command that fixes it. Relative paths are
-resolved against the directory in which the daemon was started. Corresponds to config.c and
-simple_auth.c in fence-agents' agents/virt.
+A key file that other users can access is made private, as by fence_virtd, or else rejected.
+Relative paths are resolved against the directory in which the daemon was started. Corresponds to
+config.c and simple_auth.c in fence-agents' agents/virt.
 """
 
+import socket
 from collections.abc import Iterable
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,7 +23,7 @@ from unisono._fencing.core.settings import (
     SignedSettings,
 )
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
-from unisono._linux.key_file import MissingKeyFile, read_key_file
+from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
 
 LIBVIRT_MISSING: Final = (
     "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' (on Debian, this "
@@ -41,8 +42,11 @@ class Configuration(NamedTuple):
     warnings: list[str]
 
 
-def read_configuration(path: Path, directory: Path) -> Configuration:
-    """Read and validate the configuration and its keys; raise ConfigErrors on failure."""
+def read_configuration(path: Path, directory: Path, *, dry_run: bool = False) -> Configuration:
+    """Read and validate the configuration and its keys; raise ConfigErrors on failure.
+
+    With `dry_run`, the permissions of key files are reported but not changed.
+    """
     try:
         with path.open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX + 1).decode("utf-8", "surrogateescape")
@@ -51,12 +55,12 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
             "; run `unisono-fenced -c` to create it" if isinstance(error, FileNotFoundError) else ""
         )
         raise ConfigErrors([f"cannot read {path}: {error.strerror}{hint}"]) from error
-    settings, warnings = load(text, str(path))
+    settings, warnings = load(text, str(path), _resolve)
     errors: list[str] = []
     machines = [
         key
         for key_settings in settings.keys
-        for key in _read_keys(key_settings, directory, errors, warnings)
+        for key in _read_keys(key_settings, directory, errors, warnings, dry_run=dry_run)
     ]
     keys: dict[str, list[Key]] = {}
     for listener in settings.listeners:
@@ -65,7 +69,7 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
             own = [
                 key
                 for key_settings in common
-                for key in _read_keys(key_settings, directory, errors, warnings)
+                for key in _read_keys(key_settings, directory, errors, warnings, dry_run=dry_run)
             ]
             keys[listener.name] = [*own, *machines] or [NO_KEY]
     errors += _missing_packages(settings)
@@ -74,13 +78,28 @@ def read_configuration(path: Path, directory: Path) -> Configuration:
     return Configuration(settings, keys, list(dict.fromkeys(warnings)))
 
 
+def _resolve(name: str, version: int) -> str:
+    family = socket.AF_INET6 if version == 6 else socket.AF_INET
+    try:
+        return str(socket.getaddrinfo(name, None, family, socket.SOCK_STREAM)[0][4][0])
+    except (OSError, ValueError):
+        return name
+
+
 def _read_keys(
-    settings: KeySettings, directory: Path, errors: list[str], warnings: list[str]
+    settings: KeySettings, directory: Path, errors: list[str], warnings: list[str], *, dry_run: bool
 ) -> Iterable[Key]:
     for file in settings.files:
         path = directory / file
+        mode = restrict_key_file(path, dry_run=dry_run)
+        if mode is not None:
+            verb = "the daemon will make" if dry_run else "made"
+            warnings.append(
+                f"{verb} key file {path} private (found mode {mode:04o}); replace the key if "
+                "untrusted users could read it"
+            )
         try:
-            secret = read_key_file(path, KEY_BYTES_MAX)
+            secret = read_key_file(path, KEY_BYTES_MAX, checks_access=mode is None or not dry_run)
         except MissingKeyFile as error:
             command = f"unisono-fenced -c --key-file {path}"
             errors.append(f"{error}: copy it from another host, or create it with `{command}`")

@@ -4,6 +4,7 @@ Interfaces may appear and disappear without a restart of the daemon.
 """
 
 import ipaddress
+import socket
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -13,26 +14,35 @@ from unisono._linux.interfaces import LocalAddress, local_addresses
 
 CACHE_SECONDS: Final = 1.0
 """How long the kernel's address list is cached."""
+_EVERYWHERE: Final = {4: ipaddress.ip_network("0.0.0.0/0"), 6: ipaddress.ip_network("::/0")}
 
 
 class Interfaces:
-    """The IPv4 or IPv6 addresses of one interface, or of all interfaces except loopback."""
+    """The interfaces of one listener: the named one, or all that have an address but loopback."""
 
     def __init__(self, interface: str, version: int) -> None:
         """Track `interface` (all if empty) for IP `version` 4 or 6."""
         self._interface = interface
         self._version = version
         self._read_at = float("-inf")
-        self._addresses: list[LocalAddress] = []
+        self._indexes: set[int] = set()
         self._networks: tuple[Network, ...] = ()
+        self.may_substitute = False
+        """Whether all interfaces stand in for a named one that has never existed."""
+        self._has_existed = False
+
+    @property
+    def is_substituting(self) -> bool:
+        """Whether all interfaces currently stand in for the named one."""
+        return bool(self._interface) and self.may_substitute and not self._has_existed
 
     def indexes(self) -> set[int]:
-        """Return the indexes of the matching interfaces that are up."""
+        """Return the indexes of the interfaces on which to join the group."""
         self._read()
-        return {address.interface_index for address in self._addresses}
+        return self._indexes
 
     def networks(self) -> Sequence[Network]:
-        """Return the subnets of the matching interfaces."""
+        """Return the networks in which agents are expected."""
         self._read()
         return self._networks
 
@@ -41,21 +51,30 @@ class Interfaces:
         if now - self._read_at < CACHE_SECONDS:
             return
         self._read_at = now
-        self._addresses = [
-            address
-            for address in local_addresses()
-            if (self._version == 6) == (":" in address.address)
-            and (
-                _interface_name(address) == self._interface
-                or not (self._interface or address.is_loopback)
-            )
-        ]
-        self._networks = tuple(
-            ipaddress.ip_network(f"{address.address}/{address.prefix_length}", strict=False)
-            for address in self._addresses
-        )
+        addresses = [a for a in local_addresses() if (self._version == 6) == (":" in a.address)]
+        index = _index_of(self._interface)
+        self._has_existed |= bool(index)
+        if not self._interface or self.is_substituting:
+            addresses = [address for address in addresses if not address.is_loopback]
+            self._indexes = {address.interface_index for address in addresses}
+            self._networks = _networks(addresses)
+            return
+        self._indexes = {index} - {0}
+        self._networks = _networks([a for a in addresses if a.interface_index == index])
+        if index and all(network.is_link_local for network in self._networks):
+            # The host has no address on the guests' network, so it reaches them through a router.
+            self._networks += (_EVERYWHERE[self._version],)
 
 
-def _interface_name(address: LocalAddress) -> str:
-    """Return the interface name without an address label, such as the `:1` of `virbr0:1`."""
-    return address.interface.partition(":")[0]
+def _networks(addresses: Sequence[LocalAddress]) -> tuple[Network, ...]:
+    return tuple(
+        ipaddress.ip_network(f"{address.address}/{address.prefix_length}", strict=False)
+        for address in addresses
+    )
+
+
+def _index_of(interface: str) -> int:
+    try:
+        return socket.if_nametoindex(interface)
+    except (OSError, ValueError):
+        return 0

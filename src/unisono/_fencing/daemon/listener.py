@@ -15,6 +15,7 @@ from unisono._fencing.daemon.agent_stream import (
     send_response,
     while_connected,
 )
+from unisono._fencing.daemon.neighbours import Neighbours
 from unisono._fencing.daemon.responder import Responder
 from unisono._fencing.daemon.sessions import Sessions
 from unisono._fencing.daemon.statistics import Statistics
@@ -40,6 +41,8 @@ class ListenerContext:
         self.statistics = statistics
         self.on_log = on_log
         self.clock = clock
+        self.neighbours: Neighbours | None = None
+        """Where multicast listeners record other hosts; None disables announcements."""
 
     def drop(self, listener: str, source: str, reason: DropReason, text: str) -> None:
         """Count a dropped request and log the reason, unless it is an ordinary retransmission."""

@@ -19,7 +19,7 @@ from unisono._fencing.limits import (
     FENCING_MACHINES_MAX,
     FENCING_POWER_SECONDS_MAX,
 )
-from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, OFF, ON, REBOOT, STATUS
+from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON, REBOOT, STATUS
 
 MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
 ONLY_DEFINED: Final = "the VM is not running here, and another host may be running it"
@@ -103,7 +103,7 @@ class LocalBackend:
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Look up the VM, and return SILENT if another host may have to answer for it."""
-        if not target:
+        if not target or action in (DEVSTATUS, HOSTLIST):  # agents may name a VM regardless
             return Result(Outcome.DONE)
         vm = await self._find(target)
         if isinstance(vm, Result):

@@ -59,6 +59,7 @@ def build_parser() -> argparse.ArgumentParser:
         "-l", dest="list", action="store_true", help="list the available listener and backend types"
     )
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
+    add("--protect-keys", action="store_true", help="like -t, but also make the key files private")
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add("-c", dest="write", action="store_true", help="write a configuration file and a key")
     add("--instance", metavar="DIR",
@@ -93,8 +94,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
         return 0
     path = daemon.start_directory / (options.config or DEFAULT_FILE)
     read = partial(_read, path, daemon.start_directory, options.debug)
-    configuration = read()
-    if options.test:
+    configuration = read(dry_run=options.test)
+    if options.test or options.protect_keys:
         for warning in configuration.warnings:
             print(f"{warning} (warning)", file=sys.stderr)
         print(f"{path}: configuration is valid")
@@ -107,8 +108,10 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
-def _read(path: Path, directory: Path, debug: int | None) -> Configuration:
-    configuration = read_configuration(path, directory)
+def _read(
+    path: Path, directory: Path, debug: int | None, *, dry_run: bool = False
+) -> Configuration:
+    configuration = read_configuration(path, directory, dry_run=dry_run)
     if not debug:
         return configuration
     settings = configuration.settings

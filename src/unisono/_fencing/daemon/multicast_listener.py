@@ -14,6 +14,7 @@ import errno
 import ipaddress
 import socket
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -21,6 +22,11 @@ from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._fencing.core.admission import Admitted, DropReason, Rules, callback_validator
+from unisono._fencing.core.announcements import (
+    encode_announcement,
+    is_announcement,
+    verify_announcement,
+)
 from unisono._fencing.core.auth import KeyRing
 from unisono._fencing.core.replays import RequestKey
 from unisono._fencing.core.settings import MulticastSettings
@@ -28,10 +34,16 @@ from unisono._fencing.daemon.interfaces import Interfaces
 from unisono._fencing.daemon.listener import ListenerContext, SignedListener
 from unisono._fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX
 from unisono._fencing.wire.protocol import REQUEST_BYTES
-from unisono._linux.sockets import family_of, grow_buffers, join_group, open_udp
+from unisono._linux.sockets import family_of, grow_buffers, join_group, open_udp, send_to_group
 
 JOIN_SECONDS: Final = 2.0
 """Interval between checks for new interfaces."""
+ANNOUNCE_SECONDS: Final = 30.0
+"""Interval between announcements to other hosts, which repair the loss of the first ones."""
+ANNOUNCE_HOPS: Final = 2
+"""Multicast TTL of announcements; the same as that of the agents' requests."""
+ALTERNATIVE_SECONDS: Final = 0.25
+"""How much longer a pending callback is awaited once the agent has offered another port."""
 _HINT: Final = "; set the listener's interface or raise sysctl net.ipv4.igmp_max_memberships"
 _ANY: Final = {4: "0.0.0.0", 6: "::"}  # wildcard addresses, to receive the group's datagrams
 
@@ -75,11 +87,18 @@ class MulticastListener(SignedListener):
         self._timer: asyncio.TimerHandle | None = None
         self.is_waiting = False
         """Whether no interface is up on which requests could arrive."""
+        self._state = ""
+        """The last logged state of the interfaces; "" if they have always been available."""
+        self._announced_at = float("-inf")
+        self._connecting: dict[RequestKey, tuple[int, asyncio.Timeout]] = {}
+        """The port and timeout of each callback that is being connected."""
         self.reconfigure(settings, keys)
 
     def reconfigure(self, settings: MulticastSettings, keys: KeyRing) -> None:
         """Apply new settings and keys for the same address."""
         self.settings = self._signed = settings
+        # fence_virtd works without its interface, and Debian's file names one that may not exist.
+        self._interfaces.may_substitute = bool(settings.hash_type_min and settings.auth_type)
         allowed = settings.callback_networks
         networks = (lambda: allowed) if allowed else self._interfaces.networks
         validate = callback_validator(networks, settings.callback_ports)
@@ -117,13 +136,44 @@ class MulticastListener(SignedListener):
                         f"{error.strerror}{_HINT}"
                     )
             self._joined.add(index)
-        if bool(available) == self.is_waiting:
-            self.is_waiting = not available
-            interface_name = self.settings.interface or "network"
-            state = (
-                "is waiting for interface {} to come up" if not available else "is listening on {}"
-            )
-            self._log_message(state.format(interface_name))
+            self._announced_at = float("-inf")
+        self.is_waiting = not available
+        self._log_state()
+        if self._loop.time() - self._announced_at >= ANNOUNCE_SECONDS:
+            self._announce()
+
+    def _log_state(self) -> None:
+        name = self.settings.interface or "network"
+        if self.is_waiting:
+            state = f"is waiting for interface {name} to come up"
+        elif self._interfaces.is_substituting:
+            state = f"is waiting for interface {name}, and uses all interfaces until it exists"
+        else:
+            state = f"is listening on {name}" if self._state else ""
+        if state != self._state:
+            self._state = state
+            self._log_message(state)
+
+    def _announce(self) -> None:
+        neighbours, settings = self._context.neighbours, self.settings
+        self._announced_at = self._loop.time()
+        if neighbours is None or self._socket is None:
+            return
+        for secret in self._rules.keys.secrets[:2]:  # both shared keys during a rotation
+            data = encode_announcement(neighbours.host_id, secret)
+            for index in self._joined:
+                with suppress(OSError):  # the interface may be down
+                    group = settings.address, settings.port
+                    send_to_group(self._socket, data, group, index, hops=ANNOUNCE_HOPS)
+
+    def _on_announcement(self, data: bytes, source: str) -> None:
+        context, keys = self._context, self._rules.keys
+        if not context.admission.rates.admit(f"host {source}", context.clock()):
+            context.statistics.drop(DropReason.RATE)
+        elif (host_id := verify_announcement(data, keys.secrets)) is None:
+            context.statistics.drop(DropReason.SIGNATURE)  # a host of other agents
+        elif context.neighbours is not None and context.neighbours.add(host_id, source):
+            self._announce()
 
     def _log_message(self, text: str) -> None:
         text = f"Listener {self.settings.name} {text}"
@@ -141,6 +191,9 @@ class MulticastListener(SignedListener):
 
     def received(self, data: bytes, source: str) -> None:
         """Admit a datagram from `source` and start a session for it."""
+        if is_announcement(data):
+            self._on_announcement(data, source)
+            return
         admitted = self._admit(data, source)
         if admitted is None:
             return
@@ -156,7 +209,7 @@ class MulticastListener(SignedListener):
         self._context.admission.active.end(admitted.dedup_key, now, is_answered=is_answered)
 
     def _remember(self, admitted: Admitted) -> None:
-        port = admitted.source.address, admitted.request.port
+        port = admitted.endpoint
         self._latest.pop(port, None)
         self._latest[port] = admitted.dedup_key
         if len(self._latest) > FENCING_SOURCES_MAX:
@@ -164,14 +217,26 @@ class MulticastListener(SignedListener):
 
     def _check_not_superseded(self, admitted: Admitted) -> None:
         """Raise OSError if a newer request has arrived from the same address and port."""
-        port = admitted.source.address, admitted.request.port
+        port = admitted.endpoint
         if self._latest.get(port, admitted.dedup_key) != admitted.dedup_key:
             raise OSError(errno.ESTALE, "superseded by a newer request from the same port")
 
     def _on_duplicate(self, admitted: Admitted) -> None:
         self._remember(admitted)
         active, callback = self._context.admission.active, partial(self._call_back, admitted)
-        active.add_callback(admitted.dedup_key, admitted.source.address, callback)
+        active.add_callback(admitted.dedup_key, admitted.endpoint, callback)
+        port, timeout = self._connecting.get(admitted.dedup_key, (0, None))
+        if timeout is not None and not timeout.expired() and port != admitted.request.port:
+            # The agent has fallen back to another port, so a firewall is dropping this callback.
+            timeout.reschedule(min(timeout.when() or 0, self._loop.time() + ALTERNATIVE_SECONDS))
+
+    async def _connect_back(self, admitted: Admitted) -> socket.socket:
+        async with asyncio.timeout(FENCING_CONNECT_SECONDS_MAX) as timeout:
+            self._connecting[admitted.dedup_key] = admitted.request.port, timeout
+            try:
+                return await self._connect(*admitted.endpoint)
+            finally:
+                del self._connecting[admitted.dedup_key]
 
     async def _serve(self, admitted: Admitted) -> bool:
         context = self._context
@@ -191,9 +256,7 @@ class MulticastListener(SignedListener):
         port = admitted.request.port
         try:
             self._check_not_superseded(admitted)
-            async with asyncio.timeout(FENCING_CONNECT_SECONDS_MAX):
-                stream = await self._connect(admitted.source.address, port)
-            with stream:
+            with await self._connect_back(admitted) as stream:
                 self._check_not_superseded(admitted)
                 return await self._serve_connection(stream, admitted)
         except (OSError, TimeoutError) as error:

@@ -38,6 +38,7 @@ from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
 from unisono._fencing.daemon.listener import Listener, ListenerContext
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.multicast_listener import MulticastListener
+from unisono._fencing.daemon.neighbours import Neighbours
 from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
 from unisono._fencing.daemon.responder import SUBSYSTEM, Responder
 from unisono._fencing.daemon.serial_listener import SerialListener
@@ -55,6 +56,11 @@ if TYPE_CHECKING:
 
 Read = Callable[[], Configuration]
 POLL_INTERVAL_SECONDS: Final = 0.02
+OTHER_HOSTS: Final = (
+    "Another host uses the same multicast group and key without cluster mode, so this host answers "
+    'only for the VMs that it runs: add a cluster section, or set single_host = "yes" if its VMs '
+    "can never run elsewhere"
+)
 _ADDRESS_HINTS: Final = {
     errno.EADDRINUSE: "; is fence_virtd running?",
     errno.EADDRNOTAVAIL: "; no local interface has this address (see `ip address`)",
@@ -92,6 +98,7 @@ class FencingService:
         served = ReplayCache(read_fingerprints(state_dir / FILE_NAME), self._replays.add)
         settings = configuration.settings
         self._statistics = Statistics()
+        self._neighbours = Neighbours(state_dir, self._on_neighbour)
         self._context = ListenerContext(
             Admission(RateLimiter(settings.source_rate), served),
             Sessions(settings.requests_max, settings.source_requests_max, self._on_failure),
@@ -101,6 +108,7 @@ class FencingService:
             log.on_log,
             time.monotonic_ns,
         )
+        self._context.neighbours = self._neighbours
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         self.ready: asyncio.Future[str] = self._loop.create_future()
 
@@ -207,6 +215,8 @@ class FencingService:
         self._configuration = configuration
         for warning in configuration.warnings:
             self._warn(warning)
+        if self._has_detected_peers(settings):
+            self._warn(OTHER_HOSTS)
 
     def _open_new(self, configuration: Configuration) -> dict[tuple[object, ...], Listener]:
         """Open the listeners that do not exist yet, rolling back if any of them fails."""
@@ -289,11 +299,23 @@ class FencingService:
         access = Access(settings.groups)
         reporting = self._log, self._statistics, time.monotonic_ns
         if self._cluster is None:
-            self._backend.has_independent_peers = settings.unknown == "silent"
-            return Responder(self._backend, access, settings.unknown, *reporting)
+            unknown = "silent" if self._has_detected_peers(settings) else settings.unknown
+            self._backend.has_independent_peers = unknown == "silent"
+            return Responder(self._backend, access, unknown, *reporting)
         self._cluster.backend.unknown_is_off = settings.unknown == "off"
         self._cluster.backend.start_on_reboot = settings.start_on_reboot
         return Responder(self._cluster.backend, access, settings.unknown, *reporting)
+
+    def _has_detected_peers(self, settings: FencingSettings) -> bool:
+        """Return True if other hosts were found although the settings do not expect any."""
+        is_declared = settings.cluster or settings.single_host or settings.unknown == "silent"
+        return self._neighbours.exist and not is_declared
+
+    def _on_neighbour(self) -> None:
+        settings = self._configuration.settings
+        if self._has_detected_peers(settings):
+            self._context.responder = self._make_responder(settings)
+            self._warn(OTHER_HOSTS)
 
     def _make_cluster(
         self, settings: FencingSettings, instance: Path | None

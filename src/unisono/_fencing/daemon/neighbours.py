@@ -1,0 +1,49 @@
+"""Tracks whether other hosts serve the same agents as this one."""
+
+import hashlib
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from unisono._fencing.core.announcements import HOST_ID_BYTES
+from unisono._fencing.limits import FENCING_HOSTS_MAX
+
+FILE_NAME: Final = "other-hosts"
+
+
+class Neighbours:
+    """The other hosts that have announced themselves with one of this host's keys.
+
+    Their existence is stored for good: a host that has fallen silent may still be running VMs.
+    """
+
+    def __init__(self, state_dir: Path, on_found: Callable[[], None]) -> None:
+        """Load the stored state. `on_found` is called when the first other host appears."""
+        self.host_id = _host_id(state_dir)
+        self._file = state_dir / FILE_NAME
+        self.exist = self._file.exists()
+        self._on_found = on_found
+        self._heard: set[bytes] = set()
+
+    def add(self, host_id: bytes, address: str) -> bool:
+        """Record an announcement; return True if its sender is new to this process."""
+        if host_id in (self.host_id, *self._heard) or len(self._heard) >= FENCING_HOSTS_MAX:
+            return False
+        self._heard.add(host_id)
+        if not self.exist:
+            self.exist = True
+            with suppress(OSError):  # the next announcement restores it after a restart
+                self._file.write_text(f"{address}\n")
+            self._on_found()
+        return True
+
+
+def _host_id(state_dir: Path) -> bytes:
+    """Return an ID that survives restarts, and differs even between cloned hosts."""
+    machine_id = b""
+    with suppress(OSError):
+        machine_id = Path("/etc/machine-id").read_bytes()
+    parts = machine_id, os.fsencode(os.uname().nodename), os.fsencode(state_dir)
+    return hashlib.sha256(b"\0".join(parts)).digest()[:HOST_ID_BYTES]

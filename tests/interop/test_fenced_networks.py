@@ -1,0 +1,79 @@
+"""Tests of unisono-fenced in network set-ups that fence_virtd supports."""
+
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.interop.agents import missing_tools
+from tests.interop.fencing_host import OURS, FencingHost
+from tests.interop.netns import Network
+from tests.interop.test_fence_check import UNISONO, filter_input
+
+CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "null"; {main} }}
+listeners {{ multicast {{ key_file = "{{key}}"; {listener} }} }}
+backends {{ null {{ machines = "web1"; }} }}
+"""
+ARGUMENTS = ("-k", "{key}", "-n", "web1", "-o")
+OUR_AGENT = str(Path(sys.executable).with_name("unisono-fence-virt"))
+
+
+@pytest.fixture
+def network() -> Iterator[Network]:
+    if missing_tools():
+        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
+    with closing(Network(2)) as created:
+        yield created
+
+
+def make_host(network: Network, directory: Path, listener: str, main: str = "") -> FencingHost:
+    directory.mkdir(exist_ok=True)
+    return FencingHost(directory, CONFIGURATION.format(main=main, listener=listener), OURS, network)
+
+
+def test_listener_joins_on_interface_without_address(network: Network, tmp_path: Path) -> None:
+    network.host(1).ip("link add guests link eth0 type macvlan mode bridge\nlink set guests up")
+    with make_host(network, tmp_path, 'interface = "guests";') as host:
+        assert host.agent("fence_xvm", *ARGUMENTS, "status").returncode == 0
+
+
+def test_link_scoped_ipv6_group_is_served(network: Network, tmp_path: Path) -> None:
+    for number in (1, 2):
+        addresses = f"fd00::{number}/64", f"fe80::{number}/64"
+        network.host(number).ip("\n".join(f"addr add {a} dev eth0 nodad" for a in addresses))
+    listener = 'interface = "eth0"; family = "ipv6"; address = "ff02::3:1";'
+    with make_host(network, tmp_path, listener) as host:
+        assert host.agent("fence_xvm", "-a", "ff02::3:1", *ARGUMENTS, "status").returncode == 0
+
+
+def test_agent_works_if_firewall_admits_only_port_1229(network: Network, tmp_path: Path) -> None:
+    with make_host(network, tmp_path, 'interface = "eth0";') as host:
+        filter_input(host, 2, "tcp dport != 1229 drop")
+        assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "off").returncode == 0
+        assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "status").returncode == 2
+
+
+def test_hosts_that_detect_each_other_answer_only_for_running_vms(
+    network: Network, tmp_path: Path
+) -> None:
+    listener = 'interface = "eth0";'
+    status = "fence_xvm", "-t", "2", *ARGUMENTS, "status"
+    with make_host(network, tmp_path / "idle", listener) as idle:
+        with make_host(network, tmp_path / "busy", listener) as busy:
+            for host in (idle, busy):
+                host.wait_for("Another host uses the same multicast group")
+        idle.stop()
+        idle.start()  # the other host is silent now, but its VM may still be running
+        assert idle.agent("fence_xvm", *ARGUMENTS, "off").returncode == 0
+        assert idle.agent(*status).returncode == 1
+        idle.wait_for("Not responding to status of web1")
+        check = idle.agent(UNISONO, "fence", "check", "web1", "-k", "{key}", "-t", "2", "--json")
+        assert "cannot vouch" in json.loads(check.stdout)[-1]["text"]
+        idle.stop()
+        idle.configure(CONFIGURATION.format(main='single_host = "yes";', listener=listener))
+        idle.start()
+        results = [idle.agent("fence_xvm", *ARGUMENTS, "off").returncode for _ in range(2)]
+        assert results == [0, 0]

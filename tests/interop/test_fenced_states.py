@@ -1,0 +1,110 @@
+"""Tests that no libvirt state from which a VM can continue is reported as off."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from tests.interop.fencing_host import OURS, FencingHost
+from tests.interop.libvirt_host import TOOLS, URI, Libvirtd, processes_of
+from tests.interop.netns import Network
+
+CONFIGURATION = f"""fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
+listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
+backends {{ libvirt {{ uri = "{URI}"; }} }}
+"""
+DOMAIN = """<domain type='qemu'><name>{}</name><memory unit='MiB'>16</memory>
+<os><type arch='x86_64' machine='pc'>hvm</type></os><on_crash>preserve</on_crash><devices>
+<controller type='usb' model='none'/><memballoon model='none'/><panic model='isa'/>
+</devices></domain>"""
+ON, FAILED, OFF = 0, 1, 2
+
+
+class Guest:
+    """A diskless VM under a libvirtd, with a host daemon that fences it."""
+
+    def __init__(self, libvirtd: Libvirtd, host: FencingHost) -> None:
+        self.name = f"vm-{uuid4().hex[:8]}"
+        self.virsh, self.host = libvirtd.virsh, host
+        self.file = host.directory / f"{self.name}.xml"
+        self.file.write_text(DOMAIN.format(self.name))
+
+    def start(self, *options: str) -> None:
+        self.virsh("define", str(self.file))
+        self.virsh("start", self.name, *options)
+
+    def fence(self, *actions: str) -> list[int]:
+        """Send requests with Debian's agent and return its exit statuses."""
+        argv = "fence_xvm", "-k", "{key}", "-n", self.name, "-o"
+        return [self.host.agent(*argv, action).returncode for action in actions]
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Libvirtd, FencingHost]]:
+    pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
+    if missing := [tool for tool in (*TOOLS, "fence_xvm") if not shutil.which(tool)]:
+        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    directory: Path = tmp_path_factory.mktemp("states")
+    with (
+        closing(Network(2)) as network,
+        Libvirtd(network.host(1), directory) as libvirtd,
+        FencingHost(directory, CONFIGURATION, OURS, network) as host,
+    ):
+        yield libvirtd, host
+
+
+@pytest.fixture
+def guest(lab: tuple[Libvirtd, FencingHost]) -> Guest:
+    return Guest(*lab)
+
+
+@pytest.mark.parametrize("action", ["off", "reboot"])
+def test_crashed_vm_loses_its_process(guest: Guest, action: str) -> None:
+    guest.start()
+    guest.virsh("qemu-monitor-command", guest.name, "--hmp", "o /b 0x505 1")  # report a panic
+    while guest.virsh("domstate", guest.name) != "crashed":
+        pass
+    (process,) = processes_of(guest.name)
+    assert guest.fence("status", action) == [ON, 0]
+    assert process not in processes_of(guest.name)
+    assert guest.fence("status", "off") == [OFF if action == "off" else ON, 0]
+
+
+def test_off_discards_managed_save_image(guest: Guest) -> None:
+    guest.start("--paused")
+    guest.virsh("managedsave", guest.name)
+    assert guest.fence("status", "off", "status") == [ON, 0, OFF]
+    assert guest.name not in guest.virsh("list", "--all", "--with-managed-save")
+    guest.host.stop()
+    guest.host.start()
+    assert guest.fence("status", "off") == [OFF, 0], "libvirt still gives the reason as saved"
+
+
+@pytest.mark.parametrize(("action", "state"), [("on", "paused"), ("reboot", "running")])
+def test_only_on_resumes_managed_save_image(guest: Guest, action: str, state: str) -> None:
+    guest.start("--paused")
+    guest.virsh("managedsave", guest.name)
+    assert guest.fence(action) == [0]
+    assert guest.virsh("domstate", guest.name) == state
+    assert guest.fence("off") == [0]
+
+
+def test_vm_saved_to_file_is_not_off(guest: Guest) -> None:
+    image = str(guest.file.with_suffix(".img"))
+    guest.start("--paused")
+    guest.virsh("save", guest.name, image)
+    assert guest.fence("status", "off", "reboot") == [ON, FAILED, FAILED]
+    guest.host.wait_for("`virsh restore` can resume it")
+    guest.virsh("restore", image)  # libvirt now reports it as paused for migration
+    assert guest.fence("off", "status") == [0, OFF]
+
+
+def test_transient_vm_is_off_after_off(guest: Guest) -> None:
+    guest.virsh("create", str(guest.file), "--paused")
+    assert guest.fence("off", "status", "off", "on") == [0, OFF, 0, 0]
+    assert len(processes_of(guest.name)) == 1
+    guest.virsh("destroy", guest.name)  # for all that the daemon knows, it has migrated
+    assert guest.fence("status") == [FAILED]
