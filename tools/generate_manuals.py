@@ -230,15 +230,23 @@ def metavar_of(action: argparse.Action) -> str:
     return action.dest.upper()
 
 
+def is_command_to_run(action: argparse.Action) -> bool:
+    """Return True for the argument that takes a program and its arguments, after `--`."""
+    return action.metavar == "COMMAND" and action.nargs == "*"
+
+
 def synopsis(name: str, actions: Sequence[argparse.Action]) -> str:
     """Format the synopsis of a command."""
     words = [f".B {escape(name)}"]
-    for action in actions:
+    for action in sorted(actions, key=is_command_to_run):
         value = f"\\fI{escape(metavar_of(action))}\\fR"
         if action.option_strings:
             flag = f"\\fB{escape(action.option_strings[-1])}\\fR"
             words.append(f"[{flag}{' ' + value if metavar_of(action) else ''}]")
         else:
+            if is_command_to_run(action):
+                words.append(f"\\fB\\-\\-\\fR {value} [\\fIARGUMENT\\fR ...]")
+                continue
             dots = " ..." if action.nargs == "*" else ""
             words.append(f"[{value}{dots}]" if action.nargs in ("?", "*") else value)
     return "\n".join(words)

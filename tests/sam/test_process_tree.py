@@ -47,6 +47,11 @@ def test_stopped_guardian_does_not_protect_the_tree(tmp_path: Path, victim: str)
     assert not tree.processes()
 
 
+def test_exit_is_noticed_although_a_guardian_was_stopped() -> None:
+    supervisor = Supervisor(["sh", "-c", "kill -STOP $PPID; exit 3"], restart="never")
+    assert supervisor.run() == Outcome(Reason.EXITED, 3, 1)
+
+
 def test_tree_dies_with_the_supervisors_process_group(tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     with tree.supervise() as supervisor:
@@ -57,10 +62,9 @@ def test_tree_dies_with_the_supervisors_process_group(tmp_path: Path) -> None:
 
 
 def test_losing_both_guardians_is_an_error() -> None:
-    script = "set -- $(cat /proc/$PPID/stat); kill -STOP $4; kill -KILL $4 $PPID"
-    stop_inner = "kill -STOP $PPID; "
+    script = "set -- $(cat /proc/$PPID/stat); kill -STOP $4 $PPID; kill -KILL $4 $PPID"
     with pytest.raises(UnisonoError, match="may still be running"):
-        Supervisor(["sh", "-c", stop_inner + script]).run()
+        Supervisor(["sh", "-c", script]).run()
 
 
 def test_program_starts_with_default_signal_handling(tmp_path: Path) -> None:

@@ -92,7 +92,7 @@ class Tree:
 
     def processes(self) -> list[int]:
         marker, found = f"TREE={self._directory}".encode(), []
-        for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208  # much faster
+        for name in filter(str.isdigit, os.listdir("/proc")):
             with suppress(OSError):
                 if marker in Path(f"/proc/{name}/environ").read_bytes().split(b"\0"):
                     found.append(int(name))

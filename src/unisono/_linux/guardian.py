@@ -234,6 +234,8 @@ class _Guardian:
                 self._report_exit()
                 self._kill_at = min(self._kill_at, now() + self._grace)
                 _signal_descendants(signal.SIGTERM)
+            if not self._is_inner:  # while it is stopped, the program's exit would go unnoticed
+                os.kill(self._child, signal.SIGCONT)
             if now() >= self._lease_end and self._kill_at == NEVER:
                 self.report(EXPIRED)
                 self._stop(self._warning)

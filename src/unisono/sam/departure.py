@@ -7,7 +7,6 @@ because the lock table drops a party when its process leaves.
 
 import asyncio
 import random
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -21,19 +20,19 @@ _PARTIES: Final = 2**31
 _POLL_SECONDS: Final = 0.1
 
 
-async def wait_until_dispensable(
-    member: Member, on_needed: Callable[[], None], timeout: float | None
-) -> None:
+async def wait_until_dispensable(member: Member, timeout: float | None) -> None:
     """Return once no unfinished member depends on this one's vote. The caller must then leave.
 
     Args:
         member: The member that has finished its work.
-        on_needed: Called repeatedly while the member has to stay.
         timeout: How long to wait for the cluster's first answer, in seconds. None means a lease.
     """
     with suppress(UnisonoError, TimeoutError):  # a member that cannot commit helps no other
-        coordinator = await member.locks.try_open()
-        if coordinator is None or member.locks.lacks_majority:
+        if member.driver.core.blocked is not None:
+            return
+        async with asyncio.timeout(timeout):
+            coordinator = await member.locks.try_open()
+        if coordinator is None:
             return
         table = coordinator.table
         async with asyncio.timeout(timeout or coordinator.lease):
@@ -42,9 +41,8 @@ async def wait_until_dispensable(
             async with asyncio.timeout(coordinator.lease):
                 if await _try_to_leave(member, coordinator):
                     return
-            on_needed()
             # The jitter separates two members that keep trying to leave at the same time.
-            await asyncio.sleep(random.uniform(1, 2) * _POLL_SECONDS)  # noqa: S311  # not a secret
+            await asyncio.sleep(random.uniform(1, 2) * _POLL_SECONDS)
 
 
 async def _try_to_leave(member: Member, coordinator: Coordinator) -> bool:

@@ -119,6 +119,7 @@ class Process:
 
     def stop(self, number: int) -> None:
         """Warn the program, which starts the grace period. SIGKILL kills the whole tree."""
+        self._outer.send_signal(signal.SIGCONT)  # it continues the inner guardian in turn
         if number != signal.SIGKILL:
             self._send(guardian.STOP, number)
             return

@@ -157,8 +157,9 @@ class QuorumLease:
             self._read_notifications()
 
     def _read_notifications(self) -> None:
-        for self._is_quorate in self._watch.read():
-            if not self._is_quorate:
+        for is_quorate in self._watch.read():
+            self._is_quorate = is_quorate
+            if not is_quorate:
                 self._lease.revoke()
         if not self._watch.is_open:
             raise ClusterError(CsError.LIBRARY, "the daemon has closed the connection")

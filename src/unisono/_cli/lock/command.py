@@ -18,7 +18,7 @@ DESCRIPTION: Final = (
     "Acquire the cluster-wide lock NAME, run COMMAND, and release the lock when COMMAND and all of "
     "its descendants have ended. Put -- before COMMAND. The environment variables "
     "UNISONO_LOCK_NAME and UNISONO_LOCK_TOKEN hold the name and a fencing token that increases "
-    "with each holder. If the lock is lost, COMMAND receives SIGTERM, and its whole process tree is "
+    "with each holder. If the lock is lost, COMMAND receives SIGTERM, and its process tree is "
     "killed before another holder starts. SIGTERM, SIGHUP, SIGINT and SIGQUIT stop COMMAND in the "
     "same way; SIGUSR1 and SIGUSR2 are forwarded. The processes that use a namespace store its "
     "locks themselves: one is needed on every node to begin with, and on a majority after that."

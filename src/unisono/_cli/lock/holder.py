@@ -6,7 +6,6 @@ import json
 import logging
 import sys
 from contextlib import suppress
-from functools import cache
 from typing import Final
 
 import unisono
@@ -19,6 +18,7 @@ from unisono._linux import guardian
 from unisono._linux.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
 from unisono.replicated._aio.locks import Lock
+from unisono.replicated._aio.member import Member
 from unisono.sam._limits import (
     SAM_FIRST_REPORT_SECONDS,
 )
@@ -28,9 +28,9 @@ from unisono.sam.locked_command import KILL_MARGIN_SECONDS, AnonymousHost, run_l
 from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
 from unisono.sam.process import Program
 
-_MAJORITY_REPORT_SECONDS: Final = 3.0
-_SECONDS_AFTER_LOSS: Final = 2.0
-"""How long to wait for a cluster that has just failed to renew the lock for a whole lease."""
+_LINGER_NOTICE_SECONDS: Final = 5.0
+_CUT_OFF_SECONDS: Final = 2.0
+"""The timeout for each step of leaving a cluster that has just failed to respond."""
 _MAJORITY_HINT: Final = (
     "the processes that use a namespace store its locks, so start `unisono lock` on the other "
     "nodes too"
@@ -76,7 +76,8 @@ class _Holder:
         """The task to cancel if a signal arrives while no command is running."""
         self._status: int | None = None
         self._is_stopping = False
-        self._has_lost_lock = False
+        self._is_cut_off = False
+        """Whether the last attempt to get or keep the lock failed for lack of a majority."""
         self._was_interrupted = False
         """Whether the command has received Ctrl-C, which it may handle without exiting."""
 
@@ -128,19 +129,32 @@ class _Holder:
         )
 
     async def _join_and_work(self) -> None:
-        async with self._create_node() as node:
-            await self._work(node)
-            member = node._cluster_member
-            if member is None:
-                return
-            patience = _SECONDS_AFTER_LOSS if self._has_lost_lock else None
-            if not (self._options.no_linger or self._is_stopping or self._was_interrupted):
-                text = "finished, but staying until the other processes no longer need this vote"
-                on_needed = cache(lambda: self._report("lingering", text))
-                await wait_until_dispensable(member, on_needed, patience)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(patience):
-                    await member.locks.close()
+        closing = asyncio.timeout(None)
+        try:
+            async with closing, self._create_node() as node:
+                await self._work(node)
+                if node._cluster_member is not None:
+                    await self._prepare_to_leave(node._cluster_member)
+                if self._is_cut_off:
+                    closing.reschedule(asyncio.get_running_loop().time() + _CUT_OFF_SECONDS)
+        except TimeoutError:
+            if not closing.expired():
+                raise
+
+    async def _prepare_to_leave(self, member: Member) -> None:
+        """Stay while the others need this member, and wait until the release is committed."""
+        timeout = _CUT_OFF_SECONDS if self._is_cut_off else None
+        if not (self._options.no_linger or self._is_stopping or self._was_interrupted):
+            text = "finished, but staying until the other processes no longer need this vote"
+            loop = asyncio.get_running_loop()
+            notice = loop.call_later(_LINGER_NOTICE_SECONDS, self._report, "lingering", text)
+            try:
+                await wait_until_dispensable(member, timeout)
+            finally:
+                notice.cancel()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await member.locks.close()
 
     async def _work(self, node: Node) -> None:
         options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
@@ -163,31 +177,16 @@ class _Holder:
         """Acquire the lock, or report why that failed and set the exit status."""
         options = self._options
         self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
-        watching = asyncio.create_task(self._report_missing_majority(node))
-        try:
-            with suppress(ClusterTimeout):
-                if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
-                    return True
-        finally:
-            watching.cancel()
+        with suppress(ClusterTimeout):
+            if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
+                return True
         if reason := await _find_obstacle(node):
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
-            self._status = statuses.UNAVAILABLE
+            self._status, self._is_cut_off = statuses.UNAVAILABLE, True
         else:
             self._report("conflict", f"lock {options.name!r} is held by another process")
             self._status = options.conflict_exit_code
         return False
-
-    async def _report_missing_majority(self, node: Node) -> None:
-        previous = reported = ""
-        with suppress(UnisonoError):  # `acquire` raises it too
-            while True:
-                await asyncio.sleep(_MAJORITY_REPORT_SECONDS)
-                reason = await _find_obstacle(node)
-                if reason == previous != reported:
-                    reported = reason
-                    self._report("blocked", reason or "the cluster has a majority again")
-                previous = reason
 
     async def _run_command(self, lock: Lock) -> Outcome:
         options, token = self._options, lock.token
@@ -211,8 +210,8 @@ class _Holder:
     def _conclude(self, outcome: Outcome) -> bool:
         """Report how a run ended, set the exit status, and return True to queue again."""
         options = self._options
-        self._has_lost_lock = outcome.reason is Reason.NO_QUORUM
-        if self._has_lost_lock:
+        self._is_cut_off = outcome.reason is Reason.NO_QUORUM
+        if self._is_cut_off:
             self._report("lost", f"lost lock {options.name!r}; the command has been stopped")
             self._status, policies = statuses.LOST, {"on-loss", "on-failure", "always"}
         elif outcome.reason is Reason.SILENT:
