@@ -2,20 +2,26 @@
 | Situation | Request | Decision |
 |---|---|---|
 | the VM runs on `kvm2` | off | power off on `kvm2`, then query all hosts again |
-| the VM is migrating from `kvm2` to `kvm1`, or both report it running | off | power off on `kvm1` and `kvm2`, then query all hosts again |
-| no host reports the VM running in the first query | off | query all hosts again |
-| no host reports the VM running in two consecutive queries | off | respond: done |
-| `kvm2` is lost and its fencing is not confirmed | off | no response |
-| `kvm2` was fenced, rejoined and was lost again | off | no response |
-| `kvm2` was lost and then fenced | off | respond: done |
-| `kvm2` was lost and then fenced | status | respond: off |
-| `kvm2` was fenced and has rejoined | reboot | respond: done |
-| `unisono-fenced` on `kvm2` was stopped while no VM was running there | off | respond: done |
-| `unisono-fenced` on `kvm2` has crashed, but the host is up | off | no response |
-| the hypervisor on `kvm2` does not respond | off | no response |
-| the VM runs on `kvm1`, and another host is lost | off | power off on `kvm1`, then query all hosts again |
-| `kvm1` has powered the VM off for this request, and another host is lost | off | respond: done |
+| the VM has a managed save image on `kvm2` | off | power off on `kvm2`, then query all hosts again |
+| the VM is migrating from `kvm2` to `kvm1` | off | power off on `kvm1` and `kvm2`, then query all hosts again |
+| the VM is migrating from `kvm2` to `kvm1` | reboot | restart on `kvm2`, then query all hosts again |
+| the VM runs on `kvm2`, and was also started on `kvm1` | reboot | power off on `kvm1`, then query all hosts again |
+| no host has the VM on, in the first query or after a change on `kvm2` | off | query all hosts again |
+| no host has the VM on in two queries, and nothing changed in between | off | respond: done |
+| the VM is off, and last ran on `kvm2` | on | start on `kvm2`, then query all hosts again |
+| the VM is off, and last ran on `kvm2`, which has just been fenced | on | respond: failed |
+| `kvm2` has just been fenced, or is retired | off | respond: done |
+| `kvm2` has just been fenced, or is retired | status | respond: off |
+| `kvm2` has just been fenced, or is retired | reboot | respond: done |
+| `kvm2` has just been fenced, but holds a managed save image of the VM | off | no response |
+| `kvm2` is lost or shut down, has no hook and no current confirmation | off | no response |
+| the same, while the VM runs on `kvm1` | off | power off on `kvm1`, then query all hosts again |
+| the same, while the VM runs on `kvm1` | reboot | no response |
+| `kvm2` has no hook, and its `unisono-fenced` was stopped, crashed or never ran | off | no response |
+| `kvm2` has no hook, and its hypervisor does not respond | off | no response |
+| `kvm2` does not reply, is guarded by the hook, and did not have the VM | off | respond: done |
+| `kvm2` does not reply, is guarded by the hook, and had the VM | off | no response |
 | this partition has no quorum | off | no response |
 | no host has ever reported the VM | off | respond: failed |
 | no host has ever reported the VM, and `unknown = "off"` is set | off | respond: done |
-| two VMs have the requested name | off | respond: failed |
+| the target matches two VMs, or is only a former name | off | respond: failed |

@@ -124,6 +124,7 @@ class FencingCluster:
         for process in (self.lab.daemons.pop(n), self.daemons.pop(n), *there):
             process.kill()
             process.wait()
+        self.network.partition(n)  # its kernel would otherwise still respond
 
     def fenced_at(self, n: int, when: float) -> None:
         """Make every host's `confirm_command` report that host `n` was fenced at `when`."""
@@ -138,10 +139,10 @@ class FencingCluster:
 
     # -- VMs ---------------------------------------------------------------------------------------
 
-    def start_machine(self, name: str, n: int, *arguments: str) -> None:
+    def start_machine(self, name: str, n: int, *arguments: str, uuid: str = "") -> None:
         """Start a paused, diskless VM on host `n`."""
         monitor = f"unix:/run/machines/{name}.sock,server=on,wait=off"
-        argv = ["qemu-system-x86_64", "-name", name, "-uuid", str(uuid5(NAMESPACE_DNS, name))]
+        argv = ["qemu-system-x86_64", "-name", name, "-uuid", uuid or str(uuid5(NAMESPACE_DNS, name))]
         argv += ["-m", "16", "-S", "-nodefaults", "-no-user-config", "-display", "none"]
         argv += ["-qmp", monitor, *arguments]
         self.machines[name, n] = subprocess.Popen(self.network.host(n).command(*argv))

@@ -13,6 +13,7 @@ from tests.interop.lab import Lab
 from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
+TEST_DRIVER_UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 
 
 @pytest.fixture(autouse=True)
@@ -143,7 +144,7 @@ def test_definition_on_fence_virtd_does_not_prove_vm_off(
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_virtd()
         assert cluster.ask("off", "test") == 0
-        cluster.start_machine("test", 1)
+        cluster.start_machine("test", 1, uuid=TEST_DRIVER_UUID)
         assert cluster.ask("status", "test") == ON
         cluster.network.partition(1)
         for action in ("status", "off"):

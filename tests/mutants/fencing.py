@@ -6,7 +6,8 @@ from tests.mutants.mutant import Mutant
 from unisono._fencing.core import decision, heartbeats
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import HostState
-from unisono._fencing.core.records import Records
+from unisono._fencing.core.records import HostRecord, Records
+from unisono._fencing.daemon.local_host import LocalHost
 
 FENCING: Final = (
     Mutant(
@@ -14,15 +15,15 @@ FENCING: Final = (
         "A lost host counts as off without a fencing confirmation.",
         HostState,
         "is_clear",
-        "self.left_empty or self.fenced > self.lost_at",
-        "True",
+        "self.is_guarded or self.presence is Presence.CONFIRMED",
+        "self.is_guarded or self.presence in (Presence.CONFIRMED, Presence.LOST)",
     ),
     Mutant(
         "any-fencing-counts",
-        "A fencing still counts after the host has rejoined and been lost again.",
-        HostState,
-        "is_clear",
-        "self.fenced > self.lost_at",
+        "A fencing still counts after it has expired or the host has come back.",
+        HostRecord,
+        "is_confirmed",
+        "self.fenced > self.lost_at > 0",
         "self.fenced > 0",
     ),
     Mutant(
@@ -30,24 +31,40 @@ FENCING: Final = (
         "An unresponsive host is assumed not to run the VM.",
         HostState,
         "is_clear",
-        "(PowerState.OFF, PowerState.ABSENT)",
-        "(PowerState.OFF, PowerState.ABSENT, PowerState.NONE)",
+        "if self.power_state is PowerState.NONE:",
+        "if self.presence is not Presence.MEMBER:",
     ),
     Mutant(
         "only-the-last-owner",
         "Only hosts last seen running the VM are considered.",
-        decision,
-        "_wait_for_unknown_host",
-        "host.was_running or not situation.was_stopped",
-        "host.was_running",
+        HostState,
+        "is_clear",
+        "(self.is_guarded or self.presence is Presence.CONFIRMED)",
+        "True",
     ),
     Mutant(
         "asked-once",
         "A VM is reported off after a single query round.",
         decision,
-        "decide",
-        "if not (situation.was_stopped_everywhere or situation.was_stopped):",
-        "if False:",
+        "_require_evidence",
+        "host.is_unchanged",
+        "True",
+    ),
+    Mutant(
+        "changes-are-ignored",
+        "Two query rounds count as a snapshot although VMs moved in between.",
+        LocalHost,
+        "_on_change",
+        "self._changes += 1",
+        "pass",
+    ),
+    Mutant(
+        "hook-clears-all",
+        "A guarded host is assumed not to run even the VMs that it has announced.",
+        HostState,
+        "is_clear",
+        "not self.was_on",
+        "True",
     ),
     Mutant(
         "old-fencing-confirms",
@@ -92,14 +109,14 @@ RULES: Final = (
         "False",
     ),
     Mutant(
-        "ended-once-is-enough",
-        "After one host has stopped the VM, other hosts that ran it are ignored.",
+        "first-definition-starts",
+        "A VM is started on any host that has its definition.",
         decision,
-        "_wait_for_unknown_host",
-        "host.was_running or not situation.was_stopped",
-        "not situation.was_stopped",
+        "_start",
+        "_by_placement(situation, situation.hosts)",
+        "situation.hosts",
     ),
 )
-"""Mutants that the simulated runs cannot detect, because nothing commits without quorum and no run
-starts a VM twice. The exhaustive test in `tests/fencing/core/test_decision.py` kills them.
+"""Mutants that the random runs cannot detect, because nothing commits without quorum and the runs
+do not check placement. The exhaustive test in `tests/fencing/core/test_decision.py` kills them.
 """

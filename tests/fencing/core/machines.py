@@ -1,11 +1,12 @@
 """Ground truth for simulated runs: hosts, their hypervisors, migrating VMs and fencing history.
 
-`Hypervisor` is the backend of one host's daemon. A VM runs on at most one host. Starting it a
-second time, which fencing must prevent, is recorded in `World.violations`.
+`Hypervisor` is the backend of one host's daemon. A daemon that starts a VM a second time, which
+fencing must prevent, is recorded in `World.violations`.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from random import Random
 
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
@@ -15,8 +16,17 @@ SWITCH_SECONDS = (0.001, 0.3)
 """Range of the time that a power operation takes."""
 LIST_SECONDS = 0.01
 """Maximum time that a healthy hypervisor takes to list its VMs."""
-MIGRATION_COOLDOWN_SECONDS = 10.0
-"""Minimum time between two migrations of a VM. It exceeds two query rounds."""
+
+
+@dataclass(eq=False)
+class Instance:
+    """One boot of a VM. Its memory keeps its identity when it is saved or migrated."""
+
+    host: int
+    booted_at: float
+    is_saved: bool = False
+    target: int | None = None
+    """The destination of a migration in progress."""
 
 
 class VirtualMachine:
@@ -25,23 +35,24 @@ class VirtualMachine:
     def __init__(self, number: int, host: int) -> None:
         self.name = f"vm{number}"
         self.uuid = f"00000000-0000-4000-8000-{number:012d}"
-        self.host: int | None = host
-        """The host on which the VM runs, or None if it is off."""
-        self.target: int | None = None
-        """The destination of a migration in progress, which also lists the VM as running."""
+        self.instances = [Instance(host, -1.0)]
+        """More than one if an administrator has started the VM twice."""
         self.defined = {host}
-        self.off_at = self.on_at = -1.0
-        """The last time at which the VM was off; `on_at` is the last time at which it was on."""
+        self.renamed: dict[int, str] = {}
+        """The VM's name on the hosts where it has another one."""
+        self.starting: list[int] = []
+        """The hosts on which the VM waits for the hook."""
+        self.on_at = -1.0
+        """The last time at which an instance, or an attempt to start one, ended."""
         self.wanted_until = -1.0
         """The time until which a client may be waiting for the VM to be powered off."""
         self.has_manager = False
         """Whether a cluster manager has started the VM in this run, or is trying to."""
-        self.moved_at = -MIGRATION_COOLDOWN_SECONDS
-        self.is_switched = asyncio.Event()
 
-    def stop(self, now: float) -> None:
-        self.host, self.on_at, self.off_at = None, now, now
-        self.target = None
+    @property
+    def host(self) -> int | None:
+        """The host of the oldest running instance, or None."""
+        return next((each.host for each in self.instances if not each.is_saved), None)
 
 
 class World:
@@ -55,6 +66,10 @@ class World:
             VirtualMachine(n, random.randint(1, hosts)) for n in range(1, machines + 1)
         ]
         self.powered = set(self.hosts)
+        self.firewalled: set[int] = set()
+        """Hosts whose address does not respond even while they are powered on."""
+        self.hooks: dict[int, Callable[[VirtualMachine], Awaitable[bool]]] = {}
+        """The libvirt hook of each host that has one. It returns whether the VM may start."""
         self.fencings: dict[int, float] = {}
         """The time at which each host was last fenced."""
         self.offsets = {host: random.uniform(-1e6, 1e6) for host in self.hosts}
@@ -62,6 +77,8 @@ class World:
         self.watchers: dict[int, Callable[[], None]] = {}
         self.delays: dict[int, float] = {}
         """Inventory latency of the hypervisors that are slow."""
+        self.before_listing: Callable[[int], None] = lambda host: None
+        """Called with a host just before its VMs are listed."""
         self.violations: list[tuple[str, str]] = []
         """The (property, description) of each violation observed."""
 
@@ -70,61 +87,82 @@ class World:
         return int((2e9 + self.now() + self.offsets[host]) * 1e9)
 
     def find(self, name: str) -> VirtualMachine:
-        """Return the VM with this name or UUID."""
+        """Return the VM with this original name or UUID."""
         return next(vm for vm in self.machines if name in (vm.name, vm.uuid))
 
-    def start(self, machine: VirtualMachine, host: int) -> None:
-        """Start a VM on `host`, recording a violation if it is already running."""
-        if machine.host is not None:
-            self.violations.append(("one place", f"{machine.name}: on {machine.host} and {host}"))
-        machine.off_at = self.now()
-        machine.host = host
+    async def start(self, machine: VirtualMachine, host: int) -> bool:
+        """Start or resume a VM on `host`; return False if the host refuses."""
+        if not await self._prepare(machine, host):
+            return False
+        instance = next((each for each in machine.instances if each.host == host), None)
+        if instance is None:
+            machine.instances.append(Instance(host, self.now()))
+        else:
+            instance.is_saved = False
         machine.defined.add(host)
-        self._log_message(host)
+        self.notify(host)
+        return True
 
-    def stop(self, machine: VirtualMachine) -> None:
-        """Stop a VM and notify its host."""
-        host = machine.host
-        machine.stop(self.now())
-        if host is not None:
-            self._log_message(host)
+    async def _prepare(self, machine: VirtualMachine, host: int) -> bool:
+        if host not in self.hooks:
+            return host in self.powered
+        machine.starting.append(host)
+        try:
+            return await self.hooks[host](machine) and host in self.powered
+        finally:
+            machine.starting.remove(host)
+            machine.on_at = self.now()
+
+    def stop(self, machine: VirtualMachine, instance: Instance) -> None:
+        """End an instance and notify its hosts."""
+        machine.instances.remove(instance)
+        machine.on_at = self.now()
+        self.notify(instance.host, instance.target)
+
+    def save(self, machine: VirtualMachine) -> None:
+        """Suspend a VM to disk, unless it is migrating."""
+        for instance in machine.instances:
+            instance.is_saved = instance.target is None
+            self.notify(instance.host)
 
     def power_off(self, host: int) -> None:
-        """Power a host off, together with its VMs."""
+        """Power a host off, together with its running VMs."""
         self.powered.discard(host)
         for machine in self.machines:
-            if machine.host == host:
-                machine.stop(self.now())
-            if machine.target == host:
-                machine.target = None
+            for instance in list(machine.instances):
+                if instance.host == host and not instance.is_saved:
+                    self.stop(machine, instance)
+                if instance.target == host:
+                    instance.target = None
 
     async def move(self, machine: VirtualMachine, target: int, seconds: float) -> None:
         """Live-migrate a VM. The migration fails if either side stops before the switchover."""
-        source = machine.host
-        if source is None or machine.target is not None or target not in self.powered:
+        if len(machine.instances) != 1 or machine.host in (None, target):
             return
-        if source == target or self.now() < machine.moved_at + MIGRATION_COOLDOWN_SECONDS:
+        (instance,) = machine.instances
+        if not await self._prepare(machine, target) or machine.instances != [instance]:
             return
-        machine.target = target
-        machine.is_switched.clear()
-        self._log_message(target)
+        if instance.target is not None or instance.is_saved or instance.host == target:
+            return
+        instance.target = target
+        self.notify(target)
         await asyncio.sleep(seconds)
-        if machine.host == source and machine.target == target:
-            machine.host, machine.moved_at = target, self.now()
-            machine.defined.add(target)
-            self._log_message(target)
-            await asyncio.sleep(self.random.uniform(0, 0.05))  # the source lags behind
+        if instance in machine.instances and instance.target == target:
             if self.random.random() < 0.5:
-                machine.defined.discard(source)
-            self._log_message(source)
-        if machine.target == target:
-            machine.target = None
-        machine.is_switched.set()
+                machine.defined.discard(instance.host)
+            self.switch_over(machine, instance, target)
 
-    def _log_message(self, host: int) -> None:
-        """Deliver a lifecycle event to the host's daemon, losing one in ten."""
-        if host in self.watchers and self.random.random() < 0.9:
-            self.watchers[host]()
+    def switch_over(self, machine: VirtualMachine, instance: Instance, target: int) -> None:
+        """Complete a migration."""
+        source, instance.host, instance.target = instance.host, target, None
+        machine.defined.add(target)
+        self.notify(source, target)
+
+    def notify(self, *hosts: int | None) -> None:
+        """Deliver a lifecycle event to the hosts' daemons."""
+        for host in hosts:
+            if host in self.watchers:
+                self.watchers[host]()
 
 
 class Hypervisor:
@@ -138,16 +176,25 @@ class Hypervisor:
         world = self._world
         longest = world.delays.get(self._host, LIST_SECONDS)
         await asyncio.sleep(world.random.uniform(0, longest))
+        world.before_listing(self._host)
         return self._list()
 
     def _list(self) -> Inventory:
-        return Inventory(
-            tuple(
-                Machine(vm.name, vm.uuid, self._host in (vm.host, vm.target))
-                for vm in self._world.machines
-                if self._host in (vm.host, vm.target) or self._host in vm.defined
-            )
-        )
+        host, machines, saved, migrating = self._host, [], set(), set()
+        for vm in self._world.machines:
+            instance = self._instance(vm)
+            is_arriving = host in vm.starting or any(each.target == host for each in vm.instances)
+            is_on = is_arriving or instance is not None
+            if is_on or host in vm.defined:
+                machines.append(Machine(vm.renamed.get(host, vm.name), vm.uuid, is_on))
+            if is_arriving and (instance is None or instance.is_saved):
+                migrating.add(vm.uuid)
+            elif instance is not None and instance.is_saved:
+                saved.add(vm.uuid)
+        return Inventory(tuple(machines), (), frozenset(saved), frozenset(migrating))
+
+    def _instance(self, machine: VirtualMachine) -> Instance | None:
+        return next((each for each in machine.instances if each.host == self._host), None)
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         return Result(Outcome.DONE)
@@ -163,31 +210,47 @@ class Hypervisor:
         found = find(self._list(), target)
         if isinstance(found, Result):
             return found
-        machine = next(vm for vm in world.machines if vm.uuid == found.uuid)
+        machine = world.find(found.uuid)
         await asyncio.sleep(world.random.uniform(*SWITCH_SECONDS))
         if self._host not in world.powered:
             return Result(Outcome.FAILED, "host is off")
-        if action != ON and machine.wanted_until < world.now():
+        if action == ON:
+            return await self._start(machine)
+        if machine.wanted_until < world.now():
             world.violations.append(
                 ("no late order", f"{machine.name} was stopped after the client gave up")
             )
-        if action == ON:
-            if machine.host != self._host:
-                world.start(machine, self._host)
-            return Result(Outcome.DONE)
-        if machine.target == self._host:
-            machine.target = None  # abort the incoming migration
-            return Result(Outcome.DONE, "incoming migration aborted")
-        if machine.host != self._host:
-            is_known = self._host in machine.defined
-            return Result(Outcome.DONE if is_known else Outcome.UNKNOWN)
-        if machine.target is not None and world.random.random() < 0.5:
-            await machine.is_switched.wait()  # too late to abort the migration
+        result = await self._stop(machine)
+        if action == REBOOT and result.was_stopped:
+            return (await self._start(machine))._replace(was_stopped=True)
+        return result
+
+    async def _start(self, machine: VirtualMachine) -> Result:
+        world = self._world
+        for other in machine.instances:
+            if other.host != self._host and not other.is_saved:
+                if other.booted_at < world.now() - 30:  # a more recent one may have raced
+                    world.violations.append(("one place", f"{machine.name}: on {other.host}"))
+        is_started = await world.start(machine, self._host)
+        return Result(Outcome.DONE) if is_started else Result(Outcome.FAILED, "refused")
+
+    async def _stop(self, machine: VirtualMachine) -> Result:
+        world = self._world
+        for incoming in machine.instances:
+            if incoming.target == self._host:
+                incoming.target = None
+                world.notify(self._host)
+        instance = self._instance(machine)
+        if instance is None:
+            return Result(Outcome.DONE if self._host in machine.defined else Outcome.UNKNOWN)
+        if instance.target is not None and world.random.random() < 0.5:
+            world.switch_over(machine, instance, instance.target)  # too late to abort
             return Result(Outcome.UNKNOWN, "migrated")
-        world.stop(machine)
-        if action == REBOOT:
-            world.start(machine, self._host)
-        return Result(Outcome.DONE, was_stopped=True)
+        world.stop(machine, instance)
+        return Result(Outcome.DONE, was_stopped=not instance.is_saved)
+
+    async def release(self, request: str) -> None:
+        pass
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         pass

@@ -10,9 +10,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.fencing.core.machines import VirtualMachine
-from tests.fencing.core.simulation import Simulation, Violation
+from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, Violation
 from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
@@ -23,6 +24,7 @@ class Run(Simulation):
 
     async def main(self) -> None:
         """Play a few random scenarios, recover, and check safety and liveness."""
+        self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
         self.repair()
         await asyncio.sleep(2)
         scenarios = (
@@ -33,6 +35,13 @@ class Run(Simulation):
             self._hang,
             self._delay,
             self._any,
+            self._leave,
+            self._autostart,
+            self._duplicate,
+            self._evade,
+            self._rename,
+            self._save,
+            self._restart_all,
         )
         async with asyncio.TaskGroup() as tasks:
             for _ in range(self.random.randint(1, 3)):
@@ -69,7 +78,7 @@ class Run(Simulation):
         if self.random.random() < 0.6:
             self.start_daemon(number)
         await self._pause(2.0, 5.0)
-        self._start(machine, number)
+        await self._start(machine, number)
         await self._pause(0.1, 3.0)
         self.random.choice((self.isolate, self._kill_daemon, self._pause_daemon))(number)
         await self._pause(0.1, 4.0)
@@ -79,7 +88,7 @@ class Run(Simulation):
     async def _lose_migration_target(self, tasks: asyncio.TaskGroup) -> None:
         """Lose the destination of a migration around the switchover, and fence the source."""
         machine, source = self._choose()
-        target = self.random.choice([host_id for host_id in self.hosts if host_id != source])
+        target = self._other_than(source)
         seconds = self.random.uniform(0.1, 1.0)
         if self.random.random() < 0.3:
             self._kill_daemon(target)
@@ -122,12 +131,97 @@ class Run(Simulation):
     async def _delay(self, tasks: asyncio.TaskGroup) -> None:
         """Partition a coordinator in mid-request and heal it after the client has given up."""
         machine, number = self._choose()
-        other = self.random.choice([host_id for host_id in self.hosts if host_id != number])
+        other = self._other_than(number)
         tasks.create_task(self.request(OFF, machine.name, [other]))
         await asyncio.sleep(self.random.uniform(0.0, 0.03))
         self.isolate(other)
         await asyncio.sleep(self.random.uniform(30.0, 40.0))
         self.cluster.heal()
+        await self._pause(1.0, 5.0)
+
+    async def _leave(self, tasks: asyncio.TaskGroup) -> None:
+        """Stop a daemon cleanly, and then migrate a VM to its host."""
+        machine, source = self._choose()
+        target = self._other_than(source)
+        await self.stop_daemon(target)
+        await self.world.move(machine, target, 0.1)
+        self._ask(tasks, machine)
+        await self._pause(1.0, 5.0)
+
+    async def _autostart(self, tasks: asyncio.TaskGroup) -> None:
+        """Boot a fenced host outside the ring, and let it start a VM."""
+        machine, number = self._choose()
+        self.fence(number)
+        await asyncio.sleep(5)
+        if self.random.random() < 0.5:
+            await asyncio.sleep(CONFIRMATION_SECONDS)
+            self.world.firewalled.add(number)
+        self.log("fault", f"host{number} boots without its daemons")
+        self.world.powered.add(number)
+        await self.world.start(machine, number)
+        await self._ask_and_wait(machine)
+        self.power_off(number)
+
+    async def _duplicate(self, tasks: asyncio.TaskGroup) -> None:
+        """Start a VM a second time, on a host that may be cut off before or afterwards."""
+        machine, source = self._choose()
+        other = self._other_than(source)
+        if self._is_member(other):
+            fault = self.random.choice((self.isolate, self._kill_daemon, lambda _: None))
+            if is_early := self.random.random() < 0.5:
+                fault(other)
+            self.log("move", f"{machine.name} is also started on {other}")
+            await self.world.start(machine, other)
+            if not is_early:
+                fault(other)
+            await self._pause(0.1, 3.0)
+            await self._ask_and_wait(machine)
+
+    async def _evade(self, tasks: asyncio.TaskGroup) -> None:
+        """Migrate a VM away from every host that is about to look for it."""
+        machine, _ = self._choose()
+        hosts = [host for host in self.hosts if host not in self.world.hooks]
+
+        def evade(host: int) -> None:
+            others = [other for other in hosts if other != host and self._is_member(other)]
+            for instance in machine.instances[:1]:
+                if others and instance.host == host and not (instance.is_saved or instance.target):
+                    self.world.switch_over(machine, instance, self.random.choice(others))
+
+        if len(machine.instances) == 1:
+            self.world.before_listing = evade
+            self._ask(tasks, machine)
+            await asyncio.sleep(0.3)
+            self.world.before_listing = lambda host: None
+
+    async def _rename(self, tasks: asyncio.TaskGroup) -> None:
+        """Give a VM another name on its host, while the old name stays defined elsewhere."""
+        machine, number = self._choose()
+        other = self._other_than(number)
+        machine.defined.add(other)
+        machine.renamed[number] = f"new-{machine.name}"
+        self._ask(tasks, machine)
+        await self._pause(1.0, 3.0)
+        machine.renamed.clear()
+
+    async def _save(self, tasks: asyncio.TaskGroup) -> None:
+        """Suspend a VM to disk, and perhaps break its host."""
+        machine, number = self._choose()
+        self.world.save(machine)
+        await self._pause(0.01, 1.0)
+        if self.random.random() < 0.5:
+            self._break(number)
+        self._ask(tasks, machine)
+        await self._pause(1.0, 5.0)
+
+    async def _restart_all(self, tasks: asyncio.TaskGroup) -> None:
+        """Kill all daemons, which loses the records, and start most of them again."""
+        machine, number = self._choose()
+        for host in self.hosts:
+            self._kill_daemon(host)
+        for host in self.hosts.keys() - {self.random.choice((0, number))}:
+            self.start_daemon(host)
+        self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
 
     async def _any(self, tasks: asyncio.TaskGroup) -> None:
@@ -147,7 +241,7 @@ class Run(Simulation):
                         self.world.move(machine, target, self.random.uniform(0.05, 4))
                     )
                 case 5:
-                    self._start(machine, number)
+                    await self._start(machine, number)
             self._ask(tasks, machine)
             await self._pause(0.01, 0.5, 4.0)
 
@@ -160,6 +254,15 @@ class Run(Simulation):
         """Return a random VM and its host, or a random host if the VM is off."""
         machine = self.random.choice(self.world.machines)
         return machine, machine.host or self.random.choice([*self.hosts])
+
+    def _other_than(self, number: int) -> int:
+        return self.random.choice([host for host in self.hosts if host != number])
+
+    async def _ask_and_wait(self, machine: VirtualMachine) -> None:
+        """Ask one host for a list, and then to fence the VM."""
+        number = self.random.choice([*self.hosts])
+        await self.list_machines(number)
+        await self.request(self.random.choice((OFF, REBOOT, STATUS)), machine.name, [number])
 
     def _ask(self, tasks: asyncio.TaskGroup, machine: VirtualMachine) -> None:
         """Send a random request to one host or to all."""
@@ -196,18 +299,20 @@ class Run(Simulation):
         self.log("fault", f"the cluster daemon on host{number} hangs")
         self.cluster.pause(number)
 
-    def _start(self, machine: VirtualMachine, number: int) -> None:
-        """Start a stopped VM as a cluster manager would, on a host that is in its ring."""
-        is_member = any(
+    def _is_member(self, number: int) -> bool:
+        """Return True if a host is powered on and in a quorate ring, which may lag behind."""
+        return number in self.world.powered and any(
             number in host.group.cluster.ring_nodes and not host.group.unavailable_reason
             for host in self.hosts.values()
             if host.group is not None
         )
-        can_start = is_member and number in self.world.powered  # the ring may lag behind
-        if machine.host is None and can_start and not machine.has_manager:
+
+    async def _start(self, machine: VirtualMachine, number: int) -> None:
+        """Start a stopped VM as a cluster manager would, on a host that is in its ring."""
+        if machine.host is None and self._is_member(number) and not machine.has_manager:
             machine.has_manager = True
             self.log("move", f"{machine.name} is started on {number}")
-            self.world.start(machine, number)
+            await self.world.start(machine, number)
 
     # -- Recovery ----------------------------------------------------------------------------------
 
@@ -226,23 +331,25 @@ class Run(Simulation):
             self.repair()  # no host has the records, so all must join
             await asyncio.sleep(5)
         for number in self.hosts.keys() - self.world.powered:
-            if self.random.random() < 0.5:
-                self.world.fencings[number] = self.cluster.now
-                self.log("repair", f"host{number} is fenced at last")
-            else:
-                await self._confirm(number)
-        await asyncio.sleep(3)
+            is_holding_image = any(
+                PowerState.SAVED is record.copies.get(number)
+                for host in self.hosts.values()
+                if host.group is not None
+                for record in host.group.cluster.records.machines.records.values()
+            )
+            await self._vouch_for(number, is_retiring=is_holding_image)
 
-    async def _confirm(self, number: int) -> None:
-        """Confirm as an administrator that the host is off."""
+    async def _vouch_for(self, number: int, *, is_retiring: bool) -> None:
+        """Confirm as an administrator that the host is off, or retire it."""
         host = self.hosts[self.random.choice([*self.world.powered])]
-        assert host.confirmer is not None
+        assert host.confirmer is not None and host.group is not None
+        name = host.group.cluster.records.hosts[number].name
+        vouch = host.confirmer.retire if is_retiring else host.confirmer.confirm
+        self.world.fencings[number] = self.cluster.now
         try:
-            await host.confirmer.confirm(f"host{number}")
-        except UsageError as reason:
-            self.log("administrator", str(reason))
-            if "already" not in str(reason):
-                raise
+            await vouch(name)
+        except UsageError:  # an earlier confirmation has just expired
+            await vouch(name)
 
     async def _check_liveness(self) -> None:
         for machine in self.world.machines:

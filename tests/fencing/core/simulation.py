@@ -11,12 +11,13 @@ from random import Random
 from typing import Any
 
 from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
+from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono._fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster, Process
 from unisono.testing._simulator.cluster import ring_settings
 
@@ -26,6 +27,8 @@ TOKEN_MS = 500
 """Token timeout, with which the ring detects a lost host in about a second."""
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS = 15
+CONFIRMATION_SECONDS = 20
+HOOK_SECONDS = 8.0
 EVICTION_TIMEOUT_SECONDS = 30.0
 """Time after which the client has given up and its request must no longer be executed."""
 
@@ -63,11 +66,15 @@ class Host:
         self.group: HostGroup | None = None
         self.confirmer: Confirmer | None = None
         self.requests: set[asyncio.Task[None]] = set()
+        self.claims: dict[str, int] = {}
+        """The contents of the placement file."""
 
     def kill(self) -> None:
         """Kill the daemon, as SIGKILL would."""
         if self.process is not None:
             self.process.kill()
+        if self.group is not None:
+            self.claims = self.group.claims
         for task in self.requests:
             task.cancel()
         self.process = self.backend = self.group = self.confirmer = None
@@ -123,13 +130,46 @@ class Simulation:
         hypervisor = Hypervisor(self.world, host.number)
         settings = ClusterSettings(host_name=f"host{host.number}")
         clock = partial(self.world.clock, host.number)
-        group = HostGroup(hypervisor, settings, partial(self.log, f"host{host.number}"), clock)
-        host.group, host.backend = group, ClusterBackend(hypervisor, group)
-        host.confirmer = Confirmer(group, [History(self.world, host.number)])
+        log = partial(self.log, f"host{host.number}")
+        group = HostGroup(
+            hypervisor, settings, log, clock, partial(self.world.hooks.get, host.number)
+        )
+        group.claims = host.claims
+        history = History(self.world, host.number)
+        host.confirmer = Confirmer(group, [history], CONFIRMATION_SECONDS, self._is_reachable)
+        host.group, host.backend = group, ClusterBackend(group, host.confirmer)
         async with asyncio.TaskGroup() as tasks:
             confirming = tasks.create_task(host.confirmer.run())
             await group.run(instance)
             confirming.cancel()
+
+    async def _is_reachable(self, number: int) -> bool:
+        return number in self.world.powered - self.world.firewalled
+
+    async def stop_daemon(self, number: int) -> None:
+        """Stop a daemon cleanly, as SIGTERM would."""
+        self.log("fault", f"the daemon of host{number} is stopped")
+        host = self.hosts[number]
+        if host.group is not None:
+            host.group.stop()
+            await asyncio.sleep(0.5)
+        host.kill()
+
+    def install_hooks(self, numbers: Collection[int]) -> None:
+        """Give some hosts the libvirt hook."""
+        for number in numbers:
+            self.world.hooks[number] = partial(self._call_hook, self.hosts[number])
+
+    async def _call_hook(self, host: Host, machine: VirtualMachine) -> bool:
+        if (group := host.group) is None:
+            return False
+        group.local.admit(machine.renamed.get(host.number, machine.name), machine.uuid)
+        try:
+            async with asyncio.timeout(HOOK_SECONDS):
+                await group.announce_to_all()
+        except (TimeoutError, UsageError, CommitUnknown):
+            return False
+        return host.group is group
 
     def repair(self) -> None:
         """Heal the network and start all hosts and daemons."""
@@ -139,6 +179,7 @@ class Simulation:
         """Heal the network and start all hosts and daemons except those in `off`."""
         self.log("repair", f"all but {off}" if off else "all")
         self.cluster.heal()
+        self.world.firewalled.clear()
         for number in self.hosts.keys() - off:
             if number not in self.world.powered:
                 self.power_on(number)
@@ -229,10 +270,35 @@ class Simulation:
         reports_off = result.outcome is Outcome.IS_OFF or (
             is_done and client.action in (OFF, REBOOT)
         )
-        if reports_off and machine.host is not None and machine.off_at < client.start:
-            raise Violation("off is true", f"{client.name}: {machine.name} was never off since")
+        if reports_off:
+            self._check_is_off(machine, client.start, client.name)
         reports_on = is_done and client.action in (ON, STATUS)
-        if reports_on and machine.host is None and machine.on_at < client.start:
+        is_on = machine.instances or machine.starting
+        if reports_on and not is_on and machine.on_at < client.start:
             raise Violation(
                 "on is true", f"{client.name}: {machine.name} never ran since the request"
             )
+
+    async def explain(self, target: str, number: int) -> Outcome:
+        """Return a VM's status according to one host, or FAILED at once if it is unknown."""
+        backend = self.hosts[number].backend
+        assert backend is not None
+        result = await backend.execute(EXPLAIN, target)
+        self.log(f"host{number}", f"explains {target}: {result.reason}")
+        return result.outcome
+
+    async def list_machines(self, number: int) -> dict[str, bool]:
+        """Return whether each VM is on according to one host, and check the list."""
+        backend, start = self.hosts[number].backend, self.cluster.now
+        machines = (await backend.inventory()).machines if backend else ()
+        for vm in machines:
+            if not vm.is_on:
+                self._check_is_off(self.world.find(vm.uuid), start, f"list from host{number}")
+        return {vm.name: vm.is_on for vm in machines}
+
+    def _check_is_off(self, machine: VirtualMachine, start: float, request: str) -> None:
+        for instance in machine.instances:
+            # A VM that is saved in secret and then fenced is the one case that no host can know.
+            is_hidden = instance.is_saved and instance.host in self.world.fencings
+            if instance.booted_at < start and not is_hidden:
+                raise Violation("off is true", f"{request}: {machine.name} survives: {instance}")

@@ -22,7 +22,7 @@ def test_restarted_daemon_does_not_repeat_an_old_power_command() -> None:
         host = machine.host
         assert host is not None
         assert await simulation.request(OFF, machine.name, [1])
-        simulation.world.start(machine, host)
+        await simulation.world.start(machine, host)
         simulation.hosts[host].kill()
         simulation.start_daemon(host)
         await asyncio.sleep(2)
@@ -34,28 +34,41 @@ def test_restarted_daemon_does_not_repeat_an_old_power_command() -> None:
 def test_hung_daemon_that_never_announced_itself_blocks_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The host last left without VMs. Its next daemon hangs from the start, and is then cut off."""
+    """The host was fenced. Its next daemon hangs from the start, and is then cut off."""
     simulation, hung = Simulation(1, hosts=3, machines=1), HungNodes(monkeypatch)
     (machine,) = simulation.world.machines
 
     async def main() -> None:
         simulation.repair()
-        await asyncio.sleep(1)
+        await asyncio.sleep(2.5)
         assert await simulation.request(OFF, machine.name, [1])
-        host = simulation.hosts[3]
-        assert host.group is not None and host.process is not None
-        host.group.stop()
-        await host.process.wait()
+        simulation.fence(3)
         result = await simulation.request(STATUS, machine.name, [1])
         assert result is not None and result.outcome is Outcome.IS_OFF
-        host.kill()
         hung.add(3)
+        simulation.world.firewalled.add(3)
+        simulation.power_on(3)
         simulation.start_daemon(3)
-        simulation.world.start(machine, 3)
+        await simulation.world.start(machine, 3)
         await asyncio.sleep(2)
         simulation.isolate(3)
         await asyncio.sleep(2)
-        assert await simulation.request(STATUS, machine.name, [1]) is None
+        assert await simulation.explain(machine.name, 1) is Outcome.FAILED
+
+    simulation.cluster.run(main())
+
+
+def test_hook_refuses_vm_while_another_daemon_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The hung daemon could otherwise vouch for the host later, without knowing of the VM."""
+    simulation, hung = Simulation(1, hosts=3, machines=1), HungNodes(monkeypatch)
+
+    async def main() -> None:
+        simulation.install_hooks([3])
+        simulation.repair()
+        await asyncio.sleep(1)
+        hung.add(1)
+        await asyncio.sleep(5)
+        assert not await simulation.world.start(simulation.world.machines[0], 3)
 
     simulation.cluster.run(main())
 

@@ -5,21 +5,25 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core import cluster as cluster_module
-from unisono._fencing.core.backend import Machine, Outcome
-from unisono._fencing.core.cluster import COMMAND_AGE_NS_MAX, Cluster, PowerJob, QueryJob
-from unisono._fencing.core.decision import PowerState, Step
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.cluster import COMMAND_AGE_NS_MAX, Cluster, PowerJob, QueryJob, RejectJob
+from unisono._fencing.core.decision import Decision, PowerState, Presence, Step
 from unisono._fencing.core.heartbeats import Heartbeats, is_after_heartbeat
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import (
     CommandResult,
+    ConfirmationEnded,
+    Heartbeat,
+    HostFenced,
     HostInventory,
+    Listing,
     Operation,
     PowerCommand,
     StatusQuery,
     StatusReply,
     encode_operation,
 )
-from unisono._fencing.wire.protocol import OFF, REBOOT, STATUS
+from unisono._fencing.wire.protocol import OFF, STATUS
 
 
 def seconds(count: float) -> Nanos:
@@ -32,7 +36,7 @@ def make_state() -> Cluster:
     cluster.node = 1
     cluster.on_view((1, 2), (), seconds(0))
     cluster.on_ring(1, (1, 2), seconds(0))
-    cluster.start_view([(1, "aa"), (2, "bb")], is_participant=True)
+    cluster.start_view([1, 2], is_participant=True)
     deliver(cluster, 1, HostInventory(10, 1, "host1", []))
     deliver(cluster, 2, HostInventory(20, 1, "host2", []))
     return cluster
@@ -48,7 +52,7 @@ def test_command_after_query_is_executed_once() -> None:
     assert cluster.jobs.popleft() == QueryJob(2, 5, "web")
     for _ in range(2):
         deliver(cluster, 2, PowerCommand(5, 1, OFF, "web"), 1)
-    assert [*cluster.jobs] == [PowerJob(2, 5, OFF, "web")]
+    assert [*cluster.jobs] == [PowerJob(2, 5, OFF, "web"), RejectJob(2, 5)]
 
 
 def test_late_misaddressed_or_previous_view_command_is_ignored() -> None:
@@ -60,14 +64,14 @@ def test_late_misaddressed_or_previous_view_command_is_ignored() -> None:
     deliver(cluster, 2, PowerCommand(6, 2, OFF, "web"))
     cluster.on_view((1, 2), (), seconds(1))
     deliver(cluster, 2, PowerCommand(7, 1, OFF, "web"), 1)
-    assert not cluster.jobs
+    assert [*cluster.jobs] == [RejectJob(2, 5), RejectJob(2, 7)]
 
 
 def test_replayed_query_and_command_start_no_job() -> None:
     cluster = make_state()
     deliver(cluster, 2, StatusQuery(4, "key", "web"))
     cluster.jobs.clear()
-    cluster.start_view([(2, "bb")], is_participant=False)
+    cluster.start_view([2], is_participant=False)
     deliver(cluster, 2, StatusQuery(5, "key", "web"))
     for query_id in (4, 5):
         deliver(cluster, 2, PowerCommand(query_id, 1, OFF, "web"))
@@ -91,7 +95,7 @@ def test_oldest_query_is_evicted_at_limit(
     cluster.jobs.clear()
     for query_id in range(3):
         deliver(cluster, 2, PowerCommand(query_id, 1, OFF, "web"))
-    assert [job.query_id for job in cluster.jobs] == [1, 2]
+    assert [job.query_id for job in cluster.jobs if isinstance(job, PowerJob)] == [1, 2]
 
 
 def test_malformed_message_is_counted() -> None:
@@ -104,46 +108,94 @@ def test_lost_daemon_and_rejoin_without_daemon_are_reported() -> None:
     cluster = make_state()
     cluster.on_view((1,), (2,), seconds(1))
     cluster.on_ring(2, (1,), seconds(1))
-    (loss,) = cluster.find_losses()
+    (loss,) = cluster.find_losses(seconds(0))
     assert (loss.node, loss.incarnation, loss.ring) == (2, 20, 2)
     deliver(cluster, 1, loss)
-    assert not [*cluster.find_losses()]
+    assert not [*cluster.find_losses(seconds(0))]
     assert [host.node for host in cluster.find_lost()] == [2]
     cluster.on_ring(3, (1, 2), seconds(2))
-    (back,) = cluster.find_losses()
+    (back,) = cluster.find_losses(seconds(0))
     deliver(cluster, 1, back)
-    assert not [*cluster.find_losses()]
+    assert not [*cluster.find_losses(seconds(0))]
     assert not [*cluster.find_lost()]  # the node is in the ring
     cluster.on_gap(seconds(3))
     assert cluster.members == frozenset()
 
 
+def test_node_that_never_ran_the_daemon_blocks_unless_it_is_ignored() -> None:
+    cluster = make_state()
+    cluster.configured, cluster.ignored = frozenset({1, 2, 3, 5}), frozenset({5})
+    cluster.on_ring(2, (1, 2, 4, 5), seconds(1))
+    for loss in list(cluster.find_losses(seconds(1))):
+        deliver(cluster, 1, loss)
+    assert not [*cluster.find_losses(seconds(1))]
+    absent = {node: host.presence for node, host in cluster.known_hosts().items() if node > 2}
+    assert absent == {3: Presence.LOST, 4: Presence.NO_DAEMON}
+
+
+def test_peer_with_another_format_is_no_evidence() -> None:
+    cluster = make_state()
+    deliver(cluster, 2, HostInventory(20, 1, "host2", [], is_guarded=True))
+    assert cluster.known_hosts()[2].is_guarded
+    cluster.apply(b'["Heartbeat"]', 2, seconds(0), seconds(0))
+    assert cluster.incompatible == {2: "message format 1, expected 2"}
+    assert cluster.known_hosts()[2][1:3] == (Presence.NO_DAEMON, False)
+
+
+def test_confirmation_of_unknown_age_has_expired() -> None:
+    for is_replayed in (False, True):
+        cluster = make_state()
+        cluster.on_view((1,), (2,), seconds(0))
+        cluster.on_ring(2, (1,), seconds(0))
+        deliver(cluster, 1, *cluster.find_losses(seconds(0)))
+        cluster.start_view([1], is_participant=not is_replayed)
+        deliver(cluster, 1, HostFenced(2, 20, cluster.records.hosts[2].lost_at, 5000))
+        ended = [ConfirmationEnded(2, cluster.records.index)]
+        assert [*cluster.find_losses(seconds(4))] == (ended if is_replayed else [])
+        assert [*cluster.find_losses(seconds(5))] == ended
+
+
+@in_one_test(("size", "is_trusted"), [(3, True), (4, False), (0, False)])
+def test_hook_of_lost_host_counts_only_in_a_strict_majority(size: int, is_trusted: bool) -> None:
+    """With `two_node` or without a quorum provider, the host may be quorate on its own."""
+    cluster = make_state()
+    cluster.witness.cluster_size = size
+    cluster.on_ring(2, (1, 2, 3), seconds(0))
+    deliver(cluster, 2, HostInventory(20, 2, "host2", [], is_guarded=True))
+    cluster.on_view((1,), (2,), seconds(1))
+    cluster.on_ring(3, (1, 3), seconds(1))
+    deliver(cluster, 1, Heartbeat(2, [2]))  # sent before the partition
+    assert cluster.known_hosts()[2].is_guarded is is_trusted
+
+
 # -- Replies ---------------------------------------------------------------------------------------
 
+WEB = Listing("web", "uuid", PowerState.ON)
 
-def start_query(cluster: Cluster, action: int) -> tuple[Inquiry, int]:
-    inquiry = Inquiry("key", action, "web")
-    return inquiry, cluster.start_query(inquiry).query_id
+
+def ask(cluster: Cluster, inquiry: Inquiry, *states: PowerState, changes: int = 0) -> Decision:
+    """Run one round, in which the hosts reply with `states`."""
+    query_id = cluster.start_query(inquiry).query_id
+    for node, state in enumerate(states, 1):
+        deliver(cluster, node, StatusReply(1, query_id, state, changes, changes))
+    return conclude(cluster, inquiry)
+
+
+def conclude(cluster: Cluster, inquiry: Inquiry) -> Decision:
+    return inquiry.decide(cluster.records.machines, cluster.known_hosts(), is_quorate=True)
 
 
 def test_reply_from_previous_incarnation_is_ignored() -> None:
-    cluster = make_state()
-    deliver(cluster, 2, StatusReply(1, 1, PowerState.ON, "web"))
-    inquiry, query_id = start_query(cluster, STATUS)
-    for node in (1, 2):
-        deliver(cluster, node, StatusReply(1, query_id, PowerState.ABSENT))
-    assert inquiry.has_all_replies((1, 2))
-    assert inquiry.decide(cluster.records, (1, 2), is_quorate=True).step is Step.QUERY
+    cluster, inquiry = make_state(), Inquiry("key", STATUS, "web")
+    assert ask(cluster, inquiry, PowerState.ABSENT, PowerState.ABSENT).step is Step.QUERY
     deliver(cluster, 2, HostInventory(21, 1, "host2", []))
-    decision = inquiry.decide(cluster.records, (1, 2), is_quorate=True)
+    decision = conclude(cluster, inquiry)
     assert (decision.step, inquiry.wait_reason) == (Step.WAIT, decision.reason)
 
 
 def test_reply_to_earlier_query_is_ignored() -> None:
-    cluster = make_state()
-    inquiry, old = start_query(cluster, STATUS)
-    query_id = cluster.start_query(inquiry).query_id
-    assert query_id != old
+    cluster, inquiry = make_state(), Inquiry("key", STATUS, "web")
+    old, query_id = (cluster.start_query(inquiry).query_id for _ in range(2))
     deliver(cluster, 2, StatusReply(1, old, PowerState.ABSENT))
     assert not inquiry.has_all_replies((2,))
     cluster.forget(inquiry)
@@ -151,59 +203,47 @@ def test_reply_to_earlier_query_is_ignored() -> None:
     assert not inquiry.has_all_replies((2,))
 
 
-@in_one_test(
-    ("action", "done", "step", "outcome"),
-    [
-        (OFF, CommandResult(1, 0, Outcome.DONE, "", True), Step.RESPOND, Outcome.DONE),
-        (OFF, CommandResult(1, 0, Outcome.DONE, "already off"), Step.QUERY, Outcome.SILENT),
-        (OFF, CommandResult(1, 0, Outcome.UNKNOWN, "migrated"), Step.QUERY, Outcome.SILENT),
-        (REBOOT, CommandResult(1, 0, Outcome.DONE, "", True), Step.RESPOND, Outcome.DONE),
-    ],
-)
-def test_second_query_is_skipped_only_if_command_stopped_the_vm(
-    action: int, done: CommandResult, step: Step, outcome: Outcome
-) -> None:
-    cluster = make_state()
-    inquiry, query_id = start_query(cluster, action)
-    deliver(cluster, 1, StatusReply(1, query_id, PowerState.ABSENT))
-    deliver(cluster, 2, StatusReply(1, query_id, PowerState.ON, "web"))
-    decision = inquiry.decide(cluster.records, (1, 2), is_quorate=True)
-    assert inquiry.start_commands(decision) == [PowerCommand(query_id, 2, action, "web")]
+def test_off_needs_two_rounds_without_a_change_even_after_a_power_command() -> None:
+    cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
+    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    commands = inquiry.start_commands(ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON))
+    assert commands == [PowerCommand(inquiry.query_id, 2, OFF, "uuid")]
     assert not inquiry.has_all_results((1, 2))
-    deliver(cluster, 2, done._replace(query_id=query_id))
+    deliver(cluster, 2, CommandResult(1, inquiry.query_id, Outcome.DONE, "", was_stopped=True))
     assert inquiry.has_all_results((1, 2))
-    assert not inquiry.failure
-    query_id = cluster.start_query(inquiry).query_id
-    for node in (1, 2):
-        deliver(cluster, node, StatusReply(1, query_id, PowerState.ABSENT))
-    found = inquiry.decide(cluster.records, (1, 2), is_quorate=True)
-    assert (found.step, found.outcome) == (step, outcome)
+    states = PowerState.ABSENT, PowerState.OFF
+    steps = [ask(cluster, inquiry, *states, changes=count).step for count in (0, 2, 2)]
+    assert steps == [Step.QUERY, Step.QUERY, Step.RESPOND]
+
+
+def test_round_about_the_wrong_uuid_is_discarded() -> None:
+    cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
+    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    assert ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON).step is Step.EXECUTE
+    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB._replace(uuid="new")]))
+    assert conclude(cluster, inquiry).step is Step.QUERY
+    assert cluster.start_query(inquiry).identity == "new"
 
 
 def test_failed_command_records_its_reason() -> None:
+    cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
+    deliver(cluster, 2, HostInventory(20, 1, "host2", [WEB]))
+    inquiry.start_commands(ask(cluster, inquiry, PowerState.ABSENT, PowerState.ON))
+    deliver(cluster, 2, CommandResult(1, inquiry.query_id, Outcome.FAILED, "it hangs"))
+    assert inquiry.failures == ["it hangs"]
+
+
+@in_one_test(
+    ("uuids", "second_reply"),
+    [(("a", "b"), PowerState.ON), (("a", "b"), PowerState.NONE), (("", ""), PowerState.ON)],
+)
+def test_same_name_on_two_hosts_is_ambiguous(
+    uuids: tuple[str, str], second_reply: PowerState
+) -> None:
     cluster = make_state()
-    inquiry, query_id = start_query(cluster, OFF)
-    deliver(cluster, 2, StatusReply(1, query_id, PowerState.ON, "web"))
-    inquiry.start_commands(inquiry.decide(cluster.records, (1, 2), is_quorate=True))
-    deliver(cluster, 2, CommandResult(1, query_id, Outcome.FAILED, "it hangs"))
-    assert inquiry.failure == "it hangs"
-
-
-def test_same_name_on_two_hosts_is_ambiguous() -> None:
-    cluster = make_state()
-    inquiry, query_id = start_query(cluster, OFF)
-    for node in (1, 2):
-        deliver(cluster, node, StatusReply(1, query_id, PowerState.ON, "web", f"uuid{node}"))
-    found = inquiry.decide(cluster.records, (1, 2), is_quorate=True)
-    assert (found.step, found.outcome) == (Step.RESPOND, Outcome.FAILED)
-
-
-def test_same_name_on_lost_host_is_ambiguous() -> None:
-    cluster = make_state()
-    deliver(cluster, 2, HostInventory(20, 1, "host2", [Machine("web", "uuid2", is_on=True)]))
-    inquiry, query_id = start_query(cluster, OFF)
-    deliver(cluster, 1, StatusReply(1, query_id, PowerState.ON, "web", "uuid1"))
-    found = inquiry.decide(cluster.records, (1,), is_quorate=True)
+    for node, uuid in enumerate(uuids, 1):
+        deliver(cluster, node, HostInventory(10 * node, 1, "host", [WEB._replace(uuid=uuid)]))
+    found = ask(cluster, Inquiry("key", OFF, "web"), PowerState.ON, second_reply)
     assert (found.step, found.outcome) == (Step.RESPOND, Outcome.FAILED)
 
 

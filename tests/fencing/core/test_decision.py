@@ -9,113 +9,101 @@ from tests.mutants.fencing import FENCING, RULES
 from tests.mutants.mutant import Mutant
 from unisono._fencing.core import decision
 from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.decision import Decision, HostState, PowerState, Situation, Step, decide
+from unisono._fencing.core.decision import (
+    Decision,
+    HostState,
+    PowerState,
+    Presence,
+    Situation,
+    Step,
+    decide,
+)
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
-LOST = 5
-"""Log index at which a daemon was lost. Fencings are placed before or after it."""
+WITH_PROCESS = (PowerState.ON, PowerState.MIGRATING)
 
 
-def hosts(node: int) -> Iterator[HostState]:
-    """Yield every possible state of one host."""
-    for power_state, was_running, fenced in product(PowerState, (False, True), (0, 3)):
-        yield HostState(node, f"host{node}", power_state, was_running, 0, False, fenced)
-    # A lost daemon's last reply is still recorded.
-    words = (PowerState.ABSENT, PowerState.ON, PowerState.NONE)
-    for power_state, was_running, left_empty, fenced in product(
-        words, (False, True), (False, True), (0, 3, 7)
-    ):
-        yield HostState(node, f"host{node}", power_state, was_running, LOST, left_empty, fenced)
+def hosts() -> Iterator[HostState]:
+    """Yield every relevant state of one host."""
+    flags = (False, True)
+    for power_state, is_unchanged in product(PowerState, flags):
+        if power_state is not PowerState.NONE:
+            yield HostState(0, "", power_state, is_guarded=True, is_unchanged=is_unchanged)
+    for presence, was_on, is_guarded, is_unchanged in product(Presence, flags, flags, flags):
+        yield HostState(0, "", PowerState.NONE, presence, was_on, is_guarded, is_unchanged)
 
 
-def can_run(host: HostState) -> bool:
-    """Return True if the VM may be running on the host."""
-    if host.lost_at:
-        has_been_fenced_since = host.fenced > host.lost_at
-        return not host.left_empty and not has_been_fenced_since
-    return host.power_state in (PowerState.ON, PowerState.NONE)
-
-
-def reports_off(situation: Situation, result: Decision) -> bool:
-    """Return True if the decision relies on the VM not running anywhere."""
-    if result.step is Step.EXECUTE:
-        return result.action == ON
-    is_done = result.outcome is Outcome.DONE and situation.action in (OFF, REBOOT)
-    return result.step is Step.RESPOND and (result.outcome is Outcome.IS_OFF or is_done)
+def can_continue(host: HostState) -> bool:
+    """Return True if the VM's memory may be on the host."""
+    if host.power_state is not PowerState.NONE:
+        return host.power_state not in (PowerState.OFF, PowerState.ABSENT)
+    cannot_start_vms = host.is_guarded or host.presence is Presence.CONFIRMED
+    return host.was_on or not cannot_start_vms
 
 
 def check(situation: Situation) -> None:
     """Assert that the decision for one situation obeys all rules."""
     result = decide(situation)
-    present = [host for host in situation.hosts if not host.lost_at]
-    running = {host.node for host in present if host.power_state is PowerState.ON}
     if not situation.is_quorate:
         assert result.step is Step.WAIT
-        return
-    if reports_off(situation, result):
+    elif result.step is Step.EXECUTE:
+        check_command(situation, result)
+    elif result.step is Step.RESPOND:
+        check_response(situation, result)
+    elif all(host.is_unchanged and not can_continue(host) for host in situation.hosts):
+        pytest.fail(f"all states are known: {situation}")
+
+
+def check_response(situation: Situation, result: Decision) -> None:
+    is_done = result.outcome is Outcome.DONE
+    running = [host.node for host in situation.hosts if host.power_state in WITH_PROCESS]
+    if result.outcome is Outcome.IS_OFF or (is_done and situation.action in (OFF, REBOOT)):
         for host in situation.hosts:
-            is_new_instance = host.node in situation.restarted and host.node in running
-            is_relevant = host.was_running or not situation.was_stopped
-            assert is_new_instance or not (can_run(host) and is_relevant)
-        assert situation.was_stopped or situation.was_stopped_everywhere, (
-            "one query can miss a migrating VM"
-        )
-    if result.step is Step.EXECUTE:
-        off = {host.node for host in present if host.power_state is PowerState.OFF}
-        assert result.hosts
-        assert {*result.hosts} <= (off if result.action == ON else running)
-        assert result.action != ON or len(result.hosts) == 1
-    if not any(map(can_run, situation.hosts)) and situation.was_stopped_everywhere:
-        assert result.step is not Step.WAIT, "all states are known"
-    if result.step is Step.RESPOND and not (situation.is_known or situation.unknown_is_off):
-        assert result.outcome is Outcome.FAILED or running
+            is_new_instance = host.node == situation.started_on and host.node in running
+            assert is_new_instance or (host.is_unchanged and not can_continue(host))
+        assert running or situation.is_known or situation.unknown_is_off
+    if is_done and (situation.action == ON or situation.must_restart):
+        assert running
+
+
+def check_command(situation: Situation, result: Decision) -> None:
+    targets = [host for host in situation.hosts if host.node in result.hosts]
+    assert targets
+    assert situation.action != STATUS
+    assert result.action == OFF or len(targets) == 1
+    assert all(host.power_state not in (PowerState.NONE, PowerState.ABSENT) for host in targets)
+    if result.action == ON:
+        for host in situation.hosts:
+            assert host.is_unchanged
+            assert host.power_state is PowerState.SAVED or not can_continue(host)
+        last = situation.hosts[situation.placement[0] - 1]
+        assert targets == [last] or last.power_state is PowerState.ABSENT
 
 
 def check_all(count: int) -> int:
     """Check every situation with `count` hosts and return their number."""
+    requests = [Situation(action, ()) for action in (OFF, REBOOT, ON, STATUS)]
+    requests += [
+        Situation(REBOOT, (), must_restart=True, started_on=node) for node in (0, 1, count)
+    ]
+    requests += [Situation(OFF, (), is_known=False, unknown_is_off=flag) for flag in (False, True)]
+    requests += [Situation(OFF, (), is_quorate=False)]
     checked = 0
-    facts = list(product((OFF, REBOOT, ON, STATUS), (True, False), (True, False), (True, False)))
-    restarts: tuple[frozenset[int], ...] = (frozenset(), frozenset({1}))
-    for group in combinations_with_replacement(list(hosts(0)), count):
-        situation_hosts = tuple(host._replace(node=node) for node, host in enumerate(group, 1))
-        for (action, was_stopped_everywhere, was_stopped, is_known), restarted in product(
-            facts, restarts
-        ):
-            if restarted and not (was_stopped and action == REBOOT):
-                continue
-            for unknown_is_off in (False, True) if not is_known else (False,):
-                check(
-                    Situation(
-                        action,
-                        situation_hosts,
-                        is_known=is_known,
-                        was_stopped_everywhere=was_stopped_everywhere,
-                        was_stopped=was_stopped,
-                        restarted=restarted,
-                        unknown_is_off=unknown_is_off,
-                    )
-                )
-                checked += 1
+    for group in combinations_with_replacement(list(hosts()), count):
+        numbered = tuple(host._replace(node=node) for node, host in enumerate(group, 1))
+        for request, last in product(requests, (1, count)):
+            check(request._replace(hosts=numbered, placement=(last,)))
+            checked += 1
     return checked
 
 
 def test_rules_hold_for_all_two_host_situations() -> None:
-    assert check_all(2) > 50_000
+    assert check_all(2) > 15_000
 
 
 @pytest.mark.long
 def test_rules_hold_for_all_three_host_situations() -> None:
-    assert check_all(3) > 1_000_000
-
-
-def test_no_response_without_quorum() -> None:
-    for group in product(hosts(1), hosts(2)):
-        for action in (OFF, REBOOT, ON, STATUS):
-            check(
-                Situation(
-                    action, group, is_quorate=False, was_stopped_everywhere=True, was_stopped=True
-                )
-            )
+    assert check_all(3) > 250_000
 
 
 PURE = [mutant for mutant in (*FENCING, *RULES) if mutant.owner in (decision, HostState)]
@@ -124,38 +112,20 @@ PURE = [mutant for mutant in (*FENCING, *RULES) if mutant.owner in (decision, Ho
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", PURE, ids=[mutant.name for mutant in PURE])
 def test_exhaustive_check_kills_mutant(mutant: Mutant) -> None:
-    def check_rules() -> None:
-        if mutant.name == "quorum-is-not-needed":
-            test_no_response_without_quorum()
-        else:
-            check_all(2)
-
     with mutant.applied(), pytest.raises(AssertionError):
-        check_rules()
-
-
-def test_ambiguous_target_fails() -> None:
-    result = decide(Situation(OFF, (HostState(1, "host1", PowerState.ON),), is_ambiguous=True))
-    assert (result.step, result.outcome) == (Step.RESPOND, Outcome.FAILED)
-
-
-CONFIRM = "run `unisono fence confirm a` if it is off"
+        check_all(2)
 
 
 @pytest.mark.parametrize(
-    ("host", "reason"),
+    ("presence", "remedy"),
     [
-        (
-            HostState(1, "a"),
-            "has not replied: check its unisono-fenced log (fence_virtd never replies)",
-        ),
-        (HostState(1, "a", lost_at=5), f"is lost and not confirmed as fenced: {CONFIRM}"),
-        (
-            HostState(1, "a", lost_at=5, fenced=3),
-            f"has not been fenced since it was last lost: {CONFIRM}",
-        ),
+        (Presence.MEMBER, "check its hypervisor"),
+        (Presence.NO_DAEMON, "start the daemon there"),
+        (Presence.LOST, "`unisono fence confirm a`"),
+        (Presence.CONFIRMED, "`unisono fence retire a`"),
     ],
 )
-def test_wait_reason_includes_remedy(host: HostState, reason: str) -> None:
-    result = decide(Situation(OFF, (host,)))
-    assert result == Decision(Step.WAIT, f"the VM may be running on a, which {reason}")
+def test_wait_reason_includes_remedy(presence: Presence, remedy: str) -> None:
+    result = decide(Situation(OFF, (HostState(1, "a", presence=presence, was_on=True),)))
+    assert result.step is Step.WAIT
+    assert remedy in result.reason

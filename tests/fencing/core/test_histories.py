@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from unisono._base.ids import SECOND, Nanos
-from unisono._fencing.core.backend import Machine, Outcome
+from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import PowerState, Step
 from unisono._fencing.core.heartbeats import is_after_heartbeat
@@ -19,6 +19,7 @@ from unisono._fencing.core.operations import (
     HostFenced,
     HostInventory,
     HostLeaving,
+    Listing,
     Operation,
     StatusReply,
     encode_operation,
@@ -27,25 +28,26 @@ from unisono._fencing.wire.protocol import STATUS
 
 OBSERVER, HOST = 1, 2
 NAME: Final = "web"
+VALID_SECONDS: Final = 100
 
 
 class History:
     """The true state of one host, and another host's view of it."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_hook: bool) -> None:
+        self.has_hook = has_hook
         self.time = 1
         self.ring = 1
         self.runs = False
         self.is_on = self.is_connected = True
         self.daemon = 0
         """The daemon's incarnation, or 0 if it is not running."""
-        self.is_left = False
-        """Whether the daemon left cleanly with no VMs. Operators must not start VMs on such a host.
-        """
         self.fenced_at = 0
         self.observer = Cluster(1, Nanos(SECOND))
         self.observer.node = OBSERVER
         del self.observer._query_ids  # unused here, and itertools objects cannot be pickled
+        self.observer.witness.cluster_size = 1  # as if the observer stayed in the majority
+        self.observer.start_view([OBSERVER], is_participant=True)
         self._form()
         self.deliver(OBSERVER, HostInventory(1, self.ring, "observer", []))
         self.start_daemon()
@@ -62,10 +64,11 @@ class History:
                 yield "leave"
             if self.runs:
                 yield "stop_machine"
-            elif not self.is_left:
+            elif self._is_member() or not self.has_hook:
                 yield "start_machine"
         else:
             yield "power_on"
+            yield "boot_outside_ring"
         yield "fence"
         yield "poll_fencing_history"
 
@@ -77,6 +80,12 @@ class History:
     def power_on(self) -> None:
         self.is_on = self.is_connected = True
         self._form()
+
+    def boot_outside_ring(self) -> None:
+        """Boot without network access, which takes longer than a confirmation is valid."""
+        self.time += VALID_SECONDS
+        self.is_on = True
+        self._announce_losses()
 
     def fence(self) -> None:
         self.fenced_at = self.time
@@ -90,7 +99,6 @@ class History:
         self.is_connected = True
         self._form()
         if self.daemon:
-            self.is_left = False
             self._announce_inventory()
 
     def stop_daemon(self) -> None:
@@ -99,17 +107,18 @@ class History:
 
     def start_daemon(self) -> None:
         self.daemon = self.time + 1
-        self.is_left = self.is_left and not self.is_connected
         self._view()
         self._announce_inventory()
 
     def leave(self) -> None:
-        self.deliver(HOST, HostLeaving(self.daemon, not self.runs))
-        self.is_left = not self.runs
+        self._announce_inventory()
+        self.deliver(HOST, HostLeaving(self.daemon))
         self.stop_daemon()
 
     def start_machine(self) -> None:
         self.runs = True
+        if self.has_hook:
+            self._announce_inventory()
 
     def stop_machine(self) -> None:
         self.runs = False
@@ -120,9 +129,11 @@ class History:
             if self.fenced_at and is_after_heartbeat(
                 self.fenced_at, self.observer.heartbeats.get(host.node)
             ):
+                remaining_ms = max(0, self.fenced_at + VALID_SECONDS - self.time) * 1000
                 self.deliver(
-                    OBSERVER, HostFenced(host.node, host.incarnation, host.lost_at, "manager")
+                    OBSERVER, HostFenced(HOST, host.incarnation, host.lost_at, remaining_ms)
                 )
+                self._announce_losses()
 
     # -- Delivery to the observer ------------------------------------------------------------------
 
@@ -135,8 +146,10 @@ class History:
 
     def _announce_inventory(self) -> None:
         if self.is_connected:
-            machines = [Machine(NAME, "", is_on=True)] if self.runs else []
-            self.deliver(HOST, HostInventory(self.daemon, self.ring, "host", machines))
+            machines = [Listing(NAME, "", PowerState.ON)] if self.runs else []
+            self.deliver(
+                HOST, HostInventory(self.daemon, self.ring, "host", machines, True, self.has_hook)
+            )
 
     def _is_member(self) -> bool:
         return self.daemon > 0 and self.is_connected
@@ -160,7 +173,7 @@ class History:
         self._form()
 
     def _announce_losses(self) -> None:
-        for loss in list(self.observer.find_losses()):
+        for loss in list(self.observer.find_losses(self._now())):
             self.deliver(OBSERVER, loss)
 
     # -- Responses ---------------------------------------------------------------------------------
@@ -168,16 +181,16 @@ class History:
     def is_reported_off(self) -> bool:
         """Return True if the observer would report the VM as off."""
         inquiry = Inquiry("request", STATUS, NAME, unknown_is_off=True)
-        decision = None
+        observer, decision = self.observer, None
         for query_id in (1, 2):
-            inquiry.start_query(query_id)
+            inquiry.start_query(query_id, observer.records.machines, observer.members)
             inquiry.on_reply(OBSERVER, 1, StatusReply(OBSERVER, query_id, PowerState.ABSENT))
             if self._is_member():
                 power_state = PowerState.ON if self.runs else PowerState.ABSENT
-                inquiry.on_reply(
-                    HOST, self.daemon, StatusReply(OBSERVER, query_id, power_state, NAME)
-                )
-            decision = inquiry.decide(self.observer.records, self.observer.members, is_quorate=True)
+                inquiry.on_reply(HOST, self.daemon, StatusReply(OBSERVER, query_id, power_state))
+            decision = inquiry.decide(
+                observer.records.machines, observer.known_hosts(), is_quorate=True
+            )
         assert decision is not None
         return decision.step is Step.RESPOND and decision.outcome is Outcome.IS_OFF
 
@@ -186,13 +199,14 @@ class History:
     "length",
     [
         4,
-        pytest.param(6, marks=pytest.mark.long),
+        pytest.param(5, marks=pytest.mark.long),
         pytest.param(7, marks=pytest.mark.slow),
     ],
 )
-def test_running_vm_is_never_reported_off(length: int) -> None:
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_running_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
     # Unpickling the parent's state is cheaper than replaying its events.
-    waiting: list[tuple[tuple[str, ...], bytes]] = [((), pickle.dumps(History()))]
+    waiting: list[tuple[tuple[str, ...], bytes]] = [((), pickle.dumps(History(has_hook=has_hook)))]
     histories = certain = 0
     while waiting:
         events, parent = waiting.pop()

@@ -7,34 +7,43 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
+from unisono._fencing.core import machine_records
 from unisono._fencing.core import records as records_module
-from unisono._fencing.core.backend import Machine, Outcome
+from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.operations import (
     CommandResult,
+    ConfirmationEnded,
     Heartbeat,
     HostFenced,
     HostInventory,
     HostLeaving,
     HostLost,
+    HostRetired,
+    Listing,
     Operation,
+    PlacementClaims,
     PowerCommand,
     ReleaseRequest,
     StatusQuery,
     StatusReply,
+    VersionMismatch,
+    VirtdInventory,
     decode_operation,
     encode_operation,
 )
 from unisono._fencing.core.records import Records
 
-WEB = Machine("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", is_on=True)
+WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
+WEB_OFF = WEB._replace(power_state=PowerState.OFF)
 OPERATIONS: tuple[Operation, ...] = (
-    HostInventory(7, 4, "host1", [WEB, Machine("db", "", is_on=False)], is_complete=False),
-    Heartbeat(), HostLeaving(7, is_empty=True), HostLost(2, 8, 4),
-    HostFenced(2, 8, 30, "Pacemaker"),
-    StatusQuery(9, "key", "w\udcffb"), StatusReply(1, 9, PowerState.ON, *WEB[:2]),
+    HostInventory(7, 4, "host1", [WEB, Listing("d\udcffb", "", PowerState.SAVED)], False, True),
+    Heartbeat(4, [1]), HostLeaving(7), HostLost(2, 8, 4), HostFenced(2, 8, 30, 60_000),
+    StatusQuery(9, "key", "w\udcffb"), StatusReply(1, 9, PowerState.ON, 3, 4),
     PowerCommand(9, 1, 1, "web"),
     CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
+    ConfirmationEnded(2, 31), HostRetired(2, 8, 30), PlacementClaims({"web": 1}),
+    VirtdInventory(3, [WEB]),
 )  # fmt: skip
 
 
@@ -46,14 +55,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'["HostInventory"]',
-        b'["Other"]', b"[[]]",
-        b'["Heartbeat", 1]', b'["HostLost", 1, 2, "3"]', b'["HostLost", 1, 2, true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[2, "HostInventory"]',
+        b'[2, "Other"]', b"[[]]", b"[Infinity]",
+        b'[2, "Heartbeat", 1]', b'[2, "HostLost", 1, 2, "3"]', b'[2, "HostLost", 1, 2, true]',
         b"[" * 100_000,
-        b'["StatusReply", 1, 2, "MAYBE", "", "", false]',
-        b'["StatusReply", 1, 2, [], "", "", false]',
-        b'["HostInventory", 1, 2, "a", [["web", "", 1]], true]',
-        b'["HostInventory", 1, 2, "a", {}, true]',
+        b'[2, "StatusReply", 1, 2, "MAYBE", 0, 0]',
+        b'[2, "StatusReply", 1, 2, [], 0, 0]',
+        b'[2, "HostInventory", 1, 2, "a", [["web", "", 1]], true]',
+        b'[2, "HostInventory", 1, 2, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:
@@ -61,11 +70,18 @@ def test_malformed_operation_raises_wire_error(data: bytes) -> None:
         decode_operation(data)
 
 
+@in_one_test("data", [b'["Heartbeat"]', b'[3, "Heartbeat", 4, []]'])
+def test_other_format_is_recognised(data: bytes) -> None:
+    with pytest.raises(VersionMismatch):
+        decode_operation(data)
+
+
 def test_wire_tags_are_stable() -> None:
-    tags = [json.loads(encode_operation(operation))[0] for operation in OPERATIONS]
+    tags = [json.loads(encode_operation(operation))[1] for operation in OPERATIONS]
     assert " ".join(tags) == (
         "HostInventory Heartbeat HostLeaving HostLost HostFenced StatusQuery StatusReply "
-        "PowerCommand CommandResult ReleaseRequest"
+        "PowerCommand CommandResult ReleaseRequest ConfirmationEnded HostRetired PlacementClaims "
+        "VirtdInventory"
     )
 
 
@@ -86,15 +102,16 @@ def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
     for index in range(200):
         node, other = random.randint(1, 3), random.randint(1, 3)
         incarnation, ring = random.randint(1, 2), index // 9
-        machine = Machine(random.choice("abc"), "", random.random() < 0.5)
+        machine = Listing(random.choice("ab\udcff"), "", random.choice([*PowerState][:4]))
         lost_at = records.hosts[other].lost_at if other in records.hosts else 1
         operations: list[Operation] = [
             HostInventory(incarnation, ring, f"host{node}", [machine], random.random() < 0.9),
-            HostLeaving(incarnation, random.random() < 0.5),
+            HostLeaving(incarnation),
+            HostRetired(other, incarnation, lost_at),
+            PlacementClaims({"a": index}),
             HostLost(other, incarnation, ring),
-            HostFenced(other, incarnation, lost_at, "x"),
+            HostFenced(other, incarnation, lost_at, 1000),
             StatusQuery(index, random.choice("kl"), "a"),
-            StatusReply(other, index, PowerState.ON, random.choice("abc")),
         ]
         operation = random.choice(operations)
         for replica in copies:
@@ -113,20 +130,20 @@ def lost() -> Records:
     return records
 
 
-def is_clear(records: Records) -> bool:
-    return records.hosts[2].is_clear
+def is_confirmed(records: Records) -> bool:
+    return records.hosts[2].is_confirmed
 
 
 def test_confirmation_applies_to_one_loss_only() -> None:
     records = lost()
-    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, "administrator")
+    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, 1000)
     records.apply(confirmed, 1)
-    assert is_clear(records)
+    assert is_confirmed(records)
     records.apply(HostInventory(20, 3, "host2", [WEB]), 2)
     records.apply(HostLost(2, 20, 4), 1)
-    assert not is_clear(records)
+    assert not is_confirmed(records)
     records.apply(confirmed, 1)  # a delayed duplicate
-    assert not is_clear(records)
+    assert not is_confirmed(records)
 
 
 def test_confirmation_for_previous_incarnation_is_ignored() -> None:
@@ -136,8 +153,8 @@ def test_confirmation_for_previous_incarnation_is_ignored() -> None:
     records.apply(HostLost(2, 20, 4), 1)
     assert records.hosts[2].is_present
     records.apply(HostLost(2, 21, 4), 1)
-    records.apply(HostFenced(2, 20, lost_at, "x"), 1)
-    assert not is_clear(records)
+    records.apply(HostFenced(2, 20, lost_at, 1000), 1)
+    assert not is_confirmed(records)
 
 
 def test_stale_loss_report_is_ignored_after_rejoin() -> None:
@@ -149,74 +166,62 @@ def test_stale_loss_report_is_ignored_after_rejoin() -> None:
     assert not records.hosts[2].is_present
 
 
-def test_empty_host_is_clear_until_it_rejoins_without_daemon() -> None:
-    for is_empty in (True, False):
-        records = Records()
-        records.apply(HostInventory(20, 1, "host2", []), 2)
-        records.apply(HostLeaving(20, is_empty), 2)
-        assert is_clear(records) is is_empty
-        records.apply(HostLost(2, 20, 1), 1)  # the others report the exit
-        assert is_clear(records) is is_empty
-        records.apply(HostLost(2, 20, 3), 1)
-        assert not is_clear(records)
-
-
-def test_migrating_vm_is_recorded_on_both_hosts() -> None:
+def test_confirmation_ends_when_the_host_appears_in_a_view() -> None:
     records = lost()
-    records.apply(HostInventory(10, 2, "host1", [WEB]), 1)
-    assert [host.was_running for host in records.host_states("web", {}, ())] == [True, True]
-    assert records.list_machines() == (WEB,)
-    records.apply(HostInventory(21, 3, "host2", [WEB._replace(is_on=False)]), 2)
-    assert [host.was_running for host in records.host_states(WEB.uuid.upper(), {}, ())] == [
-        True,
-        False,
-    ]
-    records.apply(HostInventory(10, 2, "host1", []), 1)
-    assert records.is_known("web")  # although no host lists it
-    assert records.list_machines() == (WEB._replace(is_on=False),)
+    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, 1000)
+    records.apply(confirmed, 1)
+    records.start_view([1, 2, 3])
+    records.apply(confirmed, 1)
+    assert not is_confirmed(records)
+    assert records.hosts[3].name == "node-id-3"
+
+
+def announce(records: Records, node: int, *machines: Listing, is_complete: bool = True) -> None:
+    records.apply(HostInventory(10 * node, 1, f"host{node}", [*machines], is_complete), node)
+
+
+def test_placement_follows_only_a_completed_migration() -> None:
+    records = Records()
+    announce(records, 2, WEB)
+    record = records.machines.records[WEB.uuid]
+    announce(records, 1, WEB._replace(power_state=PowerState.MIGRATING))
+    announce(records, 2, WEB_OFF)
+    announce(records, 1)
+    assert record.placement == [2]
+    announce(records, 2, WEB)
+    announce(records, 1, WEB)
+    announce(records, 2)
+    assert record.placement == [1, 2]
+
+
+def test_latest_stored_claim_wins_unless_the_vm_is_running() -> None:
+    records = Records()
+    for node, moves in ((1, 3), (2, 5), (3, 4)):
+        announce(records, node, WEB_OFF)
+        records.apply(PlacementClaims({WEB.uuid: moves}), node)
+    assert records.machines.claims_of(2) == {WEB.uuid: 5}
+    announce(records, 1, WEB)
+    records.apply(PlacementClaims({WEB.uuid: 9}), 3)
+    assert records.machines.claims_of(1) == {WEB.uuid: 10}
 
 
 def test_recreated_vm_hides_its_predecessor() -> None:
-    records, new, newer = Records(), WEB._replace(uuid="new"), WEB._replace(uuid="newer")
-    for machines in ([WEB], [new], []):
-        records.apply(HostInventory(10, 1, "host1", machines), 1)
-    assert records.list_machines() == (new._replace(is_on=False),)
-    records.apply(HostInventory(10, 1, "host1", [newer]), 1)
-    assert records.list_machines() == (newer,)
-    records.apply(HostInventory(20, 1, "host2", [WEB]), 2)  # different VMs on two hosts
-    assert set(records.list_machines()) == {newer, WEB}
-
-
-def test_incomplete_inventory_keeps_known_vms() -> None:
-    records = lost()
-    records.apply(HostInventory(21, 3, "host2", [], is_complete=False), 2)
-    assert records.host_states("web", {}, ())[1].was_running
-
-
-def test_unannounced_member_is_not_clear() -> None:
-    hosts = lost().host_states("web", {}, (1, 3))
-    assert (hosts[0].node, hosts[0].power_state, hosts[0].is_clear) == (3, PowerState.NONE, False)
-
-
-def test_host_in_a_view_is_not_clear_even_if_it_never_announces_itself() -> None:
-    records = lost()
-    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, "administrator")
-    records.apply(confirmed, 1)
-    assert not records.host_states("web", {}, (2,))[0].is_clear
-    records.start_view([(1, "aa"), (2, ""), (3, "cc")])
-    records.apply(confirmed, 1)
-    hosts = records.host_states("web", {1: PowerState.ABSENT}, (1,))
-    assert [(host.node, host.is_clear) for host in hosts] == [(1, True), (2, False), (3, False)]
-
-
-def test_leaving_daemon_stays_clear_until_another_one_joins() -> None:
     records = Records()
-    records.apply(HostInventory(20, 1, "host2", []), 2)
-    records.apply(HostLeaving(20, True, "aa"), 2)
-    records.start_view([(2, "aa")])
-    assert is_clear(records)
-    records.start_view([(2, "bb")])
-    assert not is_clear(records)
+    for uuid in ("old", "new"):
+        announce(records, 1, WEB._replace(uuid=uuid))
+    announce(records, 1)
+    assert records.machines.list_all(is_snapshot=True) == (("web", "new", False),)
+    assert records.machines.list_all(is_snapshot=False) == (("web", "new", True),)
+    assert records.machines.resolve("web", [1]) == ["new"]
+    announce(records, 1, Listing("shop", "old", PowerState.ON))  # the name may mean this one
+    assert not records.machines.resolve("web", [1])
+
+
+def test_incomplete_inventory_keeps_running_vms() -> None:
+    records = lost()
+    announce(records, 2, is_complete=False)
+    announce(records, 2, WEB_OFF, is_complete=False)
+    assert records.machines.list_on(2) == ["web"]
 
 
 def test_request_has_one_coordinator_at_a_time() -> None:
@@ -236,40 +241,35 @@ def test_request_has_one_coordinator_at_a_time() -> None:
     assert records.is_coordinator("key", 1)
 
 
-def test_merged_host_is_clear_only_if_both_partitions_agree() -> None:
-    records, other = lost(), lost()
-    for replica in (records, other):
-        replica.apply(HostFenced(2, 20, replica.hosts[2].lost_at, "x"), 1)
-    other.apply(HostInventory(30, 3, "host3", [Machine("db", "", is_on=True)]), 3)
-    both = copy(records)
-    both.merge(other.snapshot())
-    assert is_clear(both)
-    assert both.is_known("db")
-    assert 3 in both.hosts
-    other = lost()
-    both.merge(other.snapshot())
-    assert not is_clear(both)
+def test_merged_host_is_guarded_only_if_both_partitions_agree() -> None:
+    records, other = Records(), lost()
+    records.apply(HostInventory(20, 1, "host2", [], is_guarded=True), 2)
+    records.merge(copy(records).snapshot())
+    assert records.hosts[2].is_guarded
+    records.merge(other.snapshot())
+    assert not records.hosts[2].is_guarded
+    assert records.machines.list_on(2) == ["web"]
+    assert 1 in records.hosts
 
 
-def test_eviction_prefers_stopped_vms_and_clear_hosts(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(records_module, "FENCING_MACHINES_MAX", 2)
+def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine_records, "FENCING_MACHINES_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_HOSTS_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_TRACKED_REQUESTS_MAX", 2)
     records = lost()
-    records.apply(
-        HostInventory(10, 1, "host1", [Machine("old", "", False), Machine("new", "", False)]), 1
-    )
-    assert [vm.name for vm in records.machines.values()] == ["web", "new"]
-    records.apply(HostFenced(2, 20, records.hosts[2].lost_at, "x"), 1)
-    records.apply(HostInventory(30, 1, "host3", []), 3)
+    announce(records, 1, *(Listing(name, "", PowerState.OFF) for name in ("old", "new")))
+    assert [*records.machines.records] == [WEB.uuid, "new"]
+    records.apply(HostRetired(2, 20, records.hosts[2].lost_at), 1)
+    running = [Listing(name, "", PowerState.ON) for name in "abc"]
+    records.apply(HostInventory(30, 1, "host3", running, is_guarded=True), 3)
     assert [*records.hosts] == [1, 3]
+    assert not records.hosts[3].is_guarded  # one of its VMs was forgotten
     for key in "abc":
         records.apply(StatusQuery(1, key, "web"), 1)
     assert [*records.requests] == ["b", "c"]
 
 
-def test_snapshot_from_other_version_is_rejected() -> None:
+@in_one_test("record", [b'["place", 1]', b'["records", 3, 1]', b'["host", {}]', b"\xff"])
+def test_snapshot_in_other_format_is_rejected(record: bytes) -> None:
     with pytest.raises(WireError):
-        Records().restore([json.dumps(["other", 1]).encode()])
+        Records().restore([record])

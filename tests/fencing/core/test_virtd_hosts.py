@@ -8,6 +8,7 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._fencing.core import virtd_hosts
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.virtd_hosts import VirtdHosts
 from unisono._fencing.wire.cpg_messages import (
     CpgRequest,
@@ -47,13 +48,17 @@ def deliver(hosts: VirtdHosts, message: Message, node: int) -> None:
     hosts.receive(encode_message(message), node)
 
 
+def find_owner(hosts: VirtdHosts, target: str) -> int | None:
+    return max(hosts._find(target), default=(False, None))[1]
+
+
 def test_owners_are_learned_from_captured_traffic() -> None:
     hosts = VirtdHosts(3)
     hosts.on_view((1, 2, 3))
     for line in CAPTURED.read_text().splitlines():
         vector = json.loads(line)
         hosts.receive(bytes.fromhex(vector["hex"]), vector["from"])
-    assert [hosts.find_owner(name) for name in ("vm-a", "vm-b", "vm-c")] == [1, 2, None]
+    assert [find_owner(hosts, name) for name in ("vm-a", "vm-b", "vm-c")] == [1, 2, None]
     assert not hosts.malformed
     assert not hosts.jobs
 
@@ -71,25 +76,26 @@ def test_vms_are_announced_on_view_change_and_request() -> None:
 def test_sender_overrides_claimed_owner() -> None:
     hosts = make_state()
     deliver(hosts, VmAnnouncement("db", "", 1, 1), 2)
-    assert hosts.find_owner("db") == 2
+    assert find_owner(hosts, "db") == 2
     deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
-    assert hosts.find_owner("db") == 2  # the running copy wins
+    assert find_owner(hosts, "db") == 2  # the running copy wins
 
 
-def test_stopped_copy_is_not_trusted_while_a_host_is_lost() -> None:
+def test_survey_accepts_only_complete_lists_that_follow_its_request() -> None:
     hosts = make_state()
-    for node, state in ((1, 5), (2, 1)):
-        deliver(hosts, VmAnnouncement("db", "", node, state), node)
-    hosts.on_view((1, 3))
-    deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
-    assert hosts.find_owner("db") is None  # it ran on the lost host
-    assert hosts.find_owner("db", clear=(2, 3)) == 1  # the lost host is ours and was fenced
-    deliver(hosts, VmAnnouncement("db", "", 1, 1), 1)
-    assert hosts.find_owner("db") == 1
-    hosts.on_view((1, 2, 3))
-    deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
-    assert hosts.find_owner("db") == 1
-    assert hosts.find_owner("db", clear=None) is None
+    _, survey = hosts.start_survey()
+    first, _ = sent(hosts)
+    for _ in range(2):
+        deliver(hosts, VmAnnouncement("old", "c", 1, 5), 1)
+    deliver(hosts, first, 3)
+    for name, state in (("a", 5), ("b", 3)):
+        for node in (1, 2):
+            deliver(hosts, VmAnnouncement(name, name, node, state), node)
+    assert not survey.complete
+    deliver(hosts, VmAnnouncement("a", "a", 1, 5), 1)
+    assert survey.complete == {1: [("a", "a", PowerState.OFF), ("b", "b", PowerState.ON)]}
+    deliver(hosts, first, 2)  # another daemon's survey must not make this one pass for fence_virtd
+    assert not sent(hosts)
 
 
 @in_one_test(
@@ -164,5 +170,5 @@ def test_malformed_and_excess_messages_are_dropped(
     for sequence in range(4):
         deliver(hosts, VmAnnouncement(f"vm{sequence}", f"uuid{sequence}", 1, 1), 1)
         deliver(hosts, CpgRequest(sequence, "web", OFF, 0), 1)
-    assert [hosts.find_owner(f"vm{sequence}") for sequence in range(4)] == [1, 1, None, None]
+    assert [find_owner(hosts, f"vm{sequence}") for sequence in range(4)] == [1, 1, None, None]
     assert len(hosts.jobs) == 2

@@ -10,14 +10,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from unisono._fencing.daemon.confirmation_server import ConfirmationServer
 
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import SECOND, Nanos, Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._base.values import View
-from unisono._client.discovery import confirmation_endpoint
+from unisono._client.discovery import fenced_control_path
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.cluster import Cluster
@@ -32,12 +31,13 @@ from unisono._fencing.core.operations import (
 from unisono._fencing.core.settings import BackendSettings, ClusterSettings
 from unisono._fencing.daemon import (
     confirmation,
-    confirmation_server,
+    control_server,
     fencing_sources,
     host_group,
 )
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
+from unisono._fencing.daemon.control_server import ControlServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.local_backend import LocalBackend
@@ -131,21 +131,24 @@ class Confirmations:
     def __init__(self) -> None:
         self.created: list[str] = []
 
-    def explain(self, name: str) -> str:
+    def explain(self, name: str, *, is_retiring: bool) -> str:
         if name != "host2":
             raise UsageError(f"{name} is an active member")
         return "the consequences"
 
-    async def confirm(self, name: str) -> None:
+    async def confirm(self, name: str) -> str:
         self.created.append(name)
+        return f"{name} is confirmed as off"
+
+    async def retire(self, name: str) -> str:
+        return f"{name} is retired"
 
 
 @pytest.fixture
 async def server(tmp_path: Path, frozen_time: None) -> AsyncIterator[tuple[Path, Confirmations]]:
     confirmations: Any = Confirmations()
-    path = confirmation_endpoint(tmp_path).path
-    assert path is not None
-    created = ConfirmationServer(path, confirmations)
+    path = fenced_control_path(tmp_path)
+    created = ControlServer(path, confirmations, confirmations)
     task = asyncio.create_task(created.run())
     yield path, confirmations
     task.cancel()
@@ -162,17 +165,22 @@ async def ask(path: Path, data: bytes) -> dict[str, str]:
         return dict(json.loads(await loop.sock_recv(stream, 10_000)))
 
 
-async def test_confirmation_server_explains_and_confirms(
+async def test_control_server_explains_and_confirms(
     server: tuple[Path, Confirmations],
 ) -> None:
     path, confirmations = server
     assert path.stat().st_mode & 0o777 == 0o600
-    assert await ask(path, b'{"host": "host2"}') == {"text": "the consequences"}
+    assert await ask(path, b'{"command": "confirm", "host": "host2"}') == {
+        "text": "the consequences"
+    }
     assert not confirmations.created
-    answer = await ask(path, b'{"host": "host2", "is_sure": true}')
+    answer = await ask(path, b'{"command": "confirm", "host": "host2", "is_sure": true}')
     assert (answer, confirmations.created) == ({"text": "host2 is confirmed as off"}, ["host2"])
-    assert "is an active member" in (await ask(path, b'{"host": "host1"}'))["error"]
-    for nonsense in (b"nonsense", b"7", b'{"host": 2}', b"\xff"):
+    assert (
+        "is an active member"
+        in (await ask(path, b'{"command": "confirm", "host": "host1"}'))["error"]
+    )
+    for nonsense in (b"nonsense", b"7", b'{"command": "confirm", "host": 2}', b"\xff"):
         assert "malformed request" in (await ask(path, nonsense))["error"]
 
 
@@ -181,8 +189,8 @@ async def test_confirmation_from_other_user_is_rejected(
 ) -> None:
     path, confirmations = server
     other = Credentials(Pid(1), os.geteuid() + 1, 0)
-    monkeypatch.setattr(confirmation_server, "peer_credentials", lambda stream: other)
-    answer = await ask(path, b'{"host": "host2", "is_sure": true}')
+    monkeypatch.setattr(control_server, "peer_credentials", lambda stream: other)
+    answer = await ask(path, b'{"command": "confirm", "host": "host2", "is_sure": true}')
     assert "permission denied" in answer["error"]
     assert not confirmations.created
 
@@ -205,9 +213,12 @@ class Group:
     def now(self) -> Nanos:
         return Nanos(self.wall * SECOND)
 
+    def wall_time(self) -> Nanos:
+        return self.now
+
     def lose(self, node: int) -> None:
         self.cluster.on_view((1,), (node,), self.now)
-        self.deliver(1, next(self.cluster.find_losses()))
+        self.deliver(1, next(self.cluster.find_losses(Nanos(0))))
 
     async def commit(self, *operations: Operation) -> None:
         for operation in operations:
@@ -215,6 +226,10 @@ class Group:
 
     def log(self, text: str) -> None:
         self.last_logged.append(text)
+
+
+async def is_unreachable(node: int) -> bool:
+    return False
 
 
 class Manager:
@@ -242,16 +257,16 @@ async def test_old_fencing_is_ignored_after_clock_is_set_back(
     manager.fenced, group.wall = 500, 100  # the clock was set back and the host has restarted
     group.deliver(2, HostInventory(7, 0, "host2", []))
     group.cluster.on_view((1, 2), (), group.now)
-    checking = asyncio.create_task(Confirmer(group, [manager]).run())
+    checking = asyncio.create_task(Confirmer(group, [manager], 60, is_unreachable).run())
     while manager.calls < 1:
         await asyncio.sleep(0)
     group.lose(2)
-    while manager.calls < 5 and not group.cluster.records.hosts[2].is_clear:
+    while manager.calls < 5 and not group.cluster.records.hosts[2].is_confirmed:
         await asyncio.sleep(0)
-    assert not group.cluster.records.hosts[2].is_clear
+    assert not group.cluster.records.hosts[2].is_confirmed
     assert group.last_logged == ["cannot read the fencing history of host2 from manager: busy"]
     manager.fenced = 501
-    while not group.cluster.records.hosts[2].is_clear:
+    while not group.cluster.records.hosts[2].is_confirmed:
         await asyncio.sleep(0)
     checking.cancel()
     await asyncio.wait([checking])
@@ -262,7 +277,7 @@ async def test_released_request_is_left_to_other_hosts() -> None:
     group: Any = Group()
     group.deliver(1, HostInventory(7, 0, "host1", []))
     group.deliver(1, StatusQuery(8, "request", "web"))
-    backend = ClusterBackend(LocalBackend(()), group)
+    backend = ClusterBackend(group, Confirmer(group, [], 60, is_unreachable))
     group.cluster.on_view((1, 2, 3), (), group.now)
     await backend.release("request")
     assert not group.cluster.records.is_coordinator("request", 1)
@@ -279,7 +294,7 @@ async def test_incompatible_snapshot_is_logged() -> None:
     with pytest.raises(StorageError):
         receiver.finish()
     (line,) = last_logged
-    assert "snapshot format is from another version" in line
+    assert "the snapshot is not in format 2" in line
 
 
 @pytest.mark.usefixtures("frozen_time")
@@ -291,7 +306,7 @@ async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     replica: Any = SimpleNamespace(is_synced=True)
     group._replica = replica
     assert not (group.unavailable_reason or group.is_available)
-    group.apply(make_entry(ORIGIN, b"client", 1, (1, 1), encode_operation(Heartbeat())))
+    group.apply(make_entry(ORIGIN, b"client", 1, (1, 1), encode_operation(Heartbeat(0, []))))
     assert group.is_available
     monkeypatch.setattr(host_group, "SILENT_SECONDS", 0)
     assert not group.is_available
@@ -316,6 +331,13 @@ def test_cluster_section_or_cpg_backend_enables_cluster_mode() -> None:
     assert settings.backends == (BackendSettings("cpg", "libvirt", ("qemu:///system",)),)
 
 
+def test_ignored_nodes_must_be_node_ids() -> None:
+    cluster = load(FILE.format("null", 'cluster { ignore_nodes = "3, 4"; }'), "x").settings.cluster
+    assert cluster is not None and cluster.ignore_nodes == {3, 4}
+    with pytest.raises(ConfigErrors, match="a list of node IDs"):
+        load(FILE.format("null", 'cluster { ignore_nodes = "kvm3"; }'), "x")
+
+
 def test_invalid_confirm_command_is_rejected_with_line_number() -> None:
     section = 'cluster {\n confirm_command = "a \'b"; }'
     with pytest.raises(ConfigErrors, match=r"x:2: cluster\.confirm_command: found .*command line"):
@@ -338,6 +360,9 @@ async def test_confirm_cli_explains_and_requires_yes(
     assert "use --yes to confirm" in output
     assert await command("host2", "--yes") == (0, "host2 is confirmed as off\n", "")
     assert confirmations.created == ["host2"]
-    assert "is an active member" in (await command("host1", "--yes"))[2]
+    assert "is an active member" in (await command("host1"))[2]
+    arguments = ["retire", "host2", "--yes", "--instance", str(path.parent)]
+    assert await asyncio.to_thread(run, arguments) == 0
+    assert capsys.readouterr().out == "host2 is retired\n"
     path.rename(path.with_name("other"))
     assert "cannot reach unisono-fenced" in (await command("host2"))[2]

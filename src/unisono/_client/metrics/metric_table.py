@@ -273,6 +273,10 @@ _FENCING: Final = (
         "fencing_cluster_hosts_lost", "fencing.cluster.hosts_lost",
         "Unresponsive hosts that may still be running VMs.",
     ),
+    _gauge(
+        "fencing_cluster_hosts_guarded", "fencing.cluster.hosts_guarded",
+        "Hosts whose libvirt hook is known to be active.",
+    ),
 )  # fmt: skip
 
 SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {

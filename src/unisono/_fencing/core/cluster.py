@@ -65,7 +65,14 @@ class PowerJob(NamedTuple):
     target: str
 
 
-Job: TypeAlias = QueryJob | PowerJob
+class RejectJob(NamedTuple):
+    """A job to report that a command came too late, so that its sender queries again at once."""
+
+    node: int
+    query_id: int
+
+
+Job: TypeAlias = QueryJob | PowerJob | RejectJob
 
 
 class Cluster:
@@ -202,6 +209,8 @@ class Cluster:
                 received_at = self._queries.pop((node, query_id), None)
                 if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
                     self.jobs.append(PowerJob(node, query_id, action, target))
+                elif self._is_participant:
+                    self.jobs.append(RejectJob(node, query_id))
             case StatusReply(other, query_id) | CommandResult(other, query_id) if (
                 other == self.node
             ):

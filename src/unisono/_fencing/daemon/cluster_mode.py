@@ -88,6 +88,7 @@ class ClusterMode:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.hook.close()
         await self._placement.save()
         if self._server is not None:
             self._server.close()

@@ -84,13 +84,15 @@ class Confirmer:
             CommitUnknown: If the outcome of the commit is unknown.
             TimeoutError: If the commit takes too long.
         """
-        host = await self._commit(name, await self._fenced(self._find(name), self._seconds))
-        if self._group.cluster.is_guarded(host):
-            return f"{name} is confirmed as off"
-        return (
-            f"{name} is confirmed as off for {self._seconds} s. No libvirt hook keeps it from "
-            f"starting VMs after that; if it will stay off, run `unisono fence retire {name}`"
-        )
+        confirmation = await self._fenced(self._find(name), self._seconds)
+        host = await self._commit(name, confirmation)
+        text = f"{name} is confirmed as off"
+        if not self._group.cluster.is_guarded(host):
+            text += (
+                f" for {self._seconds} s. No libvirt hook keeps it from "
+                f"starting VMs after that; if it will stay off, run `unisono fence retire {name}`"
+            )
+        return f"{text}. Warning: its address still responds" if host.was_reachable else text
 
     async def retire(self, name: str) -> str:
         """Commit an administrator's promise that the host will stay off. See `confirm`."""
@@ -170,7 +172,12 @@ class Confirmer:
         remaining = self._seconds - max(0, self._group.wall_time() / SECOND - fenced)
         if remaining <= 0 and not host.is_guarded:
             return False
-        await self._group.commit(await self._fenced(host, max(0, remaining)))
+        confirmation = await self._fenced(host, max(0, remaining))
+        if confirmation.was_reachable:  # it has booted again, or only its storage was cut off
+            self._group.log(f"{source.name} has fenced {host.name}, but its address still responds")
+            cluster.heartbeats.record_past_fencing(host.node, fenced + 1)
+            return False
+        await self._group.commit(confirmation)
         self._group.log(f"{source.name} confirms that {host.name} was fenced")
         return True
 

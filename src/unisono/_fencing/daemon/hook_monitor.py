@@ -68,16 +68,17 @@ class HookMonitor:
         """Test the hook whenever its file changes, and with back-off while it is inactive."""
         loop = asyncio.get_running_loop()
         tested, delay, retry_at = None, POLL_SECONDS, 0.0
-        try:
-            while True:
-                version = self._version()
-                if version != tested or (self.problem and loop.time() >= retry_at):
-                    delay = min(2 * delay, RETRY_SECONDS_MAX) if version == tested else POLL_SECONDS
-                    await self.verify()
-                    tested, retry_at = version, loop.time() + delay
-                await asyncio.sleep(POLL_SECONDS)
-        finally:
-            self._calls.close()
+        while True:
+            version = self._version()
+            if version != tested or (self.problem and loop.time() >= retry_at):
+                delay = min(2 * delay, RETRY_SECONDS_MAX) if version == tested else POLL_SECONDS
+                await self.verify()
+                tested, retry_at = version, loop.time() + delay
+            await asyncio.sleep(POLL_SECONDS)
+
+    def close(self) -> None:
+        """Stop the thread that runs the tests."""
+        self._calls.close()
 
     async def verify(self) -> None:
         """Test the hook, unless it has passed the test and has not changed since."""

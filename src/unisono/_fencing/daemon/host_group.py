@@ -7,39 +7,54 @@ host that it observes.
 It works with both unisonod and Corosync. Corosync reports quorum through a separate service.
 """
 
-import asyncio
-import secrets
-import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable
+from collections.abc import Coroutine
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
-
-import unisono
-from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
-from unisono._base.ids import SECOND, Nanos
+from typing import Any
+from typing import Final
+from unisono._base.errors import ClusterError
+from unisono._base.errors import CommitUnknown
+from unisono._base.errors import StorageError
+from unisono._base.errors import UsageError
+from unisono._base.errors import WireError
+from unisono._base.ids import Nanos
+from unisono._base.ids import SECOND
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._fencing.core.cluster import Cluster, Job, QueryJob
-from unisono._fencing.core.operations import (
-    CommandResult,
-    Heartbeat,
-    HostInventory,
-    HostLeaving,
-    Operation,
-    PlacementClaims,
-    StatusReply,
-    encode_operation,
-)
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.cluster import Cluster
+from unisono._fencing.core.cluster import Job
+from unisono._fencing.core.cluster import QueryJob
+from unisono._fencing.core.cluster import RejectJob
+from unisono._fencing.core.operations import CommandResult
+from unisono._fencing.core.operations import Heartbeat
+from unisono._fencing.core.operations import HostInventory
+from unisono._fencing.core.operations import HostLeaving
+from unisono._fencing.core.operations import Operation
+from unisono._fencing.core.operations import PlacementClaims
+from unisono._fencing.core.operations import StatusReply
+from unisono._fencing.core.operations import encode_operation
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.local_backend import LocalBackend
-from unisono._fencing.daemon.local_host import LocalHost, Report
+from unisono._fencing.daemon.local_host import LocalHost
+from unisono._fencing.daemon.local_host import Report
 from unisono._fencing.daemon.node_list import read_node_ids
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono._fencing.wire.protocol import OFF
+from unisono._fencing.wire.protocol import ON
+from unisono._fencing.wire.protocol import REBOOT
 from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
-from unisono.replicated._protocol.log import Entry, ViewRecord
+from unisono.replicated._aio.replica import BufferedReceiver
+from unisono.replicated._aio.replica import commit
+from unisono.replicated._aio.replica import settings_for
+from unisono.replicated._protocol.log import Entry
+from unisono.replicated._protocol.log import ViewRecord
+import asyncio
+import secrets
+import time
+import unisono
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""
@@ -137,10 +152,14 @@ class HostGroup:
             CommitUnknown: If the outcome is unknown.
             UsageError: If the daemon is shutting down.
         """
-        while self._replica is None:
-            await self.next_change()
-        replica = self._replica
-        await replica.wait_for_space()
+        try:
+            while self._replica is None:
+                await self.next_change()
+            replica = self._replica
+            await replica.wait_for_space()
+        except BaseException:
+            self._announced = None  # the operations may have included the inventory
+            raise
         await commit(replica, *map(encode_operation, operations))
 
     async def announce_to_all(self) -> None:
@@ -386,6 +405,9 @@ class HostGroup:
             await self.commit(
                 *self._announcement(), StatusReply(job.node, job.query_id, state, *changes)
             )
+            return
+        if isinstance(job, RejectJob):
+            await self.commit(CommandResult(*job, Outcome.SILENT, "the command was out of date"))
             return
         result = await self.local.backend.execute(job.action, job.target)
         self.log(

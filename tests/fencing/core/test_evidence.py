@@ -1,0 +1,231 @@
+"""Scripted situations on a simulated cluster. `Simulation` also checks every response."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+
+import pytest
+
+from tests.fencing.core.machines import VirtualMachine
+from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.daemon.confirmation import Confirmer
+from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+
+pytestmark = pytest.mark.long
+ALL = (1, 2, 3)
+
+
+class Script(Simulation):
+    """Three hosts with the VM `vm1`, which is defined on all and runs on host 2."""
+
+    def __init__(self) -> None:
+        super().__init__(1, hosts=3, machines=2)
+        for machine in self.world.machines:
+            machine.instances[0].host, machine.defined = 2, {*ALL}
+        self.vm: VirtualMachine = self.world.machines[0]
+
+    @property
+    def confirmer(self) -> Confirmer:
+        assert self.hosts[1].confirmer is not None
+        return self.hosts[1].confirmer
+
+    @property
+    def places(self) -> list[int]:
+        return [instance.host for instance in self.vm.instances]
+
+    async def ask(self, action: int) -> Outcome:
+        result = await self.request(action, "vm1", [1])
+        return Outcome.SILENT if result is None else result.outcome
+
+    async def status(self) -> Outcome:
+        """Return the status of the VM, after checking that the list agrees."""
+        outcome = await self.explain("vm1", 1)
+        assert (await self.list_machines(1))["vm1"] == (outcome is not Outcome.IS_OFF)
+        return outcome
+
+    async def lose(self, number: int) -> None:
+        self.power_off(number)
+        await asyncio.sleep(3)
+
+
+def play(script: Callable[[Script], Awaitable[None]], hooks: Collection[int] = ()) -> None:
+    simulation = Script()
+
+    async def main() -> None:
+        simulation.install_hooks(hooks)
+        simulation.repair()
+        await asyncio.sleep(2.5)  # the fencing history has been read once
+        await script(simulation)
+
+    simulation.cluster.run(main())
+    assert not simulation.world.violations
+
+
+@pytest.mark.parametrize("hooks", [(), ALL])
+def test_stopped_daemon_clears_its_host_only_with_the_hook(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await s.stop_daemon(3)
+        await s.world.move(s.vm, 3, 0.1)
+        assert s.places == [2 if hooks else 3]
+        assert await s.status() is (Outcome.DONE if hooks else Outcome.FAILED)
+        if hooks:
+            assert await s.ask(OFF) is Outcome.DONE
+
+    play(script, hooks)
+
+
+@pytest.mark.parametrize("hooks", [(), ALL])
+def test_confirmation_expires_unless_the_hook_guards_the_host(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await s.lose(2)
+        assert await s.status() is Outcome.FAILED
+        await s.confirmer.confirm("host2")
+        assert await s.status() is Outcome.IS_OFF
+        assert await s.ask(ON) is Outcome.FAILED  # it last ran on that host
+        await asyncio.sleep(CONFIRMATION_SECONDS)
+        assert await s.status() is (Outcome.IS_OFF if hooks else Outcome.FAILED)
+
+    play(script, hooks)
+
+
+def test_confirmation_ends_when_the_host_is_reachable_again() -> None:
+    async def script(s: Script) -> None:
+        s.fence(2)
+        assert await s.ask(OFF) is Outcome.DONE
+        s.world.powered.add(2)
+        await s.world.start(s.vm, 2)
+        assert await s.status() is Outcome.FAILED
+        s.world.firewalled.add(2)
+        await asyncio.sleep(3)  # the fencing history is read again
+        assert await s.status() is Outcome.FAILED
+
+    play(script)
+
+
+def test_saved_image_blocks_until_its_host_is_retired_and_rejoining_undoes_that() -> None:
+    async def script(s: Script) -> None:
+        s.world.save(s.vm)
+        await asyncio.sleep(0.1)
+        s.fence(2)
+        await asyncio.sleep(4)
+        assert await s.explain("vm2", 1) is Outcome.IS_OFF
+        assert await s.status() is Outcome.FAILED
+        await s.confirmer.retire("host2")
+        await asyncio.sleep(CONFIRMATION_SECONDS)
+        assert await s.status() is Outcome.IS_OFF
+        s.power_on(2)
+        await asyncio.sleep(2)
+        await s.lose(2)
+        assert await s.status() is Outcome.FAILED
+
+    play(script)
+
+
+def test_power_off_on_one_host_says_nothing_about_a_silent_one() -> None:
+    async def script(s: Script) -> None:
+        s.hosts[3].kill()
+        await s.world.start(s.vm, 3)
+        assert await s.ask(OFF) is Outcome.SILENT
+        assert s.places == [3]
+
+    play(script)
+
+
+def test_guarded_host_blocks_only_the_vms_that_it_has_admitted() -> None:
+    async def script(s: Script) -> None:
+        s.world.delays[3] = 100  # only the hook can announce the VM
+        assert await s.world.start(s.vm, 3)
+        s.isolate(3)
+        await asyncio.sleep(3)
+        result = await s.request(OFF, "vm2", [1])
+        assert result is not None and result.outcome is Outcome.DONE
+        assert await s.ask(OFF) is Outcome.SILENT
+
+    play(script, ALL)
+
+
+def test_daemon_that_was_partitioned_does_not_rely_on_the_hook() -> None:
+    """Host 3 starts the VM while host 1 is away, and the only other record of that is lost."""
+
+    async def script(s: Script) -> None:
+        assert await s.ask(OFF) is Outcome.DONE
+        s.isolate(1)
+        await asyncio.sleep(3)
+        assert await s.world.start(s.vm, 3)
+        s.hosts[2].kill()
+        s.cluster.heal()
+        s.isolate(3)
+        await asyncio.sleep(3)
+        s.start_daemon(2)
+        await asyncio.sleep(3)
+        assert await s.status() is Outcome.FAILED
+
+    play(script, ALL)
+
+
+def test_vm_that_evades_every_query_is_not_off() -> None:
+    async def script(s: Script) -> None:
+        (instance,) = s.vm.instances
+
+        def evade(host: int) -> None:
+            if instance.host == host and s.cluster.now < end:
+                s.world.switch_over(s.vm, instance, host % 3 + 1)
+
+        end, s.world.before_listing = s.cluster.now + 0.5, evade
+        assert await s.status() is Outcome.DONE
+
+    play(script)
+
+
+def test_names_are_resolved_to_one_uuid() -> None:
+    async def script(s: Script) -> None:
+        other = s.world.machines[1]
+        s.vm.renamed[2], other.renamed[2] = "vm2", "vm1"
+        assert await s.ask(OFF) is Outcome.FAILED
+        other.renamed[2] = s.vm.uuid
+        assert await s.explain(s.vm.uuid, 1) is Outcome.FAILED
+        other.renamed.clear()
+        s.vm.renamed = dict.fromkeys(ALL, "shop")
+        assert await s.ask(OFF) is Outcome.FAILED
+        assert "renamed to shop" in s.lines[-1]
+        assert s.places == [2] == [other.host]
+        del s.vm.renamed[3]
+        assert await s.ask(OFF) is Outcome.DONE
+        assert not s.places
+
+    play(script)
+
+
+def test_on_uses_the_last_host_even_after_all_daemons_restart() -> None:
+    async def script(s: Script) -> None:
+        for target in (3, 2):
+            await s.world.move(s.vm, target, 0.1)
+            s.vm.defined = {*ALL}
+            assert await s.ask(OFF) is Outcome.DONE
+            for host in s.hosts.values():
+                host.kill()
+            s.repair()
+            await asyncio.sleep(1)
+            assert await s.ask(ON) is Outcome.DONE
+            assert s.places == [target]
+
+    play(script)
+
+
+@pytest.mark.parametrize("hooks", [(), ALL])
+def test_reboot_leaves_exactly_one_instance(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await s.world.start(s.vm, 1)
+        assert await s.ask(REBOOT) is Outcome.DONE
+        assert s.places == [2]
+        s.world.save(s.vm)
+        assert await s.ask(REBOOT) is Outcome.DONE
+        assert (s.places, s.vm.host) == ([2], 2)
+        for seconds in (0.01, 0.05, 0.1, 0.2, 0.3, 1.0):
+            hosts = s.places[0], s.places[0] % 3 + 1
+            moving = asyncio.create_task(s.world.move(s.vm, hosts[1], seconds))
+            assert await s.ask(REBOOT) is Outcome.DONE
+            await moving
+            assert s.vm.host in hosts and len(s.places) == 1
+
+    play(script, hooks)
