@@ -142,7 +142,13 @@ class FencingCluster:
     def start_machine(self, name: str, n: int, *arguments: str, uuid: str = "") -> None:
         """Start a paused, diskless VM on host `n`."""
         monitor = f"unix:/run/machines/{name}.sock,server=on,wait=off"
-        argv = ["qemu-system-x86_64", "-name", name, "-uuid", uuid or str(uuid5(NAMESPACE_DNS, name))]
+        argv = [
+            "qemu-system-x86_64",
+            "-name",
+            name,
+            "-uuid",
+            uuid or str(uuid5(NAMESPACE_DNS, name)),
+        ]
         argv += ["-m", "16", "-S", "-nodefaults", "-no-user-config", "-display", "none"]
         argv += ["-qmp", monitor, *arguments]
         self.machines[name, n] = subprocess.Popen(self.network.host(n).command(*argv))

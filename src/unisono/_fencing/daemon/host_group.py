@@ -7,54 +7,40 @@ host that it observes.
 It works with both unisonod and Corosync. Corosync reports quorum through a separate service.
 """
 
-from collections.abc import Callable
-from collections.abc import Coroutine
-from collections.abc import Iterator
-from contextlib import suppress
-from functools import partial
-from typing import Any
-from typing import Final
-from unisono._base.errors import ClusterError
-from unisono._base.errors import CommitUnknown
-from unisono._base.errors import StorageError
-from unisono._base.errors import UsageError
-from unisono._base.errors import WireError
-from unisono._base.ids import Nanos
-from unisono._base.ids import SECOND
-from unisono._base.values import Reason
-from unisono._client.quorum_watch import QuorumWatch
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.cluster import Job
-from unisono._fencing.core.cluster import QueryJob
-from unisono._fencing.core.cluster import RejectJob
-from unisono._fencing.core.operations import CommandResult
-from unisono._fencing.core.operations import Heartbeat
-from unisono._fencing.core.operations import HostInventory
-from unisono._fencing.core.operations import HostLeaving
-from unisono._fencing.core.operations import Operation
-from unisono._fencing.core.operations import PlacementClaims
-from unisono._fencing.core.operations import StatusReply
-from unisono._fencing.core.operations import encode_operation
-from unisono._fencing.core.records import Records
-from unisono._fencing.core.settings import ClusterSettings
-from unisono._fencing.daemon.local_backend import LocalBackend
-from unisono._fencing.daemon.local_host import LocalHost
-from unisono._fencing.daemon.local_host import Report
-from unisono._fencing.daemon.node_list import read_node_ids
-from unisono._fencing.wire.protocol import OFF
-from unisono._fencing.wire.protocol import ON
-from unisono._fencing.wire.protocol import REBOOT
-from unisono.replicated._aio.driver import ReplicaDriver
-from unisono.replicated._aio.replica import BufferedReceiver
-from unisono.replicated._aio.replica import commit
-from unisono.replicated._aio.replica import settings_for
-from unisono.replicated._protocol.log import Entry
-from unisono.replicated._protocol.log import ViewRecord
 import asyncio
 import secrets
 import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
 import unisono
+from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.values import Reason
+from unisono._client.quorum_watch import QuorumWatch
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.cluster import Cluster, Job, QueryJob, RejectJob
+from unisono._fencing.core.operations import (
+    CommandResult,
+    Heartbeat,
+    HostInventory,
+    HostLeaving,
+    Operation,
+    PlacementClaims,
+    StatusReply,
+    encode_operation,
+)
+from unisono._fencing.core.records import Records
+from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.daemon.local_backend import LocalBackend
+from unisono._fencing.daemon.local_host import LocalHost, Report
+from unisono._fencing.daemon.node_list import read_node_ids
+from unisono._fencing.wire.protocol import OFF, ON, REBOOT
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
+from unisono.replicated._protocol.log import Entry, ViewRecord
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""
@@ -68,6 +54,8 @@ NODE_LIST_SECONDS: Final = 10.0
 """Interval between readings of the ring's node list, which a reload can change."""
 CONNECT_SECONDS: Final = 1.0
 """Delay between attempts to connect to the cluster daemon."""
+REJOIN_SECONDS: Final = 5.0
+"""Delay before joining again after the replica has failed, as it does among other versions."""
 SILENT_SECONDS: Final = 5.0
 """Time without any message, even our own, after which the cluster daemon is presumed hung."""
 LEAVE_SECONDS_MAX: Final = 3.0
@@ -100,6 +88,8 @@ class HostGroup:
         self.claims: dict[str, int] = {}
         """The VMs that last ran here; see `PlacementClaims`. It is replaced, never modified."""
         self._sent_claims = False
+        self._missing = 0
+        """The number of daemons that the replica is waiting for, until that has been explained."""
         self._announced: Report | None = None
         self._logged_incompatible: set[int] = set()
         self._error = SYNCHRONIZING
@@ -238,10 +228,16 @@ class HostGroup:
             try:
                 async with unisono.connect(instance, reconnect=True) as node:
                     await self._participate(node, instance)
-            except ClusterError as reason:
-                self._error = f"cannot connect to the cluster daemon: {reason}"
-                self._notify(is_change=True)
-                await _wait(self._is_stopping, CONNECT_SECONDS)
+            except* ClusterError as errors:
+                reason = f"cannot connect to the cluster daemon: {errors.exceptions[0]}"
+                await self._pause(reason, CONNECT_SECONDS)
+            except* (StorageError, CommitUnknown, UsageError) as errors:
+                await self._pause(f"the replica stopped: {errors.exceptions[0]}", REJOIN_SECONDS)
+
+    async def _pause(self, reason: str, seconds: float) -> None:
+        self._error = reason
+        self._notify(is_change=True)
+        await _wait(self._is_stopping, seconds)
 
     async def _participate(self, node: unisono.Node, instance: Any) -> None:
         cluster, settings = self.cluster, self._settings
@@ -291,6 +287,21 @@ class HostGroup:
             await asyncio.sleep(NODE_LIST_SECONDS)
             with suppress(ClusterError):
                 await self._read_node_list(node, instance)
+            self._log_silent_members()
+
+    def _log_silent_members(self) -> None:
+        """Name the peers if some are in the group but do not speak our replication protocol."""
+        cluster = self.cluster
+        absent = (self._settings.hosts or len(cluster.configured)) - len(cluster.members)
+        if self._missing > max(absent, 0):
+            self._missing = 0
+            self.log(
+                f"unisono-fenced hangs or is incompatible on some of the nodes {self._peers()}; "
+                f"{UPGRADE}"
+            )
+
+    def _peers(self) -> str:
+        return ", ".join(map(str, sorted(self.cluster.members - {self.cluster.node})))
 
     def _on_quorum_change(self) -> None:
         """Handle a quorum notification from Corosync."""
@@ -348,8 +359,7 @@ class HostGroup:
         try:
             absorb(records)
         except WireError as reason:  # the log has moved on, so the transfer cannot be retried
-            others = ", ".join(map(str, sorted(self.cluster.members - {self.cluster.node})))
-            self.log(f"cannot join unisono-fenced on nodes {others}: {reason}; {UPGRADE}")
+            self.log(f"cannot join unisono-fenced on nodes {self._peers()}: {reason}; {UPGRADE}")
             raise StorageError(str(reason)) from reason
         self.cluster.on_snapshot(self.wall_time())
 
@@ -374,9 +384,10 @@ class HostGroup:
                 self._error = "the connection to the cluster daemon was lost"
             case unisono.Waiting(nodes=nodes):
                 self._error = f"waiting for {nodes} more hosts to join"
+                self._missing = nodes
             case unisono.Synced():
                 self.cluster.on_synced()
-                self._error = ""
+                self._error, self._missing = "", 0
         self._notify(is_change=True)
 
     def wall_time(self) -> Nanos:

@@ -71,6 +71,14 @@ def qemu_processes() -> Iterator[CommandLine]:
                     yield command
 
 
+def sees_other_directory(pid: int, directory: Path) -> bool:
+    """Return True if the path is known to mean another directory to the process (a container)."""
+    try:
+        return not Path(f"/proc/{pid}/root{directory.absolute()}").samefile(directory)
+    except OSError:
+        return False
+
+
 def is_in_other_network(pid: int) -> bool:
     """Return True if the process is known to be in another network namespace (a container)."""
     try:

@@ -23,6 +23,7 @@ from unisono._fencing.daemon.hypervisors.qemu_processes import (
     normalize_uuid,
     qemu_processes,
     read_command_line,
+    sees_other_directory,
 )
 from unisono._fencing.daemon.hypervisors.qmp import MonitorAbsent, Qmp
 from unisono._fencing.limits import FENCING_MACHINES_MAX
@@ -223,7 +224,8 @@ class QmpHypervisor:
                 continue
             machine = command.machine
             if path := command.find_socket(self.location):
-                self._adopt(machine._replace(name=machine.name or path.stem), command)
+                if not sees_other_directory(command.pid, path.parent):
+                    self._adopt(machine._replace(name=machine.name or path.stem), command)
             elif (
                 any(_may_be_same(machine, other) for other in known)
                 and not any(map(command.find_socket, self._all_locations()))
