@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._fencing.core.backend import Backend
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.cluster import ClusterBackend
@@ -18,6 +17,7 @@ from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.node_list import read_addresses
 from unisono._fencing.daemon.placement_file import PlacementFile
 from unisono._fencing.daemon.reachability import is_reachable
@@ -32,7 +32,7 @@ class ClusterMode:
 
     def __init__(
         self,
-        local: Backend,
+        local: LocalBackend,
         settings: ClusterSettings,
         control_socket: Path,
         state_dir: Path,
