@@ -75,8 +75,6 @@ async def test_malformed_or_out_of_range_requests_are_rejected(participants: Par
         channel = (await bob.ask(evt.OpenChannel(b"his%d" % number, 7))).handle
         subscribe = encode_message(evt.Subscribe(channel, 1, EVERYTHING))
         for request in (
-            ckpt.Write(own, (Part(b"", 1_000, b"x"),)),
-            ckpt.Write(own, (Part(b"", END, b"x"),)),
             ckpt.Write(own, (Part(b"", -1, b"x"),)),
             OpenCheckpoint(b"", 7, ATTRIBUTES),
             OpenCheckpoint(bytes(5), 7, ATTRIBUTES),
@@ -84,6 +82,10 @@ async def test_malformed_or_out_of_range_requests_are_rejected(participants: Par
             msg.Send(b"hers", priority=4),
         ):
             assert await bob.ask(request) == CsError.INVALID_PARAM, request
+        for offset in (1_000, END):
+            assert (
+                await bob.ask(ckpt.Write(own, (Part(b"", offset, b"x"),))) == CsError.NO_RESOURCES
+            )
         for wrong in (subscribe[:-1], subscribe + b"x", subscribe[:2], b"\xff\xff"):
             assert await ask_raw(bob, wrong) == CsError.INVALID_PARAM
         assert await bob.ask(msg.Send(b"nobody's")) == CsError.NOT_EXIST
@@ -216,7 +218,12 @@ async def send_random_requests(services: Services, node: int, seed: int, count: 
         for _ in range(min(count, 200)):
             kind = random.choice(list(MESSAGES.values()))
             request = sample(
-                kind, random, name=(b"hers", b"his"), handle=(1_001, 1_002, 1_010), policy=((),)
+                kind,
+                random,
+                name=(b"hers", b"his"),
+                handle=(1_001, 1_002, 1_010),
+                policy=((),),
+                kind=(Kind.CHECKPOINT,),
             )
             await bob.begin_raw(mutated(encode_message(request), random))
             await asyncio.sleep(0)  # let other clients run

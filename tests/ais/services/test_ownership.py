@@ -238,9 +238,10 @@ def test_tracker_does_not_reattach_to_a_new_group(cluster: Cluster) -> None:
 
 def test_late_reply_does_not_reach_a_new_caller_after_the_state_was_lost() -> None:
     message_ids = []
-    for seconds in (0, 1):
+    for token_base in (1_000_000, 2_000_000):
         cluster = Cluster()
-        cluster.wait(seconds)
+        for state in cluster.states:
+            state.start_view(state.daemons, token_base=token_base)
         server = cluster.connect()
         handle = server.open(queue())
         cluster.connect().send(Send(b"x", reply_bytes_max=10))

@@ -576,8 +576,8 @@ class Collection(Generic[O]):
 def _incarnation(ident: int, now: int, connection: ConnectionId, creator: Principal) -> bytes:
     """Return a value that identifies a new object for ever.
 
-    IDs start again if the state is lost, but the time and the daemon's incarnation do not. The
-    creator is included so that not even a faulty clock lets another user's object match.
+    After a loss of the state, the ID and the time are new only if the clocks are right. The creator
+    is included so that not even a faulty clock lets another user's object match.
     """
     origin = encode(tuple[int, ...], (ident, now, *connection)) + encode(Principal, creator)
     return sha256(origin).digest()[:16]

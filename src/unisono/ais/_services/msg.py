@@ -246,9 +246,7 @@ class Queues(Collection[Queue]):
             self.principal_of(connection),
             queue.areas[priority],
         )
-        # IDs start again if the state is lost. Adding the time keeps a late reply to an old message
-        # from reaching the sender of a new one.
-        ident, expects_reply = context.now + context.new_id(), reply_bytes_max != wire.NO_REPLY
+        ident, expects_reply = context.new_id(), reply_bytes_max != wire.NO_REPLY
         if expects_reply:
             sequence, deadline = (
                 context.connections[connection].last,
