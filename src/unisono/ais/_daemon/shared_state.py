@@ -164,6 +164,7 @@ class SharedState:
         self._unavailable_reason = NO_STATE
         self._wakeup = asyncio.Event()
         self.driver: ReplicaDriver | None = None
+        self._node: SealedNode
 
     @property
     def position(self) -> Position | None:
@@ -183,7 +184,7 @@ class SharedState:
         """Explain why a majority is not enough while no daemon has any data."""
         core = self.driver and self.driver.core
         is_empty = core and core.blocked and not any(each.commit for each in core.peers.values())
-        return f"{reason}. {FIRST_START}" if is_empty else reason
+        return f"{reason}. {FIRST_START}" if is_empty and not self._node.mismatches else reason
 
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
@@ -308,7 +309,7 @@ class SharedState:
         driver = self.driver = await create_driver(
             node, nodes, state_dir, self, self._handle_group_event
         )
-        driver.on_status = self._on_status
+        driver.on_status, self._node = self._on_status, node
         periodic = [
             *map(asyncio.create_task, (self._compare_periodically(), self._renew_periodically()))
         ]

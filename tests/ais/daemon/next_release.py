@@ -1,0 +1,39 @@
+"""A stand-in for the next release of unisono-aisd, which also supports format level 2.
+
+At that level a snapshot has a kind of record that the current release cannot read.
+"""
+
+import sys
+from collections.abc import Iterator
+from unittest.mock import patch
+
+from unisono.ais._wire import versions
+
+NEW_RECORD = b"\xf0only at level 2"
+
+
+def main() -> int:
+    with patch.object(
+        versions, "LEVELS", versions.Levels(versions.LEVELS.low, versions.LEVELS.high + 1)
+    ):
+        from unisono.ais._daemon import main as daemon
+        from unisono.ais._services.state import Snapshot, State
+
+        newest = versions.LEVELS.high
+    snapshot, add = State.snapshot, Snapshot.add
+
+    def write(state: State) -> Iterator[bytes]:
+        yield from snapshot(state)
+        if state.level == newest:
+            yield NEW_RECORD
+
+    def read(receiver: Snapshot, record: bytes) -> None:
+        if record != NEW_RECORD:
+            add(receiver, record)
+
+    with patch.object(State, "snapshot", write), patch.object(Snapshot, "add", read):
+        return daemon.main()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,250 @@
+"""An operator's procedures with real daemons: full stops, recovery, and rolling upgrades."""
+
+import json
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from unisono import ais
+from unisono._base.errors import ClusterError, UnisonoError
+from unisono._cli.child_process import stop_all
+from unisono._cli.local_cluster import await_members, await_service, make_ais_daemons, make_daemons
+from unisono._cli.store import command as store
+from unisono.ais import blocking
+from unisono.ais._cli import command
+from unisono.ais._cli.objects import list_objects
+from unisono.ais._cli.status import read_status
+
+pytestmark = pytest.mark.long
+NEXT_RELEASE = [sys.executable, str(Path(__file__).with_name("next_release.py"))]
+PERSISTENT = ais.QueueAttributes((1 << 20,) * 4, is_persistent=True)
+
+
+class Site:
+    """Nodes with a ring daemon and an AIS daemon each. Methods take list indexes."""
+
+    def __init__(self, directory: Path, size: int) -> None:
+        self.rings = make_daemons(directory, size)
+        self.daemons = make_ais_daemons(directory, self.rings)
+        self._commands = [each._command for each in self.daemons]
+        self._texts = [self._file(index).read_text() for index in range(size)]
+
+    def _file(self, index: int) -> Path:
+        return self.rings[index].directory / "unisono-aisd.conf"
+
+    def configure(self, text: str, *indexes: int) -> None:
+        for index in indexes:
+            self._file(index).write_text(f"{self._texts[index]}\nais {{\n{text}\n}}\n")
+
+    def start(self, *indexes: int, is_next: bool = False, wait: bool = True) -> None:
+        for index in indexes:
+            program, *arguments = self._commands[index]
+            self.daemons[index]._command = [*(NEXT_RELEASE if is_next else [program]), *arguments]
+            self.daemons[index].start()
+        if wait:
+            await_service([self.daemons[index] for index in indexes])
+
+    def stop(self, *indexes: int) -> None:
+        stop_all([self.daemons[index] for index in indexes])
+
+    def state_dir(self, index: int) -> Path:
+        return self.rings[index].directory / "ais-state"
+
+    def connect(self, index: int) -> blocking.Session:
+        return blocking.connect(self.rings[index].directory, timeout=60)
+
+    def until(self, index: int, condition: Callable[[dict[str, Any]], object]) -> None:
+        def holds() -> bool:
+            with suppress(UnisonoError):
+                return bool(condition(read_status(self.rings[index].directory)["ais"]))
+            return False
+
+        self.daemons[index].wait_until(holds, "reach the expected status")
+
+    def until_level(self, index: int, level: int) -> None:
+        self.until(index, lambda status: status["versions"]["format_level"] == level)
+
+    def read(self, index: int, key: str) -> bytes | None:
+        with self.connect(index) as session, session.checkpoint("t", create=None) as table:
+            return table.get(key)
+
+    def write(self, index: int, key: str, value: bytes) -> None:
+        with self.connect(index) as session, session.checkpoint("t") as table:
+            table.set(key, value)
+
+
+@pytest.fixture
+def site(public_directory: Path, request: pytest.FixtureRequest) -> Iterator[Site]:
+    created = Site(public_directory, getattr(request, "param", 3))
+    try:
+        for ring in created.rings:
+            ring.start()
+        await_members(created.rings)
+        yield created
+    finally:
+        stop_all([*created.daemons, *created.rings])
+
+
+def run_store(*arguments: object) -> None:
+    assert store.run([*map(str, arguments)]) == 0
+
+
+def test_full_stop_and_recovery(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    site.start(0, 1, 2)
+    backup = site.rings[0].directory / "backup"
+    with site.connect(0) as session, session.checkpoint("t") as table:
+        table.set("k", b"paid")
+        for daemon in site.daemons:
+            daemon.kill()
+        site.start(0, wait=False)
+        site.until(0, lambda status: "no majority" in status["reason"])
+        assert command.run(["status", "--json", "--instance", str(site.rings[0].directory)]) == 3
+        assert json.loads(capsys.readouterr().out)["ais"]["voters"]["missing"] == ["node2", "node3"]
+        site.start(1)
+        assert table["k"] == b"paid"
+
+        shutil.rmtree(site.state_dir(2))  # a replaced node
+        site.start(2)
+        site.until(0, lambda status: len(status["voters"]["present"]) == 3)
+        run_store("backup", site.state_dir(2), backup)
+        run_store("verify", backup)
+        table.set("k", b"after the backup")
+        with session.lock("lock") as lock:
+            token = lock.token
+
+        site.stop(0, 1, 2)
+        for index in range(3):
+            shutil.rmtree(site.state_dir(index))
+        run_store("restore", "--yes", backup, site.state_dir(1))
+        site.start(0, 1, 2)
+        with pytest.raises(ClusterError):
+            table.get("k")
+        with session.lock("lock") as lock:
+            assert lock.token > token
+    assert site.read(0, "k") == b"paid"
+
+
+@pytest.mark.slow
+def test_voters_are_added_removed_and_forced(site: Site) -> None:
+    site.start(0, 1, wait=False)
+    site.until(0, lambda status: "set ais.nodes" in status["reason"])
+    site.stop(0, 1)
+    site.configure("nodes: 2", 0, 1)
+    site.start(0, 1)
+    site.write(0, "k", b"paid")
+    site.start(2)
+    run_store("add-member", site.state_dir(0), "node3")
+    run_store("remove-member", site.state_dir(0), "node1")
+    site.stop(0)
+    site.until(1, lambda status: status["voters"]["present"] == ["node2", "node3"])
+    site.stop(1, 2)
+    run_store("force-new-cluster", "--yes", site.state_dir(2))
+    site.configure("nodes: 1", 2)
+    site.start(2)
+    assert site.read(2, "k") == b"paid"
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_idle_client_keeps_its_objects_beyond_the_grace_period(site: Site) -> None:
+    """The edited configuration takes effect although it has the same `ais.version`."""
+    site.start(0)
+    site.stop(0)
+    site.configure("grace_seconds: 2", 0)
+    site.start(0)
+    leaver = (
+        "import sys, time; from unisono import ais\n"
+        "session = ais.blocking.connect(sys.argv[1]).__enter__()\n"
+        "session.checkpoint('gone', create=ais.table(keep=0)).__enter__()\n"
+        "print(flush=True); time.sleep(600)"
+    )
+    argv = [sys.executable, "-c", leaver, site.rings[0].directory]
+    with (
+        site.connect(0) as session,
+        session.checkpoint("t", create=ais.table(keep=0)) as table,
+        subprocess.Popen(argv, stdout=subprocess.PIPE) as process,
+    ):
+        table.set("k", b"paid")
+        assert process.stdout is not None
+        process.stdout.readline()
+        site.stop(0)
+        process.kill()
+        process.wait()
+        site.start(0)
+
+        def has_expired() -> bool:
+            with site.connect(0) as other:
+                return [each["name"] for each in list_objects(other, "", as_admin=False)] == ["t"]
+
+        site.daemons[0].wait_until(has_expired, "discard the dead client's checkpoint")
+        assert table["k"] == b"paid"
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_memory_is_used_only_on_request(site: Site) -> None:
+    site.state_dir(0).write_text("not a directory")
+    site.start(0, wait=False)
+    site.daemons[0].wait(60)
+    assert site.daemons[0].exit_status == 16
+    assert f"the state directory {site.state_dir(0)}" in site.daemons[0].log_tail()
+    site.configure("storage: memory", 0)
+    site.start(0)
+    site.until(0, lambda status: "memory only" in status["warnings"][0])
+
+
+def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
+    site.start(0, 1, 2)
+    is_done, sent = threading.Event(), [0]
+
+    def produce() -> None:
+        with site.connect(0) as session:
+            for number in count():
+                session.send("jobs", b"%d" % number)
+                sent[0] += 1
+                if is_done.wait(0.02):
+                    return
+
+    def replace(index: int, *, is_next: bool) -> None:
+        site.stop(index)
+        site.start(index, is_next=is_next)
+        before = sent[0]
+        site.daemons[index].wait_until(lambda: sent[0] > before or producer.done(), "serve")
+
+    with site.connect(0) as session, session.queue("jobs", create=PERSISTENT):
+        pass
+    with ThreadPoolExecutor() as pool:
+        producer = pool.submit(produce)
+        try:
+            for index in range(3):
+                site.until_level(2, 1)
+                replace(index, is_next=True)
+            site.until_level(2, 2)
+
+            site.stop(2)  # a rollback without lowering the level first
+            site.start(2, wait=False)
+            mismatch = "format level 2, but this daemon supports level 1"
+            site.until(2, lambda status: not status["serves"] and mismatch in status["reason"])
+            site.daemons[2].wait_until(lambda: mismatch in site.daemons[2].log_tail(), "log it")
+            replace(2, is_next=True)
+
+            site.configure("max_format_level: 1", 0)
+            site.daemons[0].send_signal(signal.SIGHUP)
+            for index in range(3):
+                site.until_level(index, 1)
+                replace(index, is_next=False)
+        finally:
+            is_done.set()
+        producer.result()
+    with site.connect(1) as session, session.queue("jobs", create=None) as jobs:
+        assert sum(area.messages for area in jobs.status().areas) == sent[0]
+        assert [int(jobs.get(60).data) for _ in range(sent[0])] == [*range(sent[0])]
+    assert not any("diverged" in each.log.read_text() for each in site.daemons)

@@ -1,0 +1,178 @@
+"""Record the AIS formats in tests/ais/wire/golden, one file per version.
+
+Usage: python -m tests.ais.wire.formats [--unreleased]
+
+This creates the files of new versions. With --unreleased it also rewrites those of the current
+versions, which is right only as long as no release has used them.
+"""
+
+import json
+import lzma
+import sys
+from collections.abc import Iterator
+from enum import Enum
+from pathlib import Path
+from random import Random
+from typing import Any, get_args, get_origin, get_type_hints
+
+from tests.ais.services.test_random import RequestGenerator
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono.ais._services import state as state_module
+from unisono.ais._services.absent_holders import Absence
+from unisono.ais._services.daemons import DaemonProcess, Daemons
+from unisono.ais._services.state import COLLECTIONS, State
+from unisono.ais._wire import messages, stream
+from unisono.ais._wire.identity import ConnectionId, Principal
+from unisono.ais._wire.messages import Announcement, Operation, OperationType
+from unisono.ais._wire.objects import Reply, Response
+from unisono.ais._wire.records import encode
+from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS, Levels
+from unisono.replicated._protocol.log import Entry, ViewRecord
+from unisono.replicated._protocol.messages import Message
+from unisono.replicated._protocol.snapshot import SnapshotHeader
+from unisono.replicated._storage.records import Manifest
+
+GOLDEN = Path(__file__).with_name("golden")
+REQUESTS = 1_200
+START_TIME = 1_700_000_000 * SECOND
+
+
+def describe(*roots: Any) -> list[str]:
+    """Return one line for each record and enumeration that the types in `roots` can contain."""
+    lines: dict[Any, str] = {}
+
+    def name(kind: Any) -> str:
+        if arguments := get_args(kind):
+            origin = getattr(get_origin(kind), "__name__", "").replace("UnionType", "Union")
+            return f"{origin}[{', '.join(map(name, arguments))}]"
+        if not getattr(kind, "__module__", "").startswith("unisono."):
+            return str(getattr(kind, "__name__", "..."))
+        if hasattr(kind, "__supertype__"):
+            return name(kind.__supertype__)
+        if kind not in lines:
+            lines[kind] = ""
+            lines[kind] = f"{kind.__name__}({', '.join(list_fields(kind))})"
+        return str(kind.__name__)
+
+    def list_fields(kind: Any) -> list[str]:
+        if issubclass(kind, Enum):
+            return [f"{each.name}={each.value}" for each in kind]
+        tag = getattr(getattr(kind, "__struct_config__", None), "tag", None)
+        hints = get_type_hints(kind)
+        fields = [f"{field}: {name(hints[field])}" for field in kind.__match_args__]
+        return fields if tag is None else [f"tag={tag}", *fields]
+
+    for root in roots:
+        name(root)
+    return sorted(lines.values())
+
+
+def list_messages() -> list[str]:
+    return [f"{number} {kind.__name__}" for number, kind in messages.MESSAGES.items()]
+
+
+def describe_client_protocol() -> list[str]:
+    frames = stream.FrameKind, stream.Hello, stream.Welcome, stream.Goodbye, Response
+    layouts = describe(*frames, *messages.MESSAGES.values())
+    return [f"header {stream.HEADER.format}", *list_messages(), *layouts]
+
+
+def describe_group_protocol() -> list[str]:
+    """Return the replication messages, and the bytes with which a sole member authenticates."""
+    me = 1, 2
+    member = SealedMembers([b"key"], me, 3, lambda *_: None, bytes, Levels(4, 5))
+    member.prepare_view([me])
+    member.view([me], quorate=True)
+    sent = []
+    while message := member.take():
+        sent.append(message)
+        member.receive(message, me)
+    sent.append(member.seal(b"message"))
+    return [*(each.hex() for each in sent), *describe(Message, Entry, ViewRecord, SnapshotHeader)]
+
+
+def describe_format_level() -> list[str]:
+    operations = OperationType, Announcement, messages.ClientProcess, messages.Digest
+    records = (
+        state_module._SharedRecord,
+        state_module._ConnectionRecord,
+        state_module._LostConnectionRecord,
+        Absence,
+        *(each.record for each in COLLECTIONS),
+    )
+    stored = Manifest, Entry, ViewRecord, SnapshotHeader
+    layouts = describe(*operations, messages.StatePart, *records, *stored, *messages.MESSAGES.values())
+    return [f"header {messages._HEAD.format}", *list_messages(), *layouts]
+
+
+LAYOUTS = {
+    f"client-protocol-{stream.VERSION}.txt": describe_client_protocol,
+    f"group-protocol-{GROUP_PROTOCOL}.txt": describe_group_protocol,
+    f"format-level-{LEVELS.high}.txt": describe_format_level,
+}
+
+
+def create_state() -> State:
+    """Return the state that a recorded log starts from."""
+    state = State()
+    daemons = Daemons((DaemonProcess(1, 1), DaemonProcess(2, 2)), (1, 2), {})
+    state.start_view(daemons, bytes(16), START_TIME // 1_000)
+    return state
+
+
+def generate_operations(state: State) -> Iterator[Operation]:
+    """Yield random requests of several clients. The caller applies each one to `state`."""
+    random, time = Random(1), START_TIME
+    announcement = encode(Announcement, Announcement(LEVELS, (), b"", time))
+    clients = {ConnectionId(1 + n % 2, 1, n): RequestGenerator(random) for n in range(1, 5)}
+    for node in (1, 2):
+        yield Operation(OperationType.JOINED, ConnectionId(node, 1, 0), time, body=announcement)
+    for ident in clients:
+        principal = Principal(ident.node, 1001 + ident.number // 4, 100, pid=ident.number)
+        yield Operation(OperationType.CONNECT, ident, time, body=encode(Principal, principal))
+    for sequence in range(1, REQUESTS):
+        ident, generator = random.choice([*clients.items()])
+        time += SECOND // 200
+        request = generator.any_request(time, sequence)
+        body = messages.encode_message(request)
+        yield Operation(OperationType.REQUEST, ident, time, sequence, sequence - 1, body)
+        for reply in state.drain():
+            if isinstance(reply, Reply) and reply[:2] == (ident, sequence):
+                if reply.response.code == CsError.OK:
+                    generator.learn(request, messages.decode_message(reply.response.body))
+    yield Operation(OperationType.JOINED, ConnectionId(2, 2, 0), time, body=announcement)
+
+
+def record_history() -> bytes:
+    """Return a log of operations and the snapshot that it leads to."""
+    state, log = create_state(), []
+    for operation in generate_operations(state):
+        log.append(messages.encode_operation(operation))
+        state.apply(log[-1])
+    history = {"log": log, "snapshot": [*state.snapshot()]}
+    return lzma.compress(json.dumps(history, default=bytes.hex).encode())
+
+
+def history_path(level: int) -> Path:
+    return GOLDEN / f"format-level-{level}.json.xz"
+
+
+def read_history(level: int) -> tuple[list[bytes], list[bytes]]:
+    """Return the recorded log and snapshot of a format level."""
+    history = json.loads(lzma.decompress(history_path(level).read_bytes()))
+    return [*map(bytes.fromhex, history["log"])], [*map(bytes.fromhex, history["snapshot"])]
+
+
+def main() -> None:
+    files = {GOLDEN / name: "\n".join([*lines(), ""]).encode() for name, lines in LAYOUTS.items()}
+    GOLDEN.mkdir(exist_ok=True)
+    for path, data in (files | {history_path(LEVELS.high): record_history()}).items():
+        if sys.argv[1:] == ["--unreleased"] or not path.exists():
+            path.write_bytes(data)
+            print(f"{path.name}: written")
+
+
+if __name__ == "__main__":
+    main()
