@@ -103,9 +103,7 @@ def test_majority_serves_after_a_full_stop_and_a_minority_does_not_age_the_state
     cluster.run(main())
 
 
-@pytest.mark.parametrize(
-    "fault", ["wipe", pytest.param("damage", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("fault", ["wipe", pytest.param("damage", marks=pytest.mark.long)])
 def test_daemons_without_data_do_not_serve_an_empty_state(fault: str) -> None:
     """Node 3 has the only intact replica. It is absent at first."""
     cluster = Cluster(3, ais=True)
@@ -136,7 +134,9 @@ def test_total_loss_is_reported_and_tokens_keep_rising() -> None:
         async with ais.connect(cluster.process(1)) as session, session.checkpoint("t") as table:
             await table.set("k", b"paid")
             token, state_id = await take_token(session), health(cluster, 1)["state_id"]
-            await restart(cluster, cluster.crash_ais, while_down=lambda node: cluster._disks[node].wipe())
+            await restart(
+                cluster, cluster.crash_ais, while_down=lambda node: cluster._disks[node].wipe()
+            )
             with pytest.raises(ClusterError):
                 await table.get("k")
             assert await take_token(session) > token

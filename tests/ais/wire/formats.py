@@ -103,7 +103,9 @@ def describe_format_level() -> list[str]:
         *(each.record for each in COLLECTIONS),
     )
     stored = Manifest, Entry, ViewRecord, SnapshotHeader
-    layouts = describe(*operations, messages.StatePart, *records, *stored, *messages.MESSAGES.values())
+    layouts = describe(
+        *operations, messages.StatePart, *records, *stored, *messages.MESSAGES.values()
+    )
     return [f"header {messages._HEAD.format}", *list_messages(), *layouts]
 
 
