@@ -103,7 +103,7 @@ class LocalBackend:
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Look up the VM, and return SILENT if another host may have to answer for it."""
-        if not target or action in (DEVSTATUS, HOSTLIST):  # agents may name a VM regardless
+        if not target or action in (DEVSTATUS, HOSTLIST, EXPLAIN):  # these claim no power state
             return Result(Outcome.DONE)
         vm = await self._find(target)
         if isinstance(vm, Result):
