@@ -42,6 +42,14 @@ class AisCluster(Cluster):
         for node in nodes:
             self.start_ais(node)
 
+    def lose_state(self, *nodes: int) -> None:
+        """Restart the AIS daemons of these nodes with empty disks, while their clients run on."""
+        for node in nodes:
+            self.crash_ais(node)
+            self._disks[self._validate_node(node)].wipe()
+        for node in nodes:
+            self.start_ais(node)
+
     def drop_requests(self) -> None:
         """Make the daemon on node 1 discard all further input from its current clients."""
         for client in self._service(1)._clients.values():

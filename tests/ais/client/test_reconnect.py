@@ -188,14 +188,14 @@ async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
 
 
 @simulated(nodes=2)
-async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> None:
+async def test_outcome_is_unknown_after_state_is_lost(cluster: AisCluster) -> None:
     async with ais.connect(cluster.user("alice")) as alice, alice.checkpoint("numbers") as table:
 
         async def lose(asking: Awaitable[object]) -> None:
             cluster.drop_responses()
             task = asyncio.ensure_future(asking)
             await asyncio.sleep(0.01)
-            cluster.restart_ais(1, 2)
+            cluster.lose_state(1, 2)
             await task
 
         with pytest.raises(ConnectionLost, match="outcome is unknown"):
@@ -263,7 +263,7 @@ async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) 
         ais.connect(cluster.user("alice")) as alice,
         alice.checkpoint("first", create=None) as gone,
     ):
-        cluster.restart_ais(1, 2)  # the state is lost and IDs are reused
+        cluster.lose_state(1, 2)
         async with alice.checkpoint("second"), alice.checkpoint("second") as new:
             with pytest.raises(ClusterError, match="'first' that was opened no longer exists"):
                 await gone.set("a", b"1")

@@ -225,7 +225,8 @@ async def send_random_requests(services: Services, node: int, seed: int, count: 
                 policy=((),),
                 kind=(Kind.CHECKPOINT,),
             )
-            await bob.begin_raw(mutated(encode_message(request), random))
+            message = encode_message(request)  # intact ones get as far as the access checks
+            await bob.begin_raw(mutated(message, random) if count % 2 else message)
             await asyncio.sleep(0)  # let other clients run
             count -= 1
         await bob.ask(GetLimits())

@@ -339,7 +339,7 @@ class Checkpoints(Collection[Checkpoint]):
     def _overwrite(
         self, checkpoint: Checkpoint, guest: bytes, handle: int, name: bytes, data: bytes
     ) -> None:
-        section = self._section(checkpoint, name)
+        section = checkpoint.sections.get(name) or self._section(checkpoint, name)  # saves a call
         self._check_size(checkpoint, section.data, len(data), CsError.NO_RESOURCES)
         if guest:
             growth = len(data) - len(section.data)
