@@ -87,6 +87,10 @@ def test_empty_configuration_has_defaults() -> None:
         ("abc: d", "x:1: abc: key outside of any section"),
         ("namespace {\n}", "x:1: namespace.prefix: found 0 bytes; allowed: 1..256"),
         ("namespace {\n prefix: a\n policy: fly everybody\n}", "x:3: namespace.policy: found fly"),
+        (
+            "namespace {\n prefix: a\n policy: read not user=ann\n}",
+            "x:1: namespace.policy: entry 1 of the policy has no effect",
+        ),
         ("node {\n trust: half\n}", "x:2: node.trust: found half; allowed: full, squash, deny"),
         ("node {\n}\nnode {\n}", "x:3: node.nodeid: duplicate section for node 0"),
         ("ais {", "x:1: ais: section is never closed"),

@@ -49,7 +49,7 @@ def message(size: int, to: bytes = b"x") -> Send:
 
 def fill(client: Client) -> int:
     """Send as many bytes as the queue accepts, and return their number."""
-    return sum(size * repeat(client, lambda _, size=size: message(size)) for size in (100, 10, 1))  # type: ignore[misc]  # default argument
+    return sum(size * repeat(client, lambda _, size=size: message(size)) for size in (100, 10, 1))
 
 
 def table(client: Client, name: bytes = b"x") -> int:
@@ -86,7 +86,7 @@ def test_unread_queues_of_other_users_cannot_exhaust_a_senders_quota() -> None:
     sender = cluster.connect()
     for uid in range(2_000, 2_008):
         public_queue(cluster.connect(uid=uid), b"%d" % uid)
-        repeat(sender, lambda _, uid=uid: message(0, b"%d" % uid))  # type: ignore[misc]  # default argument
+        repeat(sender, lambda _, uid=uid: message(0, b"%d" % uid))
     public_queue(sender)
     assert sender.ask(message(1)) == Done(1)
     cluster.check()
@@ -118,7 +118,7 @@ def test_guest_gets_a_share_of_the_bytes_however_it_writes(cluster: Cluster) -> 
 def test_users_together_cannot_exhaust_a_cluster_wide_limit() -> None:
     cluster = limited(Quota.OBJECTS, 40, 64)
     taken = [
-        repeat(cluster.connect(uid=uid), lambda n, uid=uid: OpenChannel(b"%d.%d" % (uid, n), 7))  # type: ignore[misc]  # default argument
+        repeat(cluster.connect(uid=uid), lambda n, uid=uid: OpenChannel(b"%d.%d" % (uid, n), 7))
         for uid in (*range(2_000, 2_008), 0)
     ]
     assert taken == [40, 16, 1, 1, 0, 0, 0, 0, 6]

@@ -9,7 +9,9 @@ from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._services.context import RequestError
 from unisono.ais._services.entry_text import Accounts, read_conditions, read_entry
+from unisono.ais._services.policy import check_effective
 from unisono.ais._services.schema import SECTIONS
 from unisono.ais._services.settings import DaemonSettings
 from unisono.ais._wire.identity import Entry, NodeRule, Trust
@@ -104,9 +106,19 @@ class _Reader:
         self._logging = ParsedFile(Section("", parsed.sections[0].location, []))
         self._blocks = {path: _Block(path, report) for path in ("ais", "quota")}
         self._namespaces: dict[bytes, Namespace] = {}
+        self._locations: dict[bytes, Location] = {}
         self._rules: dict[int, NodeRule] = {}
         for section in parsed.sections:
             self._add_section(section)
+        self._check_policies()
+
+    def _check_policies(self) -> None:
+        """Report policy entries that can never apply, which depends on all `node` sections."""
+        for prefix, namespace in self._namespaces.items():
+            try:
+                check_effective(namespace.policy, tuple(self._rules.values()))
+            except RequestError as error:
+                self._report.error(self._locations[prefix], "namespace.policy", error.reason)
 
     def _add_section(self, section: Section) -> None:
         if section.path.partition(".")[0] == LOGGING:
@@ -136,6 +148,7 @@ class _Reader:
                 "namespace.prefix",
                 "duplicate prefix: another namespace section already uses it",
             )
+        self._locations[prefix] = section.location
         self._namespaces[prefix] = Namespace(
             prefix,
             block.entries("create", read_conditions, self._accounts, _EVERYBODY),
