@@ -17,7 +17,8 @@ listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
 backends {{ libvirt {{ uri = "{URI}"; }} }}
 """
 DOMAIN = """<domain type='qemu'><name>{}</name><memory unit='MiB'>16</memory>
-<os><type arch='x86_64' machine='pc'>hvm</type></os><on_crash>preserve</on_crash><devices>
+<os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features>
+<on_crash>preserve</on_crash><devices>
 <controller type='usb' model='none'/><memballoon model='none'/><panic model='isa'/>
 </devices></domain>"""
 ON, FAILED, OFF = 0, 1, 2
@@ -73,6 +74,14 @@ def test_crashed_vm_loses_its_process(guest: Guest, action: str) -> None:
     assert guest.fence("status", "off") == [OFF if action == "off" else ON, 0]
 
 
+def test_vm_suspended_to_ram_loses_its_process(guest: Guest) -> None:
+    guest.start()
+    while guest.virsh("domstate", guest.name) != "pmsuspended":  # the BIOS sets the port up
+        guest.virsh("qemu-monitor-command", guest.name, "--hmp", "o /w 0x604 0x2400")
+    assert guest.fence("status", "off", "status") == [ON, 0, OFF]
+    assert not processes_of(guest.name)
+
+
 def test_off_discards_managed_save_image(guest: Guest) -> None:
     guest.start("--paused")
     guest.virsh("managedsave", guest.name)
@@ -106,5 +115,7 @@ def test_transient_vm_is_off_after_off(guest: Guest) -> None:
     guest.virsh("create", str(guest.file), "--paused")
     assert guest.fence("off", "status", "off", "on") == [0, OFF, 0, 0]
     assert len(processes_of(guest.name)) == 1
+    assert guest.fence("off") == [0]
+    guest.virsh("create", str(guest.file), "--paused")  # with a new UUID
     guest.virsh("destroy", guest.name)  # for all that the daemon knows, it has migrated
     assert guest.fence("status") == [FAILED]

@@ -245,7 +245,7 @@ complete -c unisono -n '_shtab_unisono_using fence' -s i -l ip-family -xka "auto
 complete -c unisono -n '_shtab_unisono_using fence' -s I -l interface -x -d 'Send multicast requests only on this network interface'
 complete -c unisono -n '_shtab_unisono_using fence' -l ttl -x -d 'Time to live (hop limit) of multicast requests (default: 2)'
 complete -c unisono -n '_shtab_unisono_using fence' -s p -l ipport -x -d 'Port of the host daemon (UDP, TCP, VM channel or vsock) (default: 1229)'
-complete -c unisono -n '_shtab_unisono_using fence' -l callback-port -x -d 'TCP port or port range on which hosts call back; it must be open in the firewall (default: 49152-65535)'
+complete -c unisono -n '_shtab_unisono_using fence' -l callback-port -x -d 'TCP port or port range on which hosts call back; if unset, retries also offer ipport (default: 49152-65535)'
 complete -c unisono -n '_shtab_unisono_using fence' -l hosts -x -d 'Comma-separated addresses of the hosts allowed to respond (default: all)'
 complete -c unisono -n '_shtab_unisono_using fence' -s C -l auth -xka "none sha1 sha256 sha512" -d 'Hash for challenge-response authentication: none, sha1, sha256 or sha512 (default: sha256)'
 complete -c unisono -n '_shtab_unisono_using fence' -s c -l hash -xka "none sha1 sha256 sha512" -d 'Hash for signing requests: none, sha1, sha256 or sha512 (default: sha256)'

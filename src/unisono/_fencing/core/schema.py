@@ -112,7 +112,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
     section(
         "listeners.tcp", "Accepts requests over TCP.",
         *_KEYS, _FAMILY,
-        text("address", "Local address or host name to listen on.", derived_default="127.0.0.1, ::1"),
+        text("address", "Address or host name to listen on.", derived_default="127.0.0.1, ::1"),
         _port("TCP port."),
         repeated=True,
     ),

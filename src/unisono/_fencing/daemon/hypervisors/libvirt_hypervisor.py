@@ -68,8 +68,8 @@ class LibvirtHypervisor:
         )
         self._saved_to_file: set[str] = set()
         """UUIDs that the latest scan found saved without a managed image."""
-        self._marked_off: set[str] = set()
-        """UUIDs passed to `mark_off`, for as long as events prove that they have stayed off."""
+        self._marked_off: dict[str, str] = {}
+        """Names by UUID of the domains passed to `mark_off`, while events prove them still off."""
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
         self._lost = asyncio.Event()
@@ -130,7 +130,7 @@ class LibvirtHypervisor:
     def mark_off(self, machine: Machine) -> None:
         """Disregard the domain's earlier migration or its disappearance until it starts again."""
         if self._events >= 0 and len(self._marked_off) < FENCING_MACHINES_MAX:
-            self._marked_off.add(machine.uuid)
+            self._marked_off[machine.uuid] = machine.name
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Count a domain that `virsh save` wrote to a file as off, as after a start on this host.
@@ -286,13 +286,20 @@ class LibvirtHypervisor:
     def _on_event(self, _connection: Any, domain: Any, event: int, detail: int, _: object) -> None:
         """Forward a lifecycle event from libvirt's event thread to the asyncio loop."""
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._on_change, domain.UUIDString(), event, detail)
+            self._loop.call_soon_threadsafe(
+                self._on_change, domain.name(), domain.UUIDString(), event, detail
+            )
 
-    def _on_change(self, uuid: str, event: int, detail: int) -> None:
+    def _on_change(self, name: str, uuid: str, event: int, detail: int) -> None:
         libvirt = self._libvirt
         migrated = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
-            self._marked_off.discard(uuid)
+            # A transient domain usually comes back under the same name with a new UUID.
+            self._marked_off = {
+                other: its_name
+                for other, its_name in self._marked_off.items()
+                if other != uuid and its_name != name
+            }
             self._saved_to_file.discard(uuid)
             self._discarded.discard(uuid)
         self._changed()
