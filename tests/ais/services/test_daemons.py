@@ -16,7 +16,7 @@ from unisono.ais._wire.messages import (
     OperationType,
     encode_operation,
 )
-from unisono.ais._wire.objects import Close
+from unisono.ais._wire.objects import Close, GetOutcome, RequestState
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.versions import Levels, UnsupportedLevel
 
@@ -84,6 +84,15 @@ def test_message_is_not_given_to_a_client_of_a_replaced_daemon(cluster: Cluster)
     received = sender.ask(msg.Get(sender.open(OPEN_REQUESTS[1]), timeout=0))
     assert received != CsError.TIMEOUT
     assert received.data == b"job"
+
+
+def test_request_on_an_unannounced_connection_was_not_executed(cluster: Cluster) -> None:
+    """Connection 1 has ended normally, so its outcomes are forgotten. Connection 2 never began."""
+    Client(cluster, ConnectionId(2, 1, 1), HOLDER).exit()
+    client = Client(cluster, ConnectionId(2, 2, 1), HOLDER)
+    assert client.ask(GetOutcome(ConnectionId(2, 1, 2), 1)).state == RequestState.NOT_EXECUTED
+    for unknown in (ConnectionId(2, 1, 1), ConnectionId(2, 0, 2), ConnectionId(2, 2, 2)):
+        assert client.ask(GetOutcome(unknown, 1)) == CsError.NOT_EXIST
 
 
 def announce(state: State, node: int, high: int, rules: tuple[NodeRule, ...] = ()) -> int:

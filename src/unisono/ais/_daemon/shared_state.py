@@ -159,6 +159,7 @@ class SharedState:
         self._must_tick = False
         self._must_compact = False
         self._timer: asyncio.TimerHandle | None = None
+        self._renewal_timer: asyncio.TimerHandle | None = None
         self._due = END
         """The cluster time for which the timer is set."""
         self._unavailable_reason = NO_STATE
@@ -259,6 +260,11 @@ class SharedState:
 
     def _check_settings(self) -> None:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
+        daemons = self.state.daemons
+        is_decided = self._is_in_sync and daemons.announcements.keys() >= daemons.nodes
+        if not is_decided or self._has_newer_settings():
+            return
+        self._renew_absences()  # the grace period may have changed
         cluster_settings = self._cluster_settings = self.state.context.settings
         if (
             cluster_settings.version == self._settings.version
@@ -310,9 +316,7 @@ class SharedState:
             node, nodes, state_dir, self, self._handle_group_event
         )
         driver.on_status, self._node = self._on_status, node
-        periodic = [
-            *map(asyncio.create_task, (self._compare_periodically(), self._renew_periodically()))
-        ]
+        comparison_task = asyncio.create_task(self._compare_periodically())
         try:
             async with driver.run(node, group), serve_admin_socket(state_dir, driver):
                 on_started()
@@ -323,10 +327,10 @@ class SharedState:
         finally:
             self.driver = None
             self.has_quorum = False
-            for task in periodic:
-                task.cancel()
-            if self._timer is not None:
-                self._timer.cancel()
+            comparison_task.cancel()
+            for timer in (self._timer, self._renewal_timer):
+                if timer is not None:
+                    timer.cancel()
 
     async def _send_batches(self, driver: ReplicaDriver) -> None:
         while True:
@@ -482,22 +486,21 @@ class SharedState:
         """Refuse to merge, which the protocol never asks of a state that needs a majority."""
         raise NotImplementedError
 
-    async def _renew_periodically(self) -> None:
+    def _renew_absences(self) -> None:
         """Keep the objects of local clients that are still running but have not reconnected."""
-        while True:
-            grace = self.state.context.settings.grace_seconds
-            await asyncio.sleep(min(grace / 4, AIS_COMPARE_SECONDS))
-            running = tuple(
-                each.process
-                for each in self.state.context.absent_holders
-                if each.process.node == self.node
-                and each.until - self.now() < grace * SECOND * 3 // 4
-                and self._is_running(each.process.pid, each.process.process)
-            )
-            if running:
-                body = encode(tuple[ClientProcess, ...], running)
-                self._pending_own_ops[OperationType.RENEW] = body
-                self._wakeup.set()
+        grace = self.state.context.settings.grace_seconds
+        if self._renewal_timer is not None:
+            self._renewal_timer.cancel()
+        self._renewal_timer = self._loop.call_later(grace / 4, self._renew_absences)
+        running = tuple(
+            each.process
+            for each in self.state.context.absent_holders
+            if each.process.node == self.node
+            and self._is_running(each.process.pid, each.process.process)
+        )
+        if running:
+            self._pending_own_ops[OperationType.RENEW] = encode(tuple[ClientProcess, ...], running)
+            self._wakeup.set()
 
     # -- Divergence detection ----------------------------------------------------------------------
 
@@ -573,6 +576,7 @@ class SharedState:
             self._log(Level.WARNING, NEW_STATE)
         self._must_send_joined = True
         self._check_incarnation()
+        self._renew_absences()
         self._close_discarded_connections()
         if not self.has_quorum:
             self.has_quorum = True

@@ -208,8 +208,13 @@ class Collection(Generic[O]):
             raise RequestError(
                 CsError.BAD_HANDLE,
                 f"the {self._describe(name)} that was opened no longer exists: it was unlinked, "
-                "has expired or was lost with the cluster's state",
+                "has expired, or the cluster's state was lost or restored from older data",
             )
+
+    def renew_incarnations(self) -> None:
+        """Detach all handles, because a restored or forced state may lack their latest writes."""
+        for obj in self.objects.values():
+            obj.incarnation = sha256(obj.incarnation + self.context.state_id).digest()[:16]
 
     def _describe(self, name: bytes) -> str:
         return f"{self.kind.name.lower()} {name.decode(errors='backslashreplace')!r}"

@@ -1,10 +1,14 @@
 """The daemons that share the state, and what they have announced in the current view."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from unisono._base.event import event
+from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import Announcement
 from unisono.ais._wire.versions import NO_LEVEL
+
+INCARNATIONS_MAX: Final = 4
+"""The number of daemons per node whose last connection is remembered."""
 
 
 class DaemonProcess(NamedTuple):
@@ -55,3 +59,30 @@ class Daemons:
             node in self.announcements and self.announcements[node].settings == digest
             for node in self.nodes
         )
+
+
+@event
+class ConnectionHistory:
+    """The last connection that each of the recent daemons has announced.
+
+    A daemon can stop after it has accepted a client's request but before the CONNECT is committed.
+    This record tells such a connection from one that has merely been forgotten.
+    """
+
+    last_numbers: dict[int, dict[int, int]]
+    """The highest connection number, by node and incarnation."""
+
+    def add(self, connection: ConnectionId) -> None:
+        """Record a connection, or a daemon that has none yet."""
+        numbers = self.last_numbers.setdefault(connection.node, {})
+        number = max(connection.number, numbers.get(connection.incarnation, 0))
+        numbers[connection.incarnation] = number
+        if len(numbers) > INCARNATIONS_MAX:
+            del numbers[min(numbers)]
+
+    def was_never_announced(self, connection: ConnectionId, successor: ConnectionId) -> bool:
+        """Return True if a predecessor of `successor`'s daemon never announced `connection`."""
+        if connection.node != successor.node or connection.incarnation >= successor.incarnation:
+            return False
+        last = self.last_numbers.get(connection.node, {}).get(connection.incarnation)
+        return last is not None and connection.number > last

@@ -34,7 +34,7 @@ from unisono.ais._services.context import (
     Pending,
     RequestError,
 )
-from unisono.ais._services.daemons import Daemons
+from unisono.ais._services.daemons import ConnectionHistory, Daemons
 from unisono.ais._services.evt import Channels
 from unisono.ais._services.groups import Groups
 from unisono.ais._services.lck import Resources
@@ -119,6 +119,7 @@ class _SharedRecord(NamedTuple):
     state_id: bytes
     token_base: int
     wall_offset: int
+    connection_history: dict[int, dict[int, int]]
 
 
 class _ConnectionRecord(NamedTuple):
@@ -151,6 +152,7 @@ class State:
         """The format level. The caller must stop applying operations if it does not support it."""
         self.daemons = Daemons((), (), {})
         self._token_base = 0
+        self._history = ConnectionHistory({})
         self._install(_create_context(node))
         self.rejected = 0
         """The number of operations rejected as malformed or forged."""
@@ -198,7 +200,10 @@ class State:
         """
         context = self.context
         restarted, self.daemons = daemons.find_restarted(self.daemons), daemons
-        context.state_id = state_id
+        if state_id != context.state_id:
+            context.state_id = state_id
+            for collection in self.collections.values():
+                collection.renew_incarnations()
         if token_base != self._token_base:
             self._token_base = token_base
             is_ahead = token_base > context.last_id
@@ -290,6 +295,7 @@ class State:
         The view record cannot do this itself, because it has no timestamp from which retention
         periods could start.
         """
+        self._history.add(daemon)
         members = self.daemons.nodes
         departed = [
             connection
@@ -340,6 +346,7 @@ class State:
             raise WireError(f"node {ident.node} reported a client of node {principal.node}")
         if ident in self.context.connections:
             return
+        self._history.add(ident)
         rule = find_rule(ident.node, self._rules)
         principal = apply_node_rule(principal, rule)
         if rule.trust == Trust.DENY:
@@ -551,6 +558,8 @@ class State:
 
     def _find_outcome(self, connection: ConnectionId, request: GetOutcome) -> Outcome:
         context, principal = self.context, self.context.connections[connection].principal
+        if self._history.was_never_announced(request.connection, connection):
+            return Outcome(RequestState.NOT_EXECUTED, None)
         lost = context.lost_connections.get(request.connection)
         if lost is None or lost.connection.principal != principal:
             raise RequestError(
@@ -616,6 +625,7 @@ class State:
             context.state_id,
             self._token_base,
             context.wall_offset,
+            self._history.last_numbers,
         )
         yield bytes([_COMMON]) + encode(_SharedRecord, shared)
         for ident, connection in context.connections.items():
@@ -637,6 +647,7 @@ class State:
         if shared := snapshot.shared:
             self.level, self.daemons, self._rules = shared.level, shared.daemons, shared.rules
             self._token_base = shared.token_base
+            self._history = ConnectionHistory(shared.connection_history)
         self._install(snapshot.context)
 
     def catch_up(self, node: int) -> list[Output]:
