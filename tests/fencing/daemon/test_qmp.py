@@ -188,10 +188,11 @@ async def test_migrated_vm_is_not_reset_or_reported_off(
         assert await backend.execute(OFF, "web") == result, "a retry has no more evidence"
 
 
-async def test_destination_is_migrating_until_its_memory_has_arrived(
-    start: Start, backend: LocalBackend
+@pytest.mark.parametrize("state", ["inmigrate", "postmigrate"])
+async def test_idle_end_of_migration_is_listed_as_migrating(
+    start: Start, backend: LocalBackend, state: str
 ) -> None:
-    qemu = start("web.sock", "inmigrate", "-incoming", "defer")
+    qemu = start("web.sock", state)
     assert (await backend.inventory()).migrating == {UUID}
     qemu.mode = "running"
     assert not (await backend.inventory()).migrating

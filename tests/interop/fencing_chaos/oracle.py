@@ -50,8 +50,7 @@ def judge(seen: Observation) -> Iterator[Violation]:
         if must_succeed(seen):
             yield Violation(NOT_SERVED, f"{request.operation}, {_situation(seen, request.uuid)}")
         return
-    # A name that no guest has any more still stands for the guest that had it.
-    uuids = seen.before.denoted_by(request.target) or {request.uuid}
+    uuids = _resolve(seen)
     is_off = request.operation == "off" or seen.answer is Answer.IS_OFF
     if is_off or request.operation == "reboot":
         for uuid in sorted(uuids):
@@ -75,6 +74,18 @@ def must_succeed(seen: Observation) -> bool:
         defined = {definition.host for definition in guest.definitions}
         return bool(seen.last_hosts) and seen.last_hosts <= defined
     return True
+
+
+def _resolve(seen: Observation) -> set[str]:
+    """Return the guests for which the answer must hold.
+
+    No daemon can know what a faulty host's definitions are called now, so they count only if
+    nothing else matches. A name that no guest has any more stands for the guest that had it.
+    """
+    before, target = seen.before, seen.request.target
+    visible = tuple(each for each in before.definitions if not seen.faults.get(each.host))
+    uuids = before._replace(definitions=visible).denoted_by(target)
+    return uuids or before.denoted_by(target) or {seen.request.uuid}
 
 
 def _survivors(seen: Observation, uuid: str) -> list[Process | File]:

@@ -12,6 +12,7 @@ import select
 import signal
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -37,6 +38,8 @@ HANDOVER_STATES: Final = ("inmigrate", "finish-migrate")
 HANDOVER_SECONDS_MAX: Final = 2.0
 MIGRATED_STATES: Final = (*HANDOVER_STATES, "postmigrate")
 """QEMU run states in which the VM has migrated away or has not yet arrived."""
+STATE_SECONDS_MAX: Final = 0.5
+"""How long an inventory waits for run states, so that a hung VM does not block the others."""
 QUIT_SECONDS_MAX: Final = 5.0
 """Time allowed for QEMU to exit after `quit`, before it is killed."""
 _SocketId = tuple[int, int]
@@ -73,8 +76,8 @@ class QmpHypervisor:
         """The pid behind each socket, which is asked again only if the socket is replaced."""
         self._unresponsive: dict[Path, str] = {}
         """The error for each unresponsive socket. These sockets are retried in the background."""
-        self._arrived: set[int] = set()
-        """The pidfds of the processes that are known not to be waiting for a migration."""
+        self._state_queries: dict[int, asyncio.Task[bool]] = {}
+        """The unfinished queries of run states, by pidfd."""
         self._changed: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
         self._retries: asyncio.Task[None] | None = None
@@ -102,12 +105,12 @@ class QmpHypervisor:
         if self._unresponsive and (self._retries is None or self._retries.done()):
             self._retries = asyncio.create_task(self._retry_unresponsive())
         self._adopt_processes_without_socket()
-        incoming = await self._find_incoming()
+        migrating = await self._find_migrating()
         machines = (
             candidate.machine._replace(is_on=candidate.is_running)
             for candidate in self._known.values()
         )
-        return Inventory(tuple(machines), tuple(self._unresponsive.values()), migrating=incoming)
+        return Inventory(tuple(machines), tuple(self._unresponsive.values()), migrating=migrating)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
@@ -155,6 +158,8 @@ class QmpHypervisor:
         """Stop the retries and close all pidfds."""
         if self._retries is not None:
             self._retries.cancel()
+        for query in self._state_queries.values():
+            query.cancel()
         for process in list(self._known.values()):
             self._forget(process)
 
@@ -191,29 +196,27 @@ class QmpHypervisor:
         self._remember(process)
         self._identified[path] = socket_id, process.command.pid
 
-    async def _find_incoming(self) -> frozenset[str]:
-        """Return the UUIDs of the VMs whose only processes here still wait for their memory.
+    async def _find_migrating(self) -> frozenset[str]:
+        """Return the UUIDs of the VMs whose processes here await their memory or have sent it.
 
-        A reboot must reset the source of a migration and end the destination, not the reverse.
+        A reboot must reset the end of a migration that runs the VM, and terminate the other.
         """
-        await asyncio.gather(
-            *(self._check_arrival(p) for p in self._known.values() if self._is_incoming(p))
-        )
         running = [process for process in self._known.values() if process.is_running]
-        arrived = {process.machine.uuid for process in running if not self._is_incoming(process)}
-        return frozenset(process.machine.uuid for process in running) - arrived - {""}
-
-    def _is_incoming(self, process: _Process) -> bool:
-        is_pending = process.descriptor not in self._arrived
-        return is_pending and "-incoming" in process.command.arguments and process.is_running
-
-    async def _check_arrival(self, process: _Process) -> None:
-        with suppress(HypervisorError):  # a hung process must not delay every inventory
-            async with _monitor(process) as monitor:
-                if await _run_state(monitor) == "inmigrate":
-                    return
-        if self._known.get(process.descriptor) == process:
-            self._arrived.add(process.descriptor)
+        queries = {
+            process: asyncio.create_task(_is_migrating(process))
+            for process in running
+            if process.descriptor not in self._state_queries  # its monitor hangs
+        }
+        for process, query in queries.items():
+            self._state_queries[process.descriptor] = query
+            query.add_done_callback(partial(self._state_queries.pop, process.descriptor))
+        if queries:
+            await asyncio.wait(queries.values(), timeout=STATE_SECONDS_MAX)
+        migrating = {
+            process for process, query in queries.items() if query.done() and query.result()
+        }
+        settled = {process.machine.uuid for process in running if process not in migrating}
+        return frozenset(process.machine.uuid for process in migrating) - settled - {""}
 
     def _adopt_processes_without_socket(self) -> None:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
@@ -283,7 +286,6 @@ class QmpHypervisor:
 
     def _forget(self, process: _Process) -> None:
         del self._known[process.descriptor]
-        self._arrived.discard(process.descriptor)
         self._loop.remove_reader(process.descriptor)
         os.close(process.descriptor)
 
@@ -362,6 +364,13 @@ async def _await_handover(monitor: Qmp) -> object:
         await asyncio.sleep(POLL_INTERVAL_SECONDS)
         state = await _run_state(monitor)
     return state
+
+
+async def _is_migrating(process: _Process) -> bool:
+    with suppress(HypervisorError):
+        async with _monitor(process) as monitor:
+            return await _run_state(monitor) in MIGRATED_STATES
+    return False
 
 
 async def _run_state(monitor: Qmp) -> object:
