@@ -200,8 +200,7 @@ def test_reply_to_sender_that_gave_up_fails_with_not_exist(lab: Lab) -> None:
     assert (
         sa.saMsgMessageSendReceive(server.handle, "q", sa.message(b""), 1, 10)[0] == Error.TIMEOUT
     )
-    for _ in range(2):
-        sender = sa.saMsgMessageGet(queue, END, 0)[3]
+    _, sender = (sa.saMsgMessageGet(queue, END, 0)[3] for _ in range(2))
     assert sa.saMsgMessageReplyAsync(server.handle, 1, sa.message(b""), sender) == Error.NOT_EXIST
 
 

@@ -4,12 +4,36 @@ The services apply them to every request. `unisono.ais.sa` also applies them bef
 asynchronous request, which must report invalid arguments immediately.
 """
 
+from typing import Final
+
 from unisono._base.errors import CsError
-from unisono.ais._limits import AIS_MESSAGE_BYTES_MAX, AIS_NAME_BYTES_MAX
-from unisono.ais._services import checkpoint, message_queue
+from unisono.ais._limits import (
+    AIS_AREA_BYTES_MAX,
+    AIS_MESSAGE_BYTES_MAX,
+    AIS_NAME_BYTES_MAX,
+    AIS_REQUEST_BYTES_MAX,
+    AIS_SECTION_BYTES_MAX,
+    AIS_SECTIONS_MAX,
+)
 from unisono.ais._services.context import RequestError
-from unisono.ais._wire.ckpt import CheckpointAttributes, CheckpointFlag
+from unisono.ais._wire.ckpt import CheckpointAttributes, CheckpointFlag, CreationFlag
 from unisono.ais._wire.msg import NO_REPLY, PRIORITIES, QueueAttributes, QueueFlag, Send
+
+_UPDATE_MODES: Final = (
+    CreationFlag.ALL_REPLICAS,
+    CreationFlag.ACTIVE_REPLICA,
+    CreationFlag.ACTIVE_REPLICA_WEAK,
+)
+
+
+def check_name(name: bytes) -> None:
+    """Raise `RequestError` if `name` is not a valid object name."""
+    if not 0 < len(name) <= AIS_NAME_BYTES_MAX or b"\0" in name:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"invalid name of {len(name)} bytes: expected 1 to {AIS_NAME_BYTES_MAX} bytes "
+            "without NUL",
+        )
 
 
 def check_open_checkpoint(flags: int, attributes: CheckpointAttributes | None) -> None:
@@ -25,7 +49,46 @@ def check_open_checkpoint(flags: int, attributes: CheckpointAttributes | None) -
             "attributes must be given if and only if the CREATE flag is set",
         )
     if attributes is not None:
-        checkpoint.check_attributes(attributes)
+        _check_checkpoint_attributes(attributes)
+
+
+def _check_checkpoint_attributes(attributes: CheckpointAttributes) -> None:
+    """Raise `RequestError` if the checkpoint attributes are invalid."""
+    update, size, retention, sections, section_bytes, name_bytes = attributes
+    if update & ~15 or update & 7 not in _UPDATE_MODES:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"invalid update flags {update:#x}: expected exactly one update mode",
+        )
+    if min(size, retention, section_bytes, name_bytes) < 0 or sections < 1:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            "sizes and retention must not be negative and sections_max must be positive, got "
+            f"{attributes}",
+        )
+    if name_bytes > AIS_NAME_BYTES_MAX:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"section name limit too large: {name_bytes} bytes (maximum {AIS_NAME_BYTES_MAX})",
+        )
+    if sections * (name_bytes + 4) > AIS_REQUEST_BYTES_MAX:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"{sections} section names of {name_bytes} bytes do not fit in one response of "
+            f"{AIS_REQUEST_BYTES_MAX} bytes",
+        )
+    if size > sections * section_bytes:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"checkpoint size {size} exceeds {sections} sections of {section_bytes} bytes",
+        )
+    if section_bytes > AIS_SECTION_BYTES_MAX or sections > AIS_SECTIONS_MAX:
+        limits = f"{AIS_SECTIONS_MAX} sections of {AIS_SECTION_BYTES_MAX} bytes"
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"checkpoint too large: {sections} sections of {section_bytes} bytes (maximum "
+            f"{limits})",
+        )
 
 
 def check_open_channel(flags: int) -> None:
@@ -52,7 +115,23 @@ def check_open_queue(flags: int, attributes: QueueAttributes | None) -> None:
             "attributes must be given if and only if the CREATE flag is set",
         )
     if attributes is not None:
-        message_queue.check_attributes(attributes)
+        _check_queue_attributes(attributes)
+
+
+def _check_queue_attributes(attributes: QueueAttributes) -> None:
+    """Raise `RequestError` if the queue attributes are invalid."""
+    sizes, _, retention = attributes
+    if len(sizes) != PRIORITIES or min(*sizes, retention) < 0:
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"expected {PRIORITIES} non-negative area sizes and a non-negative retention, "
+            f"got {len(sizes)} sizes and retention {retention}",
+        )
+    if max(sizes) > AIS_AREA_BYTES_MAX:
+        raise RequestError(
+            CsError.TOO_BIG,
+            f"priority area too large: {max(sizes)} bytes (maximum {AIS_AREA_BYTES_MAX})",
+        )
 
 
 def check_send(request: Send) -> None:

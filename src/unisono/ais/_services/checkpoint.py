@@ -1,13 +1,10 @@
-"""Checkpoint and section records, and validation of checkpoint attributes."""
+"""Checkpoint and section records."""
 
 from typing import Final, assert_never
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import (
-    AIS_NAME_BYTES_MAX,
-    AIS_REQUEST_BYTES_MAX,
-    AIS_SECTION_BYTES_MAX,
     AIS_SECTION_OVERHEAD_BYTES,
     AIS_SECTIONS_MAX,
 )
@@ -17,11 +14,6 @@ from unisono.ais._wire.ckpt import CheckpointAttributes, CreationFlag, SectionFi
 from unisono.ais._wire.objects import END
 
 _REPLICAS: Final = int(CreationFlag.COLLOCATED | CreationFlag.ALL_REPLICAS)
-_POLICIES: Final = (
-    CreationFlag.ALL_REPLICAS,
-    CreationFlag.ACTIVE_REPLICA,
-    CreationFlag.ACTIVE_REPLICA_WEAK,
-)
 
 _FAST_SCAN_SECTIONS: Final = 1_000
 """The section count up to which searching for a free name is always fast enough."""
@@ -69,45 +61,6 @@ class Checkpoint(Object):
     def is_collocated(self) -> bool:
         """Whether the data is accessible only while a replica is active."""
         return self.attributes.update & _REPLICAS == CreationFlag.COLLOCATED
-
-
-def check_attributes(attributes: CheckpointAttributes) -> None:
-    """Raise `RequestError` if the checkpoint attributes are invalid."""
-    update, size, retention, sections, section_bytes, name_bytes = attributes
-    if update & ~15 or update & 7 not in _POLICIES:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"invalid update flags {update:#x}: expected exactly one update mode",
-        )
-    if min(size, retention, section_bytes, name_bytes) < 0 or sections < 1:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            "sizes and retention must not be negative and sections_max must be positive, got "
-            f"{attributes}",
-        )
-    if name_bytes > AIS_NAME_BYTES_MAX:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"section name limit too large: {name_bytes} bytes (maximum {AIS_NAME_BYTES_MAX})",
-        )
-    if sections * (name_bytes + 4) > AIS_REQUEST_BYTES_MAX:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"{sections} section names of {name_bytes} bytes do not fit in one response of "
-            f"{AIS_REQUEST_BYTES_MAX} bytes",
-        )
-    if size > sections * section_bytes:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"checkpoint size {size} exceeds {sections} sections of {section_bytes} bytes",
-        )
-    if section_bytes > AIS_SECTION_BYTES_MAX or sections > AIS_SECTIONS_MAX:
-        limits = f"{AIS_SECTIONS_MAX} sections of {AIS_SECTION_BYTES_MAX} bytes"
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"checkpoint too large: {sections} sections of {section_bytes} bytes (maximum "
-            f"{limits})",
-        )
 
 
 def bytes_max(attributes: CheckpointAttributes) -> int:

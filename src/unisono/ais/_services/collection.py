@@ -16,9 +16,9 @@ from unisono._base.event import event
 from unisono.ais._limits import (
     AIS_HANDLES_PER_CONNECTION_MAX,
     AIS_LIST_PAGE_SIZE,
-    AIS_NAME_BYTES_MAX,
     AIS_SECTION_BYTES_MAX,
 )
+from unisono.ais._services.arguments import check_name
 from unisono.ais._services.context import Context, RequestError
 from unisono.ais._services.policy import (
     Decision,
@@ -118,16 +118,6 @@ Each takes the connection, the first request and the varying strings (see
 `unisono.ais._wire.series`). It executes the requests before the first one that would fail, and
 returns their responses.
 """
-
-
-def check_name(name: bytes) -> None:
-    """Raise `RequestError` if `name` is not a valid object name."""
-    if not 0 < len(name) <= AIS_NAME_BYTES_MAX or b"\0" in name:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"invalid name of {len(name)} bytes: expected 1 to {AIS_NAME_BYTES_MAX} bytes "
-            "without NUL",
-        )
 
 
 class Collection(Generic[O]):

@@ -1,14 +1,13 @@
-"""Message queue records and validation of queue attributes."""
+"""Message queue records."""
 
 from collections import deque
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono.ais._limits import AIS_AREA_BYTES_MAX
 from unisono.ais._services.collection import Object
 from unisono.ais._services.context import RequestError
 from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.msg import PRIORITIES, QueueAttributes, Received
+from unisono.ais._wire.msg import QueueAttributes, Received
 
 
 @event
@@ -71,19 +70,3 @@ def buffer_too_small_error(first: Received) -> RequestError:
     return RequestError(
         CsError.NO_SPACE, f"receive buffer too small: the next message has {size} bytes", size
     )
-
-
-def check_attributes(attributes: QueueAttributes) -> None:
-    """Raise `RequestError` if the queue attributes are invalid."""
-    sizes, _, retention = attributes
-    if len(sizes) != PRIORITIES or min(*sizes, retention) < 0:
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"expected {PRIORITIES} non-negative area sizes and a non-negative retention, "
-            f"got {len(sizes)} sizes and retention {retention}",
-        )
-    if max(sizes) > AIS_AREA_BYTES_MAX:
-        raise RequestError(
-            CsError.TOO_BIG,
-            f"priority area too large: {max(sizes)} bytes (maximum {AIS_AREA_BYTES_MAX})",
-        )

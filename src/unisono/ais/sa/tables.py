@@ -11,11 +11,11 @@ from typing import Any, Final
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais._client.values import Name, encoded
 from unisono.ais._services.arguments import (
+    check_name,
     check_open_channel,
     check_open_checkpoint,
     check_open_queue,
 )
-from unisono.ais._services.collection import check_name
 from unisono.ais._wire import ckpt, clm, evt, lck, msg
 from unisono.ais._wire.ckpt import CheckpointAttributes, Part
 from unisono.ais._wire.msg import QueueAttributes
