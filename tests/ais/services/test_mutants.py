@@ -7,7 +7,7 @@ from tests.mutants.ais import AIS
 from tests.mutants.mutant import Mutant
 
 SEEDS = 200
-"""The number of seeds to try. Most mutants fail at once; the hardest needs seed 112."""
+"""The number of seeds to try. Most mutants fail at once."""
 
 
 def is_detected(mutant: Mutant) -> bool:

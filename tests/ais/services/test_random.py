@@ -57,6 +57,12 @@ OPEN_REQUESTS: tuple[Any, ...] = (
     lck.OpenResource(b"a", True, expect=EVERYBODY),
     lck.OpenResource(b"b", True),
 )
+SHARING_REQUESTS: tuple[Any, ...] = (
+    evt.OpenChannel(b"c", 6, expect=EVERYBODY),
+    objects.SetPolicy(objects.Kind.CHANNEL, b"c", EVERYBODY_RECEIVES),
+    objects.SetPolicy(objects.Kind.CHANNEL, b"c", EVERYBODY_SENDS),
+)
+"""Requests that grant, use and revoke access, which random fields rarely combine to do."""
 LARGE = Quota.BYTES, Quota.RESPONSES
 SMALL_LIMITS = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota in Quota)
 
@@ -71,6 +77,8 @@ class RequestGenerator:
 
     def any_request(self, time: int, sequence: int) -> Any:
         random = self.random
+        if random.random() < 0.05:
+            return random.choice(SHARING_REQUESTS)
         kind = random.choice(REQUESTS)
         needs_handle = "handle" in kind._fields and kind.__module__ not in self.handles
         ends = kind in (objects.Unlink, objects.SetPolicy, objects.Close)
