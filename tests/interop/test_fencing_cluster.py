@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.fencing_cluster import OFF, ON, FencingCluster
+from tests.interop.fencing_cluster import NO_ANSWER, OFF, ON, FencingCluster
 from tests.interop.lab import Lab
 from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
@@ -37,6 +37,7 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         cluster.expect_no_response(
             "off", "web1", "for web1: the VM may be running on host3, which is lost"
         )
+        assert "run `unisono fence confirm host3`" in cluster.fence("check", "web1").stdout
         assert cluster.confirm(1, "host2", "--yes").returncode == 1
         refused = cluster.confirm(1, "host3")
         assert (refused.returncode, "web1" in refused.stderr) == (1, True)
@@ -44,6 +45,8 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         assert cluster.ask("off", "web1") == 0
         assert cluster.ask("status", "web1") == OFF
         assert cluster.ask("status", "nobody") == 1
+        cluster.network.heal()  # the host is back, but not in the ring
+        assert cluster.ask("status", "web1", 3) == NO_ANSWER
 
 
 def test_fence_cli_works_whichever_host_responds(

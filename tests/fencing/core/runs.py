@@ -7,6 +7,7 @@ answered.
 
 import asyncio
 from collections.abc import Callable
+from itertools import count
 from typing import NamedTuple
 
 from tests.fencing.core.machines import VirtualMachine
@@ -17,6 +18,7 @@ from unisono._fencing.core.decision import PowerState
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
+EVASIONS_MAX = 300
 
 
 class Run(Simulation):
@@ -44,8 +46,9 @@ class Run(Simulation):
             self._restart_all,
         )
         async with asyncio.TaskGroup() as tasks:
-            for _ in range(self.random.randint(1, 3)):
-                await self.random.choice(scenarios)(tasks)
+            first = scenarios[self.seed % len(scenarios)]  # consecutive seeds cover them all
+            for scenario in (first, *self.random.choices(scenarios, k=self.random.randint(0, 2))):
+                await scenario(tasks)
                 if self.random.random() < 0.7:
                     self.repair()
                     await self._pause(0.1, 5.0)
@@ -81,6 +84,7 @@ class Run(Simulation):
         await self._start(machine, number)
         await self._pause(0.1, 3.0)
         self.random.choice((self.isolate, self._kill_daemon, self._pause_daemon))(number)
+        self.world.firewalled.add(number)
         await self._pause(0.1, 4.0)
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
@@ -181,17 +185,18 @@ class Run(Simulation):
         """Migrate a VM away from every host that is about to look for it."""
         machine, _ = self._choose()
         hosts = [host for host in self.hosts if host not in self.world.hooks]
+        moves = count()
 
         def evade(host: int) -> None:
             others = [other for other in hosts if other != host and self._is_member(other)]
             for instance in machine.instances[:1]:
-                if others and instance.host == host and not (instance.is_saved or instance.target):
+                is_here = instance.host == host and not (instance.is_saved or instance.target)
+                if others and is_here and next(moves) < EVASIONS_MAX:
                     self.world.switch_over(machine, instance, self.random.choice(others))
 
         if len(machine.instances) == 1:
             self.world.before_listing = evade
-            self._ask(tasks, machine)
-            await asyncio.sleep(0.3)
+            await self.request(OFF, machine.name, [1])
             self.world.before_listing = lambda host: None
 
     async def _rename(self, tasks: asyncio.TaskGroup) -> None:

@@ -102,6 +102,7 @@ class Simulation:
     """A simulated cluster with its ground truth and clients."""
 
     def __init__(self, seed: int, hosts: int = 0, machines: int = 3) -> None:
+        self.seed = seed
         self.random = Random(f"{seed}/fencing")
         count = hosts or self.random.choice((3, 3, 4, 5))
         self.cluster = Cluster(count, seed=seed, settings=ring_settings(TOKEN_MS))

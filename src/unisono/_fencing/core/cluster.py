@@ -188,7 +188,7 @@ class Cluster:
             operation = decode_operation(data)
         except WireError as reason:
             self.malformed += 1
-            if isinstance(reason, VersionMismatch):
+            if isinstance(reason, VersionMismatch) and self._is_participant:
                 self.incompatible[node] = str(reason)
             return False
         self.incompatible.pop(node, None)

@@ -126,7 +126,7 @@ OFF_TEXT: Final = "the VM is off on all hosts"
 def decide(situation: Situation) -> Decision:
     """Return the next step for a request. The order of the checks is significant."""
     if not situation.is_quorate:
-        return Decision(Step.WAIT, "this partition has no quorum")
+        return Decision(Step.WAIT, "the hosts have no quorum or are synchronising their state")
     if situation.target_error:
         return Decision(Step.RESPOND, situation.target_error, Outcome.FAILED)
     if situation.action == ON:

@@ -13,7 +13,7 @@ from typing import Final
 from unisono._base.config.grammar import printable
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Inventory, Outcome, Result
-from unisono._fencing.core.decision import Decision, Step
+from unisono._fencing.core.decision import Decision, HostState, Step
 from unisono._fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost
 from unisono._fencing.core.machine_records import combine
 from unisono._fencing.core.operations import (
@@ -82,13 +82,20 @@ class ClusterBackend:
         """Refresh the records until they are consistent; return False if a host is unknown."""
         while True:
             await self._query(inquiry)
-            await self._confirmer.check_for_returns()
-            await self._group.commit()
-            hosts = inquiry.host_states(self._group.cluster.records.machines, self.known_hosts())
-            if not all(host.is_clear for host in hosts):
+            if self._is_snapshot(inquiry):
+                await self._confirmer.check_for_returns()
+                await self._group.commit()
+                if self._is_snapshot(inquiry):
+                    return True
+            elif not all(host.is_clear for host in self._host_states(inquiry)):
                 return False
-            if self._is_current() and all(host.is_unchanged for host in hosts):
-                return True
+
+    def _is_snapshot(self, inquiry: Inquiry) -> bool:
+        hosts = self._host_states(inquiry)
+        return self._is_current() and all(host.is_clear and host.is_unchanged for host in hosts)
+
+    def _host_states(self, inquiry: Inquiry) -> tuple[HostState, ...]:
+        return inquiry.host_states(self._group.cluster.records.machines, self.known_hosts())
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Return SILENT if another host coordinates the request or no response is possible yet."""
@@ -237,11 +244,13 @@ class ClusterBackend:
         """Wait until `is_done` holds for the current members; return False on timeout."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
-        while (
-            not is_done(self._group.cluster.members) and (remaining := deadline - loop.time()) > 0
-        ):
+        while not is_done(self._peers()) and (remaining := deadline - loop.time()) > 0:
             await self._group.next_message(remaining)
-        return is_done(self._group.cluster.members)
+        return is_done(self._peers())
+
+    def _peers(self) -> frozenset[int]:
+        """Return the members that can understand a query."""
+        return self._group.cluster.members.difference(self._group.cluster.incompatible)
 
     def _virtd_nodes(self) -> frozenset[int]:
         nodes = frozenset() if self._virtd is None else self._virtd.nodes

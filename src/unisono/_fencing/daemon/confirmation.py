@@ -60,8 +60,8 @@ class Confirmer:
         self._errors: dict[str, str] = {}
 
     async def run(self) -> None:
-        """Poll the sources until cancelled; return immediately if there are none."""
-        while self._sources:
+        """Poll the sources and the confirmed hosts until cancelled."""
+        while True:
             with suppress(CommitUnknown, UsageError):
                 await self._check()
             await asyncio.sleep(CHECK_SECONDS)
@@ -155,6 +155,7 @@ class Confirmer:
             await self._invalidate_old_fencings(source)
         if self._group.unavailable_reason:
             return
+        await self.check_for_returns()
         for host in list(cluster.find_lost()):
             for source in self._sources:
                 if await self._confirm_from(source, host):

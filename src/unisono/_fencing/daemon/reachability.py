@@ -11,7 +11,8 @@ from typing import Final
 
 PORTS: Final = (22, 16509, 16514)
 """The ports of SSH and libvirtd, which a host's firewall is least likely to drop."""
-CONNECT_SECONDS_MAX: Final = 0.3
+CONNECT_SECONDS_MAX: Final = 1.2
+"""Long enough for one retransmission of an ARP request or a SYN."""
 
 
 async def is_reachable(addresses: Iterable[str]) -> bool:
