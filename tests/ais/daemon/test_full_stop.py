@@ -46,8 +46,8 @@ async def take_token(session: ais.Session) -> int:
     ("size", "how", "jump"),
     [
         (1, "stop_ais", YEAR),
-        (3, "crash_ais", -YEAR),
-        pytest.param(2, "crash_ais", YEAR, marks=pytest.mark.long),
+        (2, "crash_ais", -YEAR),
+        pytest.param(3, "crash_ais", YEAR, marks=pytest.mark.long),
         pytest.param(5, "stop_ais", -YEAR, marks=pytest.mark.long),
     ],
 )
@@ -83,6 +83,7 @@ def test_objects_survive_a_full_stop_and_a_clock_jump(size: int, how: str, jump:
     cluster.run(main())
 
 
+@pytest.mark.long
 def test_majority_serves_after_a_full_stop_and_a_minority_does_not_age_the_state() -> None:
     cluster = Cluster(3, ais=True)
 
@@ -123,6 +124,24 @@ def test_daemons_without_data_do_not_serve_an_empty_state(fault: str) -> None:
                 assert "force-new-cluster" in health(cluster, 1)["reason"]
             else:  # the damaged stores still say how much they had, so node 3 can repair them
                 assert await table.get("k") == b"paid"
+
+    cluster.run(main())
+
+
+def test_daemon_with_a_full_disk_reports_it_and_recovers() -> None:
+    cluster = Cluster(1, ais=True)
+
+    async def main() -> None:
+        async with ais.connect(cluster.process(1)) as session, session.checkpoint("t") as table:
+            cluster.fill_disk(1)
+            write = asyncio.create_task(table.set("k", b"paid"))
+            await asyncio.sleep(2)
+            assert not write.done()
+            assert not health(cluster, 1)["serves"]
+            assert "No space left" in health(cluster, 1)["reason"]
+            cluster.fill_disk(1, full=False)
+            await write
+            assert await table.get("k") == b"paid"
 
     cluster.run(main())
 

@@ -24,6 +24,7 @@ from unisono.ais import blocking
 from unisono.ais._cli import command
 from unisono.ais._cli.objects import list_objects
 from unisono.ais._cli.status import read_status
+from unisono.ais._daemon.ring_info import find_insecurity
 
 pytestmark = pytest.mark.long
 NEXT_RELEASE = [sys.executable, str(Path(__file__).with_name("next_release.py"))]
@@ -199,6 +200,21 @@ def test_memory_is_used_only_on_request(site: Site) -> None:
     site.configure("storage: memory", 0)
     site.start(0)
     site.until(0, lambda status: "memory only" in status["warnings"][0])
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_daemon_outlasts_an_absent_and_a_restarting_ring(site: Site) -> None:
+    assert find_insecurity(str(site.rings[0].directory), None) == "", "asked through libqb"
+    site.rings[0].kill()
+    site.start(0, wait=False)
+    site.until(0, lambda status: "waiting for the ring daemon" in status["reason"])
+    site.rings[0].start()
+    await_service(site.daemons)
+    site.write(0, "k", b"paid")
+    site.rings[0].kill()
+    site.until(0, lambda status: not status["serves"])
+    site.rings[0].start()
+    assert site.read(0, "k") == b"paid"
 
 
 def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:

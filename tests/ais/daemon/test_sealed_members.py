@@ -4,6 +4,7 @@ The attacker has no key, but can join the group and can reuse the PID of a depar
 """
 
 from random import Random
+from struct import pack
 
 import pytest
 
@@ -186,3 +187,21 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
 
     with mutant.applied(), pytest.raises(AssertionError):
         run_all()
+
+
+@pytest.mark.parametrize(
+    ("versions", "words"),
+    [
+        (b"", "unversioned build (group protocol 1), but this daemon speaks group protocol 2"),
+        (pack("<III", 9, 1, 1), "speaks group protocol 9, but this daemon speaks group protocol 2"),
+        (pack("<III", 2, 8, 9), "supports format level 8 to 9, but this daemon supports level 1"),
+    ],
+)
+def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: str) -> None:
+    me, peer = (1, 1), (2, 2)
+    members = SealedMembers([b"key"], me, 0, lambda *_: None, bytes)
+    members.view([me, peer], quorate=True)
+    members.receive(b"n" + bytes(24) + versions, peer)
+    assert words in members.mismatches[peer]
+    members.view([me], quorate=True)
+    assert not members.mismatches

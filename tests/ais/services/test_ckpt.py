@@ -9,7 +9,12 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
+from unisono.ais._limits import (
+    AIS_GRACE_SECONDS,
+    AIS_PARTS_MAX,
+    AIS_SECTION_BYTES_MAX,
+    AIS_SECTIONS_MAX,
+)
 from unisono.ais._services.checkpoint import Section, generate_name_number
 from unisono.ais._services.context import RequestError
 from unisono.ais._wire.ckpt import (
@@ -178,7 +183,7 @@ def test_d_ckpt_7_ckpt_4_retention_starts_when_last_node_dies(
     create(cluster.connect(2))
     client = cluster.connect(1)
     cluster.lose(2)
-    cluster.wait(2.9)
+    cluster.wait(AIS_GRACE_SECONDS + 2.9)
     client.ask(Close(client.open(OpenCheckpoint(b"x", READ))))
     cluster.join()
     cluster.wait(3)

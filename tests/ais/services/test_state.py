@@ -11,6 +11,7 @@ from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import (
+    AIS_GRACE_SECONDS,
     AIS_LOST_CONNECTION_TTL_NS,
     AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
@@ -202,7 +203,7 @@ def test_dist_5_corrupt_snapshot_leaves_state_unchanged(state: State) -> None:
         [*records[:-1], records[-1][:-1]],
         [b"\x77"],
         [b""],
-        [b"\0\2" + records[0][2:]],
+        [records[0][:3]],
         [*records, b"\1"],
     ):
         other = restored(state)
@@ -244,6 +245,7 @@ def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluste
     cluster.lose(2)
     assert one.response(waits[0]).status == LockStatus.GRANTED
     assert one.response(waits[1]) == CsError.TIMEOUT
+    cluster.wait(AIS_GRACE_SECONDS)
     assert [one.ask(item) for item in (OpenCheckpoint(b"x", 1), OpenQueue(b"x"))] == [
         CsError.NOT_EXIST
     ] * 2

@@ -62,6 +62,7 @@ from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
 NO_STATE: Final = b"the replicas are not in sync yet; the request was not executed"
 RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
+NO_STORAGE: Final = b"this node cannot write to its state directory; the request was not executed"
 LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
 DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
 DIVERGED_REPEATEDLY: Final = (
@@ -568,6 +569,8 @@ class SharedState:
         self._is_in_sync = self.driver is not None and self.driver.is_synced
         if self._is_in_sync:
             self._on_synced()
+        elif self.driver is not None and self.driver.storage_error is not None:
+            self._suspend_service(NO_STORAGE)
 
     def _on_synced(self) -> None:
         self.clock.resume(self._monotonic())
