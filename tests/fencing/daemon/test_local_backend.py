@@ -254,15 +254,10 @@ async def test_independent_host_answers_only_for_vms_that_it_runs(backend: Facto
     local = backend(machines)
     local.has_independent_peers = True
     assert await local.execute(OFF, "test") == ENDED
-    for action in (OFF, REBOOT, STATUS):  # another host may have started it since
+    for action in (OFF, REBOOT, ON, STATUS):  # another host may have started it since
         assert (await local.preview(action, "test")).outcome is Outcome.SILENT
         assert (await local.execute(action, "test")).outcome is Outcome.FAILED
     assert (await local.preview(DEVSTATUS, "test")).outcome is Outcome.DONE
-    assert (await local.execute(ON, "test")).outcome is Outcome.DONE
-    assert await local.execute(OFF, "test") == ENDED
-    await asyncio.sleep(local_backend.RESTART_SECONDS_MAX)
-    assert (await local.preview(ON, "test")).outcome is Outcome.SILENT
-    assert (await local.execute(ON, "test")).outcome is Outcome.FAILED
 
 
 async def test_independent_host_does_not_answer_for_saved_image(

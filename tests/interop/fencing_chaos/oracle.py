@@ -117,7 +117,9 @@ def _judge_running(seen: Observation) -> Iterator[Violation]:
     allowed = len(before.live) if request.operation == "on" else 1
     if len(after.processes) > max(allowed, 1):
         yield Violation(DUPLICATED, situation)
-    hosts = {item.host for item in before.live} or set(seen.last_hosts)
+    hosts = {process.host for process in before.processes} or set(seen.last_hosts)
+    if hosts:
+        hosts |= {image.host for image in before.images}
     if request.migration is not None:
         hosts.add(request.migration.destination)
     # A guest cannot return to a host that is gone or has forgotten it.

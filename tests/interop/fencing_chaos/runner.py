@@ -236,10 +236,7 @@ class Runner:
         self._log(request=summary.requests, sent=request[:3], answer=seen.answer)
         for violation in judge(seen):
             self._violate(violation, _describe(seen))
-        may_continue = seen.answer is Answer.ABANDONED or (
-            seen.answer is Answer.FAILED and not seen.is_healthy
-        )
-        if may_continue and request.operation != "status":
+        if seen.answer is Answer.ABANDONED and request.operation != "status":
             for uuid in seen.before.denoted_by(request.target) | {request.uuid}:
                 self._histories[uuid].disturbed_until = time.monotonic() + LATE_EFFECT_SECONDS
         if summary.requests % PROGRESS_REQUESTS == 0:

@@ -23,8 +23,6 @@ from unisono._fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, OFF, ON
 
 MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
 ONLY_DEFINED: Final = "the VM is not running here, and another host may be running it"
-RESTART_SECONDS_MAX: Final = 120
-"""How long after powering a VM off one of several independent hosts may start it again."""
 POWER_OFFS_MAX: Final = 1_024
 """Maximum number of powered-off VMs to remember."""
 POLL_SECONDS_MIN: Final = 0.01
@@ -108,7 +106,7 @@ class LocalBackend:
         vm = await self._find(target)
         if isinstance(vm, Result):
             return vm
-        if not self._may_answer(action, vm):
+        if not self._may_answer(vm):
             return Result(Outcome.SILENT, ONLY_DEFINED)
         has_migrated = not vm.machine.is_on and await self._uncertainty(vm) == MIGRATED
         return Result(Outcome.SILENT, MIGRATED) if has_migrated else Result(Outcome.DONE)
@@ -269,7 +267,7 @@ class LocalBackend:
             vm = await self._find(vm.machine.identity)
             if isinstance(vm, Result):
                 return vm
-            if not self._may_answer(action, vm):
+            if not self._may_answer(vm):
                 return Result(Outcome.FAILED, ONLY_DEFINED)
             started.set()
             try:
@@ -293,7 +291,7 @@ class LocalBackend:
     async def _on(self, vm: _LocatedVm) -> Result:
         if vm.has_process:
             return Result(Outcome.DONE, "the VM was already on")
-        if vm.errors or (self.is_standalone and not self.has_independent_peers):
+        if vm.errors or self.is_standalone:
             result = await self._verify_not_running_elsewhere(vm, Result(Outcome.DONE))
             if result.outcome is not Outcome.DONE:
                 return result
@@ -362,15 +360,12 @@ class LocalBackend:
 
     # -- Evidence ----------------------------------------------------------------------------------
 
-    def _may_answer(self, action: int, vm: _LocatedVm) -> bool:
-        """Return False if the request must be left to an independent host that may run the VM."""
-        if vm.has_process or not self.has_independent_peers:
-            return True
-        # Pacemaker can turn a reboot into off and on, so the host that did the off does the on.
-        last = self._powered_off.get(vm.machine.identity)
-        if action != ON or last is None or not last.stopped.was_stopped:
-            return False
-        return asyncio.get_running_loop().time() - last.time < RESTART_SECONDS_MAX
+    def _may_answer(self, vm: _LocatedVm) -> bool:
+        """Return False if the request must be left to an independent host that may run the VM.
+
+        Having powered the VM off does not entitle this host to start it: another may have done so.
+        """
+        return vm.has_process or not self.has_independent_peers
 
     async def _stopped_result(self, vm: _LocatedVm, stopped: Stopped) -> Result:
         """Return the result for a VM that is now off on this host."""
