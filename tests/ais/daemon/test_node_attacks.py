@@ -14,7 +14,7 @@ from unisono._base.errors import CsError
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire import lck
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais._wire.identity import ALL_RIGHTS, ConnectionId, Entry, Principal, Right
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Principal, Right
 from unisono.ais._wire.messages import (
     Operation,
     OperationType,
@@ -54,7 +54,7 @@ async def test_at_27_orphan_lock_needs_permission_and_can_be_purged(
     closed = (await ann.ask(lck.OpenResource(b"closed", True))).handle
     open_ = (await ann.ask(lck.OpenResource(b"open", True, policy))).handle
     assert await bob.ask(lck.OpenResource(b"closed")) == CsError.ACCESS
-    handle = (await bob.ask(lck.OpenResource(b"open"))).handle
+    handle = (await bob.ask(lck.OpenResource(b"open", expect=EVERYBODY))).handle
     flags = lck.LockFlag.ORPHAN | lck.LockFlag.NO_QUEUE
     await bob.ask(lck.Lock(handle, lck.LockMode.EXCLUSIVE, flags))
     bob.close()
@@ -220,7 +220,7 @@ async def test_at_40_root_on_untrusted_node_is_anonymous(
     await pair.until(lambda: len(pair.audit("res=deny", "user=node:2", "flags=8")) == 8)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
     anonymous = await pair.connect_as(2, BOB)
-    assert (await anonymous.ask(OpenCheckpoint(b"shared", 1))).handle
+    assert (await anonymous.ask(OpenCheckpoint(b"shared", 1, expect=EVERYBODY))).handle
     await check(pair, ann, handle)
 
 
