@@ -120,10 +120,7 @@ def test_daemons_without_data_do_not_serve_an_empty_state(fault: str) -> None:
             assert not any(health(cluster, node)["serves"] for node in (1, 2))
             cluster.start_ais(3)
             await asyncio.sleep(3)
-            if fault == "wipe":
-                assert "force-new-cluster" in health(cluster, 1)["reason"]
-            else:  # the damaged stores still say how much they had, so node 3 can repair them
-                assert await table.get("k") == b"paid"
+            assert "force-new-cluster" in health(cluster, 1)["reason"]
 
     cluster.run(main())
 

@@ -60,7 +60,9 @@ from unisono.replicated._protocol.executor import SnapshotReceiver
 from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
 NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
-NO_STATE: Final = b"the replicas are not in sync yet; the request was not executed"
+NO_STATE: Final = (
+    b"the replicas are not in sync yet; the request was not executed (see `unisono ais status`)"
+)
 RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
 NO_STORAGE: Final = b"this node cannot write to its state directory; the request was not executed"
 LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
