@@ -268,3 +268,21 @@ async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) 
             with pytest.raises(ClusterError, match="'first' that was opened no longer exists"):
                 await gone.set("a", b"1")
             assert await new.keys() == ()
+
+
+@simulated(nodes=3)
+async def test_holder_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice"), timeout=60) as first,
+        ais.connect(cluster.user("alice-2"), timeout=60) as second,
+    ):
+        async with holding(first.lock("master")) as lock:
+            cluster.pause(1)
+            async with second.lock("master"):
+                reason = await first.wait_lost(timeout=60)
+            assert "stalled" in str(reason)
+            assert not lock.is_held
+            cluster.resume(1)
+
+        async with first.lock("master") as lock:
+            await lock.check()

@@ -22,6 +22,8 @@ from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
 from unisono.ais._wire.versions import LEVELS, Levels
+from unisono.replicated._aio.leases import default_lease
+from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
@@ -78,6 +80,11 @@ class SealedNode:
 
     async def _count_nodes(self) -> int:
         return await self.node._count_nodes()
+
+    async def read_stall_timeout(self) -> float:
+        """Return the seconds within which a working ring delivers a message despite a failure."""
+        seconds = await self.node._failure_detection_seconds()
+        return default_lease(seconds or FAILURE_DETECTION_SECONDS)
 
     def group(self, name: str | bytes, *, rings: bool) -> "SealedGroup":
         """Return the sealed group with this name, without joining it."""

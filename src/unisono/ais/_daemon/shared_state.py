@@ -16,6 +16,7 @@ from unisono._base.errors import ClusterError, CommitUnknown, CsError
 from unisono._base.ids import SECOND
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
+from unisono.ais._daemon.ring_probe import RingProbe
 from unisono.ais._daemon.sealed_group import SealedNode
 from unisono.ais._daemon.storage import create_driver, describe_daemons, serve_admin_socket
 from unisono.ais._limits import (
@@ -64,6 +65,9 @@ NO_STATE: Final = (
     b"the replicas are not in sync yet; the request was not executed (see `unisono ais status`)"
 )
 RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
+STALLED: Final = (
+    b"writes have stalled (the ring daemon or disks hang); the request was not executed"
+)
 NO_STORAGE: Final = b"this node cannot write to its state directory; the request was not executed"
 LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
 DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
@@ -167,6 +171,7 @@ class SharedState:
         """The cluster time for which the timer is set."""
         self._unavailable_reason = NO_STATE
         self._wakeup = asyncio.Event()
+        self._probe = RingProbe(self._request_tick, self._on_stall)
         self.driver: ReplicaDriver | None = None
         self._node: SealedNode
 
@@ -180,7 +185,7 @@ class SharedState:
         """Why requests cannot be served, or an empty string."""
         if self.has_quorum:
             return ""
-        if self.driver is None or self._unavailable_reason in (NO_QUORUM, RING_LOST):
+        if self.driver is None or self._unavailable_reason in (NO_QUORUM, RING_LOST, STALLED):
             return self._unavailable_reason.decode().partition(";")[0]
         return self._add_hint(self.driver.explain_unavailability())
 
@@ -319,7 +324,11 @@ class SharedState:
             node, nodes, state_dir, self, self._handle_group_event
         )
         driver.on_status, self._node = self._on_status, node
-        comparison_task = asyncio.create_task(self._compare_periodically())
+        stall_timeout = await node.read_stall_timeout()
+        tasks = [
+            asyncio.create_task(self._compare_periodically()),
+            asyncio.create_task(self._probe.run(stall_timeout)),
+        ]
         try:
             async with driver.run(node, group), serve_admin_socket(state_dir, driver):
                 on_started()
@@ -330,7 +339,8 @@ class SharedState:
         finally:
             self.driver = None
             self.has_quorum = False
-            comparison_task.cancel()
+            for task in tasks:
+                task.cancel()
             for timer in (self._timer, self._renewal_timer):
                 if timer is not None:
                     timer.cancel()
@@ -349,9 +359,13 @@ class SharedState:
     async def _commit(self, driver: ReplicaDriver, batch: list[bytes]) -> None:
         self._on_space_available()
         try:
-            await commit(driver, *pack(batch))
+            with self._probe.writing():
+                await commit(driver, *pack(batch))
         except CommitUnknown:
             self._notify_clients(Closed(0, LOST))
+        if not self.has_quorum and self._unavailable_reason == STALLED:
+            self._unavailable_reason = NO_STATE
+            self._on_status()
         while self._ticks:  # they were applied while the replica was out of sync
             self.requests.requeue(self._ticks.popitem()[1])
 
@@ -567,6 +581,16 @@ class SharedState:
             self._is_in_sync = False
             self._suspend_service(RING_LOST)
 
+    def _request_tick(self) -> None:
+        self._must_tick = True
+        self._wakeup.set()
+
+    def _on_stall(self) -> None:
+        """Disconnect the clients, because the cluster has probably released what they hold."""
+        if self.has_quorum:
+            self._suspend_service(STALLED)
+            self._notify_clients(Closed(0, STALLED.partition(b";")[0]))
+
     def _on_status(self) -> None:
         self._is_in_sync = self.driver is not None and self.driver.is_synced
         if self._is_in_sync:
@@ -657,8 +681,7 @@ class SharedState:
     def _on_deadline(self) -> None:
         self._timer = None
         self._due = END
-        self._must_tick = True
-        self._wakeup.set()
+        self._request_tick()
 
 
 def _digest(settings: Settings) -> bytes:

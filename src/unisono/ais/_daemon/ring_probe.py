@@ -1,0 +1,47 @@
+"""Detection of a ring daemon that hangs without closing its connection.
+
+The other nodes soon exclude such a daemon and release the locks of its node's clients. It reports
+nothing itself, so the only evidence that it works is a write that commits.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+CHECKS_PER_TIMEOUT: Final = 4
+
+
+class RingProbe:
+    """Requests a write whenever there has been none for a while, and reports one that stalls."""
+
+    def __init__(self, request_write: Callable[[], None], on_stall: Callable[[], None]) -> None:
+        self._request_write = request_write
+        self._on_stall = on_stall
+        self._pending_checks: int | None = None
+        """The number of checks that the write in flight has outlasted, or None without one."""
+        self._has_written = False
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Time the write that the block performs."""
+        self._pending_checks = 0
+        try:
+            yield
+        finally:
+            self._pending_checks, self._has_written = None, True
+
+    async def run(self, timeout: float) -> None:
+        """Check until cancelled. A hang is reported within about twice `timeout` seconds.
+
+        Counting checks instead of seconds keeps a pause of this process from looking like a stall.
+        """
+        while True:
+            await asyncio.sleep(timeout / CHECKS_PER_TIMEOUT)
+            if self._pending_checks is not None:
+                self._pending_checks += 1
+                if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
+                    self._on_stall()
+            elif not self._has_written:
+                self._request_write()
+            self._has_written = False
