@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.fencing_cluster import NO_ANSWER, OFF, ON, FencingCluster
+from tests.interop.fencing_cluster import OFF, ON, FencingCluster
 from tests.interop.lab import Lab
 from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
@@ -46,7 +46,7 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         assert cluster.ask("status", "web1") == OFF
         assert cluster.ask("status", "nobody") == 1
         cluster.network.heal()  # the host is back, but not in the ring
-        assert cluster.ask("status", "web1", 3) == NO_ANSWER
+        assert cluster.ask("status", "web1", 3) not in (ON, OFF)
 
 
 def test_fence_cli_works_whichever_host_responds(

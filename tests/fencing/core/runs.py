@@ -78,13 +78,13 @@ class Run(Simulation):
         self.fence(number)
         await self._pause(5.0, 10.0)
         self.power_on(number)
+        self.world.firewalled.add(number)  # only the ring shows that it is back
         if self.random.random() < 0.6:
             self.start_daemon(number)
         await self._pause(2.0, 5.0)
         await self._start(machine, number)
         await self._pause(0.1, 3.0)
         self.random.choice((self.isolate, self._kill_daemon, self._pause_daemon))(number)
-        self.world.firewalled.add(number)
         await self._pause(0.1, 4.0)
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
@@ -156,6 +156,7 @@ class Run(Simulation):
         """Boot a fenced host outside the ring, and let it start a VM."""
         machine, number = self._choose()
         self.fence(number)
+        self.world.firewalled.discard(number)
         await asyncio.sleep(5)
         if self.random.random() < 0.5:
             await asyncio.sleep(CONFIRMATION_SECONDS)
