@@ -129,3 +129,9 @@ def test_wait_reason_includes_remedy(presence: Presence, remedy: str) -> None:
     result = decide(Situation(OFF, (HostState(1, "a", presence=presence, was_on=True),)))
     assert result.step is Step.WAIT
     assert remedy in result.reason
+
+
+def test_reboot_keeps_restarted_vm_that_has_migrated_since() -> None:
+    source, destination = HostState(1, "", PowerState.MIGRATING), HostState(2, "", PowerState.ON)
+    decision = decide(Situation(REBOOT, (source, destination), must_restart=True, started_on=1))
+    assert (decision.action, decision.hosts) == (REBOOT, (2,))

@@ -31,12 +31,12 @@ class Answer(StrEnum):
 
 
 class Agents:
-    def __init__(self, ours: Namespace, debians: Namespace, key: bytes) -> None:
+    def __init__(self, our_machine: Namespace, xvm_machine: Namespace, key: bytes) -> None:
         self._key = key
-        self._debians = debians
+        self._xvm_machine = xvm_machine
         self._addresses = cycle(range(100, 250))
-        self._threads = ThreadPoolExecutor(len(GUESTS), initializer=_enter, initargs=(ours,))
-        debians.path(KEY_FILE).write_bytes(key)
+        self._threads = ThreadPoolExecutor(len(GUESTS), initializer=_enter, initargs=(our_machine,))
+        xvm_machine.path(KEY_FILE).write_bytes(key)
 
     def close(self) -> None:
         self._threads.shutdown()
@@ -65,7 +65,7 @@ class Agents:
     def _run_fence_xvm(self, request: Request, seconds: int) -> Answer:
         # fence_xvm always listens on port 1229 and cannot tell which request a callback belongs
         # to. A new address keeps it from taking a late response to its previous request.
-        self._debians.ip(
+        self._xvm_machine.ip(
             f"addr flush dev eth0\naddr add 10.77.0.{next(self._addresses)}/24 dev eth0\n"
             "route replace 224.0.0.0/4 dev eth0\n"
         )
@@ -73,7 +73,7 @@ class Agents:
         argv += ["-u"] * (request.target == request.uuid) + ["-n", request.target]
         try:
             done = subprocess.run(
-                self._debians.command(*argv),
+                self._xvm_machine.command(*argv),
                 capture_output=True,
                 text=True,
                 timeout=min(2 * seconds, SECONDS_MAX),

@@ -6,6 +6,7 @@ Each public method executes the `GuestAction` of the same name, or raises Comman
 import json
 import signal
 import socket
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ from tests.interop.netns import Network
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
 PANIC: Final = "o /b 0x505 1"
 """The monitor command that writes to the pvpanic device, as a panicking kernel does."""
+TAKEOVER_SECONDS: Final = 0.3
 DOMAIN: Final = """
 <domain type='qemu'><name>{name}</name><uuid>{uuid}</uuid><memory unit='MiB'>{memory}</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type><loader type='rom'>{firmware}</loader></os>
@@ -166,9 +168,16 @@ class QmpManager(Manager):
                 if not self._await_memory(action.destination, action.uuid, seconds=1):
                     self.kill(action._replace(host=action.destination))
             raise
-        self._await_memory(action.destination, action.uuid)
+        self._finish_migration(action)
+
+    def _finish_migration(self, action: GuestAction) -> None:
+        """Remove the source, or resume it if the destination dies as it takes over."""
+        with suppress(CommandFailed):
+            self._await_memory(action.destination, action.uuid)
+        time.sleep(TAKEOVER_SECONDS)
         if self._status(action.host, action.uuid) == "postmigrate":
-            self.destroy(action)
+            has_arrived = self._process(action.destination, action.uuid) is not None
+            (self.destroy if has_arrived else self.resume)(action)
 
     def _launch(self, number: int, action: GuestAction, *more: str) -> None:
         host = self._hosts[number]

@@ -193,9 +193,10 @@ def _decide_reboot(situation: Situation, copies: list[HostState]) -> Decision:
     running = [host for host in _by_placement(situation, copies) if host.is_running_vm]
     if not running:
         return _execute(OFF, copies)
+    # The restarted VM may itself have migrated since, which leaves an idle process behind.
     kept = min(
         running,
-        key=lambda host: (host.node != situation.started_on, host.power_state is not PowerState.ON),
+        key=lambda host: (host.power_state is not PowerState.ON, host.node != situation.started_on),
     )
     others = [host for host in copies if host is not kept]
     is_duplicate = any(host.power_state is PowerState.ON for host in others)
