@@ -75,8 +75,12 @@ class Generator:
         elif verb == "partition":
             yield HostAction(verb, n, "with agents" if self._chance(0.3) else "")
         elif verb == "power_off":
+            # An image written during an outage is unknown to the cluster, so to confirm its host
+            # would be to give up that image.
+            has_image = any(image.host == n for image in self._site.evidence().images)
+            may_confirm = self._is_cluster and (self._site.is_healthy or not has_image)
             yield HostAction(verb, n)
-            if self._is_cluster and self._chance(0.7):
+            if may_confirm and self._chance(0.7):
                 if self._chance(0.5):
                     yield from self._round()
                 yield HostAction(

@@ -109,10 +109,13 @@ class Site:
         self.hosts[action.host].freeze(action.argument)
 
     def power_off(self, action: HostAction) -> None:
+        # The network namespace outlives the processes, and would go on refusing connections.
+        self._network.switch.ip(f"link set port{action.host} down")
         self.hosts[action.host].power_off()
 
     def power_on(self, action: HostAction) -> None:
         if not self.hosts[action.host].is_powered:
+            self._network.switch.ip(f"link set port{action.host} up")
             self.hosts[action.host].power_on()
 
     def confirm(self, action: HostAction) -> None:
