@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant
 from unisono._fencing.core import decision, heartbeats
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.decision import HostState
-from unisono._fencing.core.records import HostRecord, Records
+from unisono._fencing.core.records import Records
 from unisono._fencing.daemon.local_host import LocalHost
 
 FENCING: Final = (
@@ -17,14 +17,6 @@ FENCING: Final = (
         "is_clear",
         "self.is_guarded or self.presence is Presence.CONFIRMED",
         "self.is_guarded or self.presence in (Presence.CONFIRMED, Presence.LOST)",
-    ),
-    Mutant(
-        "any-fencing-counts",
-        "A fencing still counts after it has expired or the host has come back.",
-        HostRecord,
-        "is_confirmed",
-        "self.fenced > self.lost_at > 0",
-        "self.fenced > 0",
     ),
     Mutant(
         "silence-is-no",
@@ -75,22 +67,6 @@ FENCING: Final = (
         "True",
     ),
     Mutant(
-        "orders-never-expire",
-        "A host executes a power command that a partition has delayed.",
-        Cluster,
-        "apply",
-        "received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX",
-        "True",
-    ),
-    Mutant(
-        "back-without-daemon",
-        "A fenced host still counts as off after it has rejoined the ring.",
-        Cluster,
-        "find_losses",
-        "(is_change or has_rejoined)",
-        "is_change",
-    ),
-    Mutant(
         "two-hosts-answer",
         "Every host that receives a request responds to it.",
         Records,
@@ -116,7 +92,31 @@ RULES: Final = (
         "_by_placement(situation, situation.hosts)",
         "situation.hosts",
     ),
+    Mutant(
+        "any-fencing-counts",
+        "A fencing confirmation never expires.",
+        Cluster,
+        "find_losses",
+        "now >= self._expiry.get(node, 0)",
+        "False",
+    ),
+    Mutant(
+        "orders-never-expire",
+        "A host executes a power command that a partition has delayed.",
+        Cluster,
+        "apply",
+        "received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX",
+        "True",
+    ),
+    Mutant(
+        "back-without-daemon",
+        "A fenced host still counts as off after it has rejoined the ring.",
+        Cluster,
+        "find_losses",
+        "(is_change or has_rejoined)",
+        "is_change",
+    ),
 )
-"""Mutants that the random runs cannot detect, because nothing commits without quorum and the runs
-do not check placement. The exhaustive test in `tests/fencing/core/test_decision.py` kills them.
+"""Mutants that the random runs detect rarely or never. `test_decision.py` and `test_cluster.py` in
+`tests/fencing/core` kill them.
 """

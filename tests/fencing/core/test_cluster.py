@@ -1,7 +1,10 @@
 """Tests for the cluster state machine: commands, lost hosts, replies and heartbeats."""
 
+from collections.abc import Callable
+
 import pytest
 
+from tests.mutants.fencing import RULES
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core import cluster as cluster_module
@@ -166,6 +169,20 @@ def test_hook_of_lost_host_counts_only_in_a_strict_majority(size: int, is_truste
     cluster.on_ring(3, (1, 3), seconds(1))
     deliver(cluster, 1, Heartbeat(2, [2]))  # sent before the partition
     assert cluster.known_hosts()[2].is_guarded is is_trusted
+
+
+@in_one_test(
+    ("name", "test"),
+    [
+        ("any-fencing-counts", test_confirmation_of_unknown_age_has_expired),
+        ("orders-never-expire", test_late_misaddressed_or_previous_view_command_is_ignored),
+        ("back-without-daemon", test_lost_daemon_and_rejoin_without_daemon_are_reported),
+    ],
+)
+def test_mutant_is_killed(name: str, test: Callable[[], None]) -> None:
+    (mutant,) = (each for each in RULES if each.name == name)
+    with mutant.applied(), pytest.raises((AssertionError, ValueError)):
+        test()
 
 
 # -- Replies ---------------------------------------------------------------------------------------
