@@ -49,12 +49,12 @@ def states(instance: Path) -> list[State]:
 
 
 def start_fenced(
-    stack: ExitStack, directory: Path, listener: str = "", backend: str = "", extra: str = ""
+    stack: ExitStack, directory: Path, backend: str = "", extra: str = ""
 ) -> ChildProcess:
     key = directory / "key"
     key.write_bytes(os.urandom(4096))
     key.chmod(0o600)
-    listener = listener or f'tcp {{ address = "{free_network(1)}1";'
+    listener = f'tcp {{ address = "{free_network(1)}1";'
     backend = backend or 'null { machines = "web1";'
     config = directory / "fence_virt.conf"
     config.write_text(
@@ -158,7 +158,6 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
     daemon = start_fenced(
         stack,
         tmp_path,
-        'multicast { interface = "absent0"; port = "41229";',
         f'qmp {{ path = "{tmp_path / "silent.qmp"}";',
         f'cluster {{ instance = "{tmp_path}"; pacemaker = "no"; }}',
     )
@@ -167,9 +166,16 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
         report = check_daemon(FENCING, tmp_path)
         assert report.state is State.NOT_SERVING
         text = " ".join(finding.text for finding in report.findings)
-        return all(reason in text for reason in ("absent0", "silent.qmp", "unisonod"))
+        return all(reason in text for reason in ("silent.qmp", "unisonod"))
 
     daemon.wait_until(names_all_reasons, "report all reasons")
+
+
+def test_listener_without_a_usable_interface_cannot_serve() -> None:
+    fencing = {"hypervisors": {}, "listeners_waiting": {"multicast": "br0"}}
+    state, (finding,), _ = examine_fencing({"fencing": fencing})
+    assert state is State.NOT_SERVING
+    assert "interface br0" in finding.text
 
 
 @pytest.mark.long
