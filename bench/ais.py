@@ -5,8 +5,8 @@ results.jsonl. See bench/README.md for the meaning of each row.
 
 All servers run side by side in the same three network namespaces with their default settings, and
 are measured alternately. Every system gets the same number of `ais_load` clients, the same number
-of requests in flight and 100-byte payloads. etcd and JetStream write to the local disk, whereas the
-AIS services keep their data in memory on three nodes.
+of requests in flight and 100-byte payloads. All of them store their data on the same disk, unless
+`--storage memory` is given for the AIS services.
 """
 
 import argparse
@@ -34,7 +34,13 @@ PROGRAMS: Final = ROOT / ".venv" / "programs"
 """Directory into which Debian packages are unpacked. Installing them would start their services."""
 LOAD: Final = Path(__file__).with_name("ais_load.py")
 AISD: Final = str(Path(sys.executable).with_name("unisono-aisd"))
-CONFIGURATION: Final = "ais {\n    key_file: /run/ais.key\n}\n"
+CONFIGURATION: Final = """
+ais {{
+    key_file: /run/ais.key
+    storage: {storage}
+    state_dir: {state_dir}
+}}
+"""
 ROWS: Final = {
     "writes": ("etcd", 5.0),
     "events": ("nats", 2.0),
@@ -62,7 +68,7 @@ def find_program(package: str, program: str) -> str:
 class Servers:
     """The server processes of all systems under test, three per system."""
 
-    def __init__(self, lab: Lab, data: Path) -> None:
+    def __init__(self, lab: Lab, data: Path, storage: str) -> None:
         self.lab = lab
         self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
         self._data = data
@@ -71,7 +77,8 @@ class Servers:
             file = self._path(node, "/run/ais.key")
             file.write_bytes(key)
             file.chmod(0o400)
-            self._path(node, "/run/aisd.conf").write_text(CONFIGURATION)
+            configuration = CONFIGURATION.format(storage=storage, state_dir=data / f"ais{node}")
+            self._path(node, "/run/aisd.conf").write_text(configuration)
             self._path(node, "/run/ais").mkdir()
 
     def _path(self, node: int, path: str) -> Path:
@@ -180,12 +187,12 @@ def _read(client: "subprocess.Popen[str]") -> str:
 
 
 @contextmanager
-def running_servers(data: Path) -> Iterator[Servers]:
+def running_servers(data: Path, storage: str) -> Iterator[Servers]:
     """Run all servers for the duration of the block, storing their data under `data`."""
     with ExitStack() as stack:
         stack.enter_context(cached_bytecode())
         lab = stack.enter_context(form("uuu", clear=False, mtu=1500))
-        servers = Servers(lab, data)
+        servers = Servers(lab, data, storage)
         stack.callback(servers.close)
         servers.start_all()
         time.sleep(5)  # Wait for leader elections.
@@ -202,14 +209,17 @@ def main() -> int:
     parser.add_argument(
         "--only", choices=ROWS, action="append", help="run only this row; do not save"
     )
-    parser.add_argument("--data", type=Path, help="parent directory for etcd and JetStream data")
+    parser.add_argument("--data", type=Path, help="parent directory for the servers' data")
+    parser.add_argument(
+        "--storage", choices=("disk", "memory"), default="disk", help="value of ais.storage"
+    )
     parser.add_argument("--note", default="", help="note to save with the results")
     parser.add_argument("--no-save", action="store_true", help="do not append to results.jsonl")
     options = parser.parse_args()
     summary: dict[str, Metrics] = {}
     with (
         tempfile.TemporaryDirectory(dir=options.data) as data,
-        running_servers(Path(data)) as servers,
+        running_servers(Path(data), options.storage) as servers,
     ):
         for row in options.only or ROWS:
             other, target = ROWS[row]
@@ -226,7 +236,7 @@ def main() -> int:
             summary[row] = medians | {"ratio": round(ratio, 2), "target": target}
             print(f"{row}: {ratio:.2f}x the throughput of {other} (target: {target}x)", flush=True)
     if not (options.no_save or options.only):
-        record = run_metadata() | {"note": options.note, "ais": summary}
+        record = run_metadata() | {"note": options.note, "storage": options.storage, "ais": summary}
         record["etcd"] = first_output_line(find_program("etcd-server", "etcd"), "--version")
         record["nats"] = first_output_line(find_program("nats-server", "nats-server"), "--version")
         with RESULTS.open("a") as file:
