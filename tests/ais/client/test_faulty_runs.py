@@ -15,9 +15,9 @@ def test_requests_are_executed_once_under_faults() -> None:
 
 
 @pytest.mark.long
-def test_requests_are_executed_once_for_ten_seeds() -> None:
-    for seed in range(3, 13):
-        run_with_faults(seed)
+@pytest.mark.parametrize("seed", range(3, 13))
+def test_requests_are_executed_once_for_ten_seeds(seed: int) -> None:
+    run_with_faults(seed)
 
 
 @five_thousand_seeds

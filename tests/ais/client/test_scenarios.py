@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.client.worlds import QUOTAS, Simulated, World
+from tests.ais.client.worlds import GRACE_SECONDS, QUOTAS, Simulated, World
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
 from unisono.ais import sa
@@ -233,7 +233,7 @@ def test_ckpt_4_retention_starts_when_node_dies(
     open_checkpoint(one, (ALL_REPLICAS, 500, retention, 10, 100, 10))
     open_checkpoint(one, ATTRIBUTES, name="kept")
     world.kill(1)
-    world.sleep(world.rejoin + 11)
+    world.sleep(world.rejoin + GRACE_SECONDS * SECOND / world.unit + 11)
     for node in (two, three):
         assert not checkpoint_exists(node)
         assert checkpoint_exists(node, "kept")

@@ -33,8 +33,9 @@ from unisono.testing import Cluster
 NODES: Final = (1, 2, 3)
 TURN_SECONDS_MAX: Final = 60
 """How long the loop and a client thread wait for each other before the test fails."""
-QUOTAS: Final = "quota {\n    locks_per_user: 20\n}\n"
-"""A lock quota that is low enough for a scenario to reach."""
+GRACE_SECONDS: Final = 1
+QUOTAS: Final = f"quota {{\n locks_per_user: 20\n}}\nais {{\n grace_seconds: {GRACE_SECONDS}\n}}\n"
+"""A lock quota and a grace period that are low enough for a scenario to reach."""
 QUORUM: Final = QuorumSettings(votequorum=True, expected_votes=len(NODES))
 
 

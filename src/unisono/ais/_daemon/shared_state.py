@@ -61,6 +61,10 @@ from unisono.replicated._protocol.executor import SnapshotReceiver
 from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
 NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
+TOO_FEW_DAEMONS: Final = (
+    b"too few daemons are available for a quorum; the request was not executed "
+    b"(see `unisono ais status`)"
+)
 NO_STATE: Final = (
     b"the replicas are not in sync yet; the request was not executed (see `unisono ais status`)"
 )
@@ -567,8 +571,8 @@ class SharedState:
                 self._suspend_service(NO_QUORUM)
             case unisono.Gap():
                 self._suspend_service(RING_LOST)
-            case unisono.Waiting(reason=reason):
-                self._suspend_service(NO_STATE)
+            case unisono.Waiting(nodes=missing, reason=reason):
+                self._suspend_service(TOO_FEW_DAEMONS if missing else NO_STATE)
                 self._log(Level.NOTICE, f"Waiting for other daemons: {self._add_hint(reason)}")
             case unisono.Synced(copied_to=copied_to) if copied_to:
                 self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
