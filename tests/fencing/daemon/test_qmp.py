@@ -267,6 +267,17 @@ async def test_bad_sockets_are_reported_without_blocking_others(
     assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
 
 
+async def test_monitor_that_resets_connection_is_reported(
+    backend: LocalBackend, tmp_path: Path
+) -> None:
+    """QEMU exits while the daemon's connection is still in its backlog."""
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "web.sock"))
+        listener.listen()
+        asyncio.get_running_loop().call_later(1, listener.close)
+        assert "reset" in (await backend.inventory()).errors[0]
+
+
 async def test_stale_socket_is_ignored(start: Start, backend: LocalBackend) -> None:
     start("web.sock").close()
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN

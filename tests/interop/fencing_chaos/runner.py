@@ -1,6 +1,7 @@
 """Executes steps on a site, has every answer judged, and keeps the log and the counts."""
 
 import json
+import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -141,7 +142,7 @@ class Runner:
     def check_logs(self) -> None:
         for host in self._site.hosts.values():
             for daemon in host.daemons:
-                if "Traceback" in host.log(daemon).read_text(errors="replace"):
+                if re.search("Traceback| crit ", host.log(daemon).read_text(errors="replace")):
                     self._violate(Violation("unhandled exception", daemon), str(host.log(daemon)))
 
     def _act(self, action: HostAction | GuestAction) -> None:

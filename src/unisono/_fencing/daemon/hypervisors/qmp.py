@@ -129,7 +129,10 @@ class Qmp:
         If the peer responds both before and after this call, its pid cannot have been reused.
         """
         connection: socket.socket = self._writer.get_extra_info("socket")
-        raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        try:
+            raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        except OSError as error:  # asyncio closes the socket if an exiting QEMU resets it
+            raise HypervisorError(f"{self._path}: QEMU closed the connection") from error
         pid = _CREDENTIALS.unpack(raw)[0]
         try:
             if pid > 0:
