@@ -56,9 +56,10 @@ def start_fenced(
     key.chmod(0o600)
     listener = f'tcp {{ address = "{free_network(1)}1";'
     backend = backend or 'null { machines = "web1";'
+    kind = backend.partition(" ")[0]
     config = directory / "fence_virt.conf"
     config.write_text(
-        f'fence_virtd {{ listener = "{listener.split()[0]}"; backend = "{backend.split()[0]}"; }}\n'
+        f'fence_virtd {{ listener = "tcp"; backend = "{kind}"; }}\n'
         f'listeners {{ {listener} key_file = "{key}"; }} }}\nbackends {{ {backend} }} }}\n{extra}\n'
     )
     command: list[str | Path] = ["unisono-fenced", "-F", "-f", config, "--instance", directory]
