@@ -278,6 +278,17 @@ async def test_monitor_that_resets_connection_is_reported(
         assert "reset" in (await backend.inventory()).errors[0]
 
 
+async def test_concurrent_scans_both_see_a_migration(
+    start: Start, tmp_path: Path, virtual_time: None
+) -> None:
+    start("web.sock", "postmigrate")
+    hypervisor = QmpHypervisor(str(tmp_path))
+    await hypervisor.inventory()
+    scans = await asyncio.gather(hypervisor.inventory(), hypervisor.inventory())
+    await hypervisor.close()
+    assert [scan.migrating for scan in scans] == [{UUID}, {UUID}]
+
+
 async def test_stale_socket_is_ignored(start: Start, backend: LocalBackend) -> None:
     start("web.sock").close()
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN

@@ -202,14 +202,12 @@ class QmpHypervisor:
         A reboot must reset the end of a migration that runs the VM, and terminate the other.
         """
         running = [process for process in self._known.values() if process.is_running]
-        queries = {
-            process: asyncio.create_task(_is_migrating(process))
-            for process in running
-            if process.descriptor not in self._state_queries  # its monitor hangs
-        }
-        for process, query in queries.items():
-            self._state_queries[process.descriptor] = query
-            query.add_done_callback(partial(self._state_queries.pop, process.descriptor))
+        for process in running:
+            if process.descriptor not in self._state_queries:  # concurrent scans share a query
+                query = asyncio.create_task(_is_migrating(process))
+                query.add_done_callback(partial(self._state_queries.pop, process.descriptor))
+                self._state_queries[process.descriptor] = query
+        queries = {process: self._state_queries[process.descriptor] for process in running}
         if queries:
             await asyncio.wait(queries.values(), timeout=STATE_SECONDS_MAX)
         migrating = {
