@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 import pytest
 
 import unisono._cli.lock.holder
-import unisono._engine.embedded.node  # noqa: F401  # saves each forked process the import
+import unisono._engine.embedded.node  # saves each forked process the import
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
 from unisono._cli.local_cluster import Daemon, await_members, free_network, make_daemons
@@ -115,6 +115,16 @@ def test_signals_are_forwarded(start: Start, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_terminated_holder_dies_from_the_signal(start: Start, tmp_path: Path) -> None:
+    """For systemd, death by SIGTERM is a clean stop, whereas exit status 143 is a failure."""
+    log = tmp_path / "log"
+    process = start(*alone(), "--", "sh", "-c", f"echo ready >{log}; exec sleep 100")
+    wait_until(lambda: lines(log))
+    process.terminate()
+    assert finish(process) == -signal.SIGTERM
+
+
+@pytest.mark.long
 def test_missed_heartbeat_stops_the_command(start: Start) -> None:
     script = "echo >&$UNISONO_SAM_FD; sleep 100"
     assert finish(start(*alone(), "--heartbeat", "0.05", "--", "sh", "-c", script)) == 124
@@ -157,7 +167,7 @@ def test_command_reads_the_terminal_and_handles_ctrl_c_itself(tmp_path: Path) ->
         for last_line, keys in (("ready", b"\x03"), ("interrupted", b"hi\n"), ("waiting", b"\x03")):
             wait_until(lambda: lines(log)[-1:] == [last_line])  # noqa: B023  # called immediately
             os.write(keyboard, keys)
-        assert process.wait(TIMEOUT_SECONDS) == 130
+        assert process.wait(TIMEOUT_SECONDS) == -signal.SIGINT
     assert lines(log) == ["ready", "interrupted", "hi", "waiting"]
 
 
@@ -231,6 +241,32 @@ def test_conflict_and_missing_majority_have_different_statuses(
         start(*node, "--", *tree.command())
     tree.wait_for_runs(1)
     assert finish(start(*nodes[0], "--no-wait", "-E", "42", "--", "true")) == 42
+
+
+@pytest.mark.long
+def test_refusal_is_a_conflict_even_if_the_view_then_changes(
+    start: Start, nodes: list[tuple[str, ...]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Jobs that start at the same time join and leave while the refusal is being reported."""
+
+    async def find_obstacle(_: object) -> str:
+        return "a view change is in progress"
+
+    monkeypatch.setattr(unisono._cli.lock.holder, "_find_obstacle", find_obstacle)
+    tree = Tree(tmp_path)
+    for node in nodes:
+        start(*node, "--", *tree.command())
+    tree.wait_for_runs(1)
+    assert finish(start(*nodes[0], "--no-wait", "--", "true")) == 1
+
+
+@pytest.mark.long
+def test_only_command_beside_daemons_explains_its_wait(
+    start: Start, nodes: list[tuple[str, ...]]
+) -> None:
+    process = start(*nodes[0], "--", "true", stderr=subprocess.PIPE)
+    assert process.stderr is not None
+    assert any("not by the daemons" in line for line in process.stderr)
 
 
 @pytest.mark.long

@@ -3,17 +3,20 @@
 A supervised C program must report the same instances and CMAP keys in both cases.
 """
 
+import os
 import re
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
 from tests.interop.cpg_client import HERE, build
-from tests.interop.lab import Lab
+from tests.interop.lab import CONF_PATH, Lab
 from tests.sam.trees import Tree, wait_until
 
 pytestmark = pytest.mark.skipif(
@@ -167,3 +170,56 @@ def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
             tree.wait_for_runs(2)
         finally:
             supervisor.kill()
+
+
+def test_quorum_needs_a_provider(make_lab: Callable[..., Lab]) -> None:
+    lab = make_lab("uu")
+    text = re.sub(r"\nquorum \{.*?\n\}", "", lab.configuration, flags=re.DOTALL)
+    lab.network.host(1).path(CONF_PATH).write_text(text)
+    lab.start(1)
+    lab.wait_views([1])
+    script = "from unisono import sam; sam.Supervisor(['echo', 'started'], quorum=True).run()"
+    done = lab.run(1, sys.executable, "-c", script)
+    assert "the daemon has no quorum provider" in done.stderr
+    assert done.stdout == ""
+
+
+@pytest.mark.parametrize("kinds", ["ucu", "embedded"])
+def test_partitioned_holder_stops_before_the_lock_moves(
+    make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
+) -> None:
+    """After the partition has healed, the old holder takes its turn again."""
+    is_embedded = kinds == "embedded"
+    lab, tree = make_lab("uuu" if is_embedded else kinds), Tree(tmp_path)
+    peers = [f"{lab.network.addresses(n)[0]}:7000" for n in lab.nodes]
+    command = [sys.executable, "-m", "unisono._cli.main", "lock", "job", "--restart", "always"]
+    command += ["--lease", "4", "--grace", "0.1"]
+    if is_embedded:
+        command += ["--peers", *peers, "--key-file", str(tmp_path / "key")]
+    else:
+        lab.form()
+    with ExitStack() as stack:
+        hosts = {}
+        for n in lab.nodes:
+            process = subprocess.Popen(lab.network.host(n).command(*command, "--", *tree.command()))
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            hosts[process.pid] = n
+        first = hosts[tree.wait_for_runs(1).supervisor]
+        lab.network.partition(first)
+        assert hosts[tree.wait_for_runs(2).supervisor] != first
+        lab.network.heal()
+
+        def has_returned() -> bool:
+            """End the current run, unless it belongs to the first holder."""
+            run = tree.runs()[-1]
+            with suppress(OSError):  # the run has already ended
+                if hosts.get(run.supervisor) == first:
+                    return True
+                os.kill(run.pid, signal.SIGKILL)
+            return False
+
+        wait_until(has_returned)
+    tokens = [run.token for run in tree.runs()]
+    assert tokens == sorted(set(tokens))
+    assert not tree.overlaps()

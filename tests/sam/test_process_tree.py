@@ -10,6 +10,9 @@ import pytest
 from tests.sam.trees import Tree, lines, running, wait_until
 from unisono import UnisonoError
 from unisono.sam import Outcome, Reason, Supervisor
+from unisono.sam.driver import Driver
+from unisono.sam.machine import Policy, Restart
+from unisono.sam.process import Program
 
 
 def test_descendants_end_before_run_returns(tmp_path: Path) -> None:
@@ -61,6 +64,22 @@ def test_tree_dies_with_the_supervisors_process_group(tmp_path: Path) -> None:
         wait_until(lambda: not tree.processes())
 
 
+@pytest.mark.parametrize("pattern", ["python", "unisono", "setsid"])
+def test_tree_ends_when_processes_are_killed_by_name(tmp_path: Path, pattern: str) -> None:
+    """Like `pkill -9 -f PATTERN`, where the pattern is also meant to match the supervisor."""
+    tree = Tree(tmp_path)
+    with tree.supervise() as supervisor:
+        run = tree.wait_for_runs(1)
+        victims = [supervisor.pid]
+        for pid in (run.outer_guardian, run.inner_guardian, run.pid):
+            if any(pattern in Path(f"/proc/{pid}/{x}").read_text() for x in ("comm", "cmdline")):
+                victims.append(pid)
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in victims:
+                os.kill(pid, number)
+        wait_until(lambda: not tree.processes())
+
+
 def test_losing_both_guardians_is_an_error() -> None:
     script = "set -- $(cat /proc/$PPID/stat); kill -STOP $4 $PPID; kill -KILL $4 $PPID"
     with pytest.raises(UnisonoError, match="may still be running"):
@@ -73,6 +92,12 @@ def test_program_starts_with_default_signal_handling(tmp_path: Path) -> None:
     fields = dict(line.split(":", 1) for line in lines(file))
     assert int(fields["SigBlk"], 16) == 0
     assert not int(fields["SigIgn"], 16) >> (signal.SIGPIPE - 1) & 1
+
+
+def test_ctrl_c_is_not_lost_while_the_program_starts() -> None:
+    driver = Driver(Program(["true"]), Policy(Restart.NEVER))
+    driver.interrupt(signal.SIGINT)
+    assert driver.run() == Outcome(Reason.STOPPED, None, 0)
 
 
 STORM = """

@@ -8,7 +8,8 @@ Both guardians are child subreapers. No descendant can therefore leave the tree,
 failing with ECHILD proves that the tree is empty. Each guardian has its own socket to the
 supervisor and its own process group, enforces the lease by itself, and kills the tree if the
 supervisor or the other guardian exits. The tree thus ends even if any one of the three is killed or
-stopped.
+stopped. The guardians also rename themselves, so that killing the supervisor or the program by name
+does not kill them too.
 
 Times are nanoseconds of CLOCK_BOOTTIME, which keeps counting while the host is suspended.
 """
@@ -42,6 +43,7 @@ EMPTY = b"empty"
 
 NEVER = 2**63 - 1
 MESSAGE_BYTES_MAX = 64
+PROCESS_NAME = b"sam-guardian"
 _EXIT_NOT_EXECUTABLE = 126
 _EXIT_NOT_FOUND = 127
 _PR_SET_PDEATHSIG = 1
@@ -300,13 +302,29 @@ def _execute(program: list[str], parent: int, group: int, source: int, target: i
         return _EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else _EXIT_NOT_EXECUTABLE
 
 
+def _rename() -> None:
+    """Replace the process name and the command line, which pkill(1) and killall(1) match."""
+    import ctypes
+
+    with open("/proc/self/comm", "wb") as file:
+        file.write(PROCESS_NAME)
+    with open("/proc/self/stat", "rb") as file:
+        start, end = map(int, file.read().rpartition(b")")[2].split()[45:47])  # arg_start, arg_end
+    if start:  # some sandboxes do not reveal the addresses
+        ctypes.memmove(start, PROCESS_NAME.ljust(end - start, b"\0"), end - start)
+
+
 def main() -> None:
     """Start both guardians and the program. See `unisono.sam.process` for the arguments."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, lambda *_: None)
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # it may arrive between fork and exec
     supervisor, outer, inner, source, target, group, lease_end, grace = map(int, sys.argv[1:9])
     for descriptor in (supervisor, outer, inner, source):
         os.set_inheritable(descriptor, False)
+    with suppress(OSError):  # /proc may be read-only
+        _rename()
     become_subreaper()
     outer_pidfd = _call_libc("syscall", _SYS_PIDFD_OPEN, os.getpid(), 0)
     if child := os.fork():

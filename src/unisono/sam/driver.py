@@ -32,7 +32,7 @@ _SIGNALS_PENDING_MAX: Final = 64
 
 
 class Driver:
-    """Supervises a program. `stop` and `forward` are safe in other threads and signal handlers."""
+    """Supervises a program. Other threads and signal handlers may call any method but `run`."""
 
     def __init__(self, program: Program, policy: Policy, data: bytes = b"") -> None:
         self.data = data
@@ -42,6 +42,7 @@ class Driver:
         self._wakeup = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         finalize(self, os.close, self._wakeup)
         self._stop_requests: deque[machine.StopRequested] = deque(maxlen=1)
+        self._interrupts: deque[int] = deque(maxlen=1)
         self._signals: deque[int] = deque(maxlen=_SIGNALS_PENDING_MAX)
 
     def wake(self) -> None:
@@ -51,6 +52,11 @@ class Driver:
     def stop(self, signal: int | None = None) -> None:
         """Ask `run` to stop the program, warning it with `signal` instead of its usual one."""
         self._stop_requests.append(machine.StopRequested(signal))
+        self.wake()
+
+    def interrupt(self, signal: int) -> None:
+        """Ask `run` to stop a program that is too new to have received a terminal's `signal`."""
+        self._interrupts.append(signal)
         self.wake()
 
     def forward(self, signal: int) -> None:
@@ -126,6 +132,10 @@ class _Run:
             self._machine.receive(driver._stop_requests.popleft(), _now())
         if self._process is not None:
             self._read_process(self._process)
+        while driver._interrupts:
+            request = machine.StopRequested(driver._interrupts.popleft())
+            if self._process is None or not self._process.has_started:
+                self._machine.receive(request, _now())
         if self._lease is not None:
             self._read_lease(self._lease)
 

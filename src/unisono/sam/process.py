@@ -45,8 +45,10 @@ class Process:
         """The program's exit status or negated signal number, once it has been reported."""
         self.has_expired = False
         """Whether a guardian has stopped the program because the lease ran out."""
+        self.has_started = False
+        """Whether a guardian has reported that the program may exist."""
         self._lease_end = lease_end
-        self._has_started = self._is_empty = self._at_eof = False
+        self._is_empty = self._at_eof = False
         with ExitStack() as on_error, ExitStack() as child_ends:
             pairs = []
             for _ in range(3):
@@ -95,7 +97,7 @@ class Process:
     def _on_report(self, kind: bytes, number: int) -> None:
         match kind:
             case guardian.STARTING:
-                self._has_started = True
+                self.has_started = True
             case guardian.EXPIRED:
                 self.has_expired = True
             case guardian.EXITED:
@@ -143,7 +145,7 @@ class Process:
             poll.poll()
         self._outer.wait()
         self._socket.close()
-        if self._has_started and not self._is_empty:
+        if self.has_started and not self._is_empty:
             raise GuardiansLost(
                 "both guardian processes were killed: children of the program may still be running"
             )

@@ -147,7 +147,8 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         "--voters",
         type=between(1, NODES_MAX, int),
         metavar="N",
-        help="with a daemon: number of nodes that use the namespace (default: all)",
+        help="with a daemon: number of nodes that use the namespace (default: all); if more nodes "
+        "use it, a partition can produce two holders",
     )
 
 

@@ -12,16 +12,14 @@ import unisono
 from unisono._base.errors import ClusterTimeout, UnisonoError, UsageError
 from unisono._base.ids import SECOND
 from unisono._cli.lock import statuses
-from unisono._cli.lock.signals import FORWARDED, watch_signals
+from unisono._cli.lock.signals import FORWARDED, die_from, watch_signals
 from unisono._client.aio.node import Node
 from unisono._linux import guardian
 from unisono._linux.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
 from unisono.replicated._aio.locks import Lock
 from unisono.replicated._aio.member import Member
-from unisono.sam._limits import (
-    SAM_FIRST_REPORT_SECONDS,
-)
+from unisono.sam._limits import SAM_FIRST_REPORT_SECONDS
 from unisono.sam.departure import wait_until_dispensable
 from unisono.sam.driver import Driver
 from unisono.sam.locked_command import KILL_MARGIN_SECONDS, AnonymousHost, run_locked
@@ -29,11 +27,12 @@ from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
 from unisono.sam.process import Program
 
 _LINGER_NOTICE_SECONDS: Final = 5.0
+_HINT_SECONDS: Final = 3.0
 _CUT_OFF_SECONDS: Final = 2.0
 """The timeout for each step of leaving a cluster that has just failed to respond."""
 _MAJORITY_HINT: Final = (
-    "the processes that use a namespace store its locks, so start `unisono lock` on the other "
-    "nodes too"
+    "locks are stored by the processes that use them, not by the daemons, so run this on the other "
+    "nodes too, or keep `unisono lock member -- sleep infinity` running on each"
 )
 
 
@@ -41,7 +40,11 @@ def hold(options: argparse.Namespace) -> int:
     """Do what the options ask, and return the exit status."""
     guardian.become_subreaper()
     lease_host.set(AnonymousHost())
-    return asyncio.run(_Holder(options).run())
+    holder = _Holder(options)
+    status = asyncio.run(holder.run())
+    if status - statuses.SIGNAL_BASE in holder.signals:
+        die_from(status - statuses.SIGNAL_BASE)
+    return status
 
 
 class _Reporter(logging.Handler):
@@ -68,6 +71,8 @@ class _Reporter(logging.Handler):
 
 class _Holder:
     def __init__(self, options: argparse.Namespace) -> None:
+        self.signals: set[int] = set()
+        """The signals that this process has received."""
         self._options = options
         self._reporter = _Reporter(options)
         self._report = self._reporter.report
@@ -97,6 +102,7 @@ class _Holder:
         return self._status
 
     def _on_signal(self, number: int, is_key: bool) -> None:
+        self.signals.add(number)
         if number in FORWARDED:
             if self._driver is not None:
                 self._driver.forward(number)
@@ -108,6 +114,8 @@ class _Holder:
                 self._interruptible.cancel()
         elif is_key:  # the terminal has sent it to the command too
             self._was_interrupted = True
+            self._status = statuses.SIGNAL_BASE + number
+            self._driver.interrupt(number)
         else:
             self._is_stopping = True
             self._status = statuses.SIGNAL_BASE + number
@@ -177,16 +185,26 @@ class _Holder:
         """Acquire the lock, or report why that failed and set the exit status."""
         options = self._options
         self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
-        with suppress(ClusterTimeout):
-            if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
-                return True
-        if reason := await _find_obstacle(node):
+        loop = asyncio.get_running_loop()
+        hint = loop.call_later(_HINT_SECONDS, self._hint_at_missing_members, node)
+        try:
+            with suppress(ClusterTimeout):
+                if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
+                    return True
+        finally:
+            hint.cancel()
+        if not lock._was_refused and (reason := await _find_obstacle(node)):
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
             self._status, self._is_cut_off = statuses.UNAVAILABLE, True
         else:
             self._report("conflict", f"lock {options.name!r} is held by another process")
             self._status = options.conflict_exit_code
         return False
+
+    def _hint_at_missing_members(self, node: Node) -> None:
+        member = node._cluster_member
+        if member is not None and not self._options.peers and _lacks_members(member):
+            self._report("warning", _MAJORITY_HINT)
 
     async def _run_command(self, lock: Lock) -> Outcome:
         options, token = self._options, lock.token
@@ -228,10 +246,13 @@ class _Holder:
         return options.restart in policies and not is_final
 
 
+def _lacks_members(member: Member) -> bool:
+    blocked = member.driver.core.blocked
+    return blocked is not None and bool(blocked.missing)
+
+
 async def _find_obstacle(node: Node) -> str:
     """Return why no lock can be granted at the moment, or an empty string."""
-    driver = (await node._member()).driver
-    blocked = driver.core.blocked
-    if blocked is not None and blocked.missing:
-        return f"{blocked.reason} ({_MAJORITY_HINT})"
-    return driver.explain_unavailability()
+    member = await node._member()
+    reason = member.driver.explain_unavailability()
+    return f"{reason} ({_MAJORITY_HINT})" if reason and _lacks_members(member) else reason

@@ -29,3 +29,15 @@ def watch_signals(handle: Callable[[int, bool], None]) -> None:
                 loop.call_soon_threadsafe(handle, info.si_signo, is_key)
 
     threading.Thread(target=receive, name="signals", daemon=True).start()
+
+
+def die_from(number: int) -> None:
+    """End this process with SIGINT, SIGTERM or SIGHUP. Return if `number` is another signal.
+
+    Exiting with 128 + `number` is not the same: a shell would continue its loop after Ctrl-C, and
+    systemd would mark a stopped service as failed.
+    """
+    if number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
+        signal.raise_signal(number)

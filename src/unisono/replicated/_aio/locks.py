@@ -82,6 +82,8 @@ class Lock:
         self._is_acquiring = False
         self._request: Request | None = None
         self._is_released = True
+        self._was_refused = False
+        """Whether the cluster, rather than a lack of answers, ended the last `acquire`."""
         self._guard: LossGuard | None = None
 
     @property
@@ -126,7 +128,7 @@ class Lock:
             raise UsageError(
                 f"lock {self._name!r} is already in use: call node.lock() separately in each task"
             )
-        self._is_acquiring = True
+        self._is_acquiring, self._was_refused = True, False
         scope = asyncio.timeout(timeout)
         try:
             async with scope:
@@ -164,6 +166,7 @@ class Lock:
             if request.error is not None:
                 raise request.error
             if not wait:
+                self._was_refused = request.is_refused
                 return False
 
     def release(self) -> None:
