@@ -118,6 +118,13 @@ class FencingCluster:
             assert self.daemons[n].poll() is None, text
             time.sleep(0.05)
 
+    def wait_for_any(self, text: str) -> None:
+        """Wait until the log of any host daemon contains `text`."""
+        end = time.monotonic() + SECONDS_MAX
+        while text not in (logs := "".join(self.log(n).read_text() for n in self.hosts)):
+            assert time.monotonic() < end, f"no host has logged {text!r}:\n{logs}"
+            time.sleep(0.05)
+
     def kill(self, n: int) -> None:
         """Simulate a power failure by killing the host's daemons and VMs."""
         there = [machine for (_, host), machine in self.machines.items() if host == n]

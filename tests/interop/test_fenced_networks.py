@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.agents import missing_tools
 from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.netns import Network
+from tests.interop.netns import Network, run
 from tests.interop.test_fence_check import UNISONO, filter_input
 
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "null"; {main} }}
@@ -19,6 +19,9 @@ backends {{ null {{ machines = "web1"; }} }}
 """
 ARGUMENTS = ("-k", "{key}", "-n", "web1", "-o")
 OUR_AGENT = str(Path(sys.executable).with_name("unisono-fence-virt"))
+PROBE = """import asyncio, sys
+from unisono._fencing.daemon.reachability import is_reachable
+print(asyncio.run(is_reachable(sys.argv[1:])))"""
 
 
 @pytest.fixture
@@ -54,6 +57,18 @@ def test_agent_works_if_firewall_admits_only_port_1229(network: Network, tmp_pat
         filter_input(host, 2, "tcp dport != 1229 drop")
         assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "off").returncode == 0
         assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "status").returncode == 2
+
+
+@pytest.mark.parametrize("address", Network.addresses(2))
+def test_host_that_drops_tcp_is_reachable_despite_stale_neighbour_entry(
+    network: Network, address: str
+) -> None:
+    probe = network.host(1).command(sys.executable, "-c", PROBE, address)
+    network.drop(2, "meta l4proto tcp")
+    network.host(1).ip(f"neigh replace {address} lladdr 02:00:00:00:00:01 nud reachable dev eth0")
+    assert run(probe) == "True\n"
+    network.partition(2)
+    assert run(probe) == "False\n"
 
 
 def test_hosts_that_detect_each_other_answer_only_for_running_vms(

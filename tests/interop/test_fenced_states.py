@@ -104,9 +104,16 @@ def test_only_on_resumes_managed_save_image(guest: Guest, action: str, state: st
 def test_vm_saved_to_file_is_not_off(guest: Guest) -> None:
     image = str(guest.file.with_suffix(".img"))
     guest.start("--paused")
+    guest.file.write_text(guest.virsh("dumpxml", "--inactive", guest.name))  # with its UUID
     guest.virsh("save", guest.name, image)
     assert guest.fence("status", "off", "reboot") == [ON, FAILED, FAILED]
     guest.host.wait_for("`virsh restore` can resume it")
+    guest.host.stop()
+    guest.virsh("undefine", guest.name)  # libvirtd forgets the reason, as it does on restart
+    guest.virsh("define", str(guest.file))
+    guest.host.start()
+    assert guest.virsh("domstate", "--reason", guest.name) == "shut off (unknown)"
+    assert guest.fence("status", "off") == [ON, FAILED]
     guest.virsh("restore", image)  # libvirt now reports it as paused for migration
     assert guest.fence("off", "status") == [0, OFF]
 

@@ -46,7 +46,10 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         assert cluster.ask("status", "web1") == OFF
         assert cluster.ask("status", "nobody") == 1
         cluster.network.heal()  # the host is back, but not in the ring
-        assert cluster.ask("status", "web1", 3) not in (ON, OFF)
+        assert cluster.ask("status", "web1", 3) not in (ON, OFF)  # a timeout has several codes
+        cluster.wait_for_any("node 3 responds again")
+        cluster.network.partition(3)  # the old fencing must not count a second time
+        cluster.expect_no_response("off", "web1", "for web1: the VM may be running on host3")
 
 
 def test_fence_cli_works_whichever_host_responds(

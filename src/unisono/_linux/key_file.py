@@ -7,7 +7,7 @@ and `read_keyfile` in Corosync's exec/totemconfig.c.
 
 import os
 import stat
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -60,17 +60,27 @@ def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
 def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
     """Remove other users' access to a key file that the current user owns.
 
-    Return the previous mode, or None if nothing had to or could be changed.
+    Return the previous mode, or None if nothing had to or could be changed. A symbolic link is not
+    followed if another user could have created it, because it could point to any file.
     """
-    with suppress(OSError):
-        status = path.stat()
+    with suppress(OSError), ExitStack() as stack:
+        no_follow = os.O_NOFOLLOW if _others_can_write(path.parent) else 0
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | no_follow)
+        stack.callback(os.close, descriptor)
+        status = os.fstat(descriptor)
         if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
             mode = stat.S_IMODE(status.st_mode)
             if mode & _OTHERS:
                 if not dry_run:
-                    path.chmod(mode & ~_OTHERS)
+                    os.fchmod(descriptor, mode & ~_OTHERS)
                 return mode
     return None
+
+
+def _others_can_write(directory: Path) -> bool:
+    status = directory.stat()
+    is_shared = bool(status.st_mode & (stat.S_IWGRP | stat.S_IWOTH))
+    return is_shared or status.st_uid not in (0, os.geteuid())
 
 
 def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from unisono._fencing.daemon.main import main
+from unisono._linux.key_file import restrict_key_file
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 SECONDS_MAX = 60
@@ -65,6 +66,19 @@ def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None
         os.close(watch)
     assert started.stderr == ""
     assert "Serving 0 VMs on tcp" in (tmp_path / "i" / "log").read_text()
+
+
+@pytest.mark.parametrize(("directory_mode", "mode"), [(0o755, 0o600), (0o775, 0o644)])
+def test_link_to_key_is_followed_only_in_a_protected_directory(
+    tmp_path: Path, directory_mode: int, mode: int
+) -> None:
+    target, link = tmp_path / "target", tmp_path / "link"
+    target.touch()
+    target.chmod(0o644)
+    link.symlink_to(target)
+    tmp_path.chmod(directory_mode)
+    restrict_key_file(link)
+    assert target.stat().st_mode & 0o777 == mode
 
 
 def test_readable_key_is_made_private(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -22,6 +22,7 @@ from unisono._fencing.core.settings import TcpSettings
 from unisono._fencing.daemon import agent_stream, local_backend, responder
 from unisono._fencing.daemon.config_file import read_configuration
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono._fencing.daemon.responder import UNIDENTIFIED
 from unisono._fencing.daemon.stream_listener import StreamListener
 from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX
 from unisono._fencing.wire import protocol
@@ -182,6 +183,16 @@ async def test_unresolved_vm_fails_instead_of_being_denied(
     assert await harness.authenticate()
     assert await harness.read(1) == b"\1"
     assert "the inventory is incomplete: memory does not answer" in harness.lines[-1]
+
+
+async def test_explanation_reveals_nothing_to_requester_without_permission(serve: Factory) -> None:
+    harness = serve(f'{configure(TCP)} groups {{ group {{ ip = "192.0.2.99"; uuid = "db"; }} }}')
+    harness.machines.fault = "/run/secret.qmp does not answer"
+    harness.stream.accepted(harness.connection(), AGENT)
+    await harness.send(make_tcp_request(protocol.EXPLAIN))
+    assert await harness.authenticate()
+    expected = bytes((protocol.EXPLANATION,)) + UNIDENTIFIED.encode()
+    assert await harness.read(len(expected)) == expected
 
 
 async def test_a10_mismatched_callback_address_is_dropped(

@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 
 from unisono._fencing.core.backend import Outcome, Result
-from unisono._fencing.daemon.hypervisors import qmp_hypervisor
+from unisono._fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
 from unisono._fencing.daemon.local_backend import MIGRATED, LocalBackend
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
@@ -148,6 +148,16 @@ async def test_off_terminates_process_and_reboot_resets_it(
     assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
 
 
+async def test_vm_that_has_shut_down_is_on_while_its_process_lives(
+    start: Start, backend: LocalBackend
+) -> None:
+    """With -no-shutdown, QEMU keeps the memory, and `cont` works again after a reset."""
+    process = start("web.sock", "shutdown").process
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    assert process.poll() == 0
+
+
 async def test_process_that_ignores_quit_is_killed(start: Start, backend: LocalBackend) -> None:
     process = start("web.sock", "stubborn").process
     assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
@@ -252,6 +262,38 @@ async def test_process_without_socket_is_found_and_killed(
     assert (await backend.execute(STATUS, uuid)).outcome is Outcome.DONE
     assert (await backend.execute(OFF, uuid)).outcome is Outcome.DONE
     assert process.poll() == -signal.SIGKILL
+
+
+async def test_unrelated_process_with_the_same_name_is_left_alone(
+    start: Start, backend: LocalBackend, tmp_path: Path
+) -> None:
+    start("web.sock")
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    other = start("other.sock", "", "-name", "web", "-uuid", str(uuid4())).process
+    (tmp_path / "other.sock").unlink()
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    assert other.poll() is None
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_member", "is_vm"),
+    [(0o755, True, False), (0o775, False, False), (0o775, True, True)],
+)
+async def test_process_of_another_user_counts_only_if_it_could_have_had_a_socket(
+    start: Start,
+    backend: LocalBackend,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    mode: int,
+    is_member: bool,
+    is_vm: bool,
+) -> None:
+    credentials = os.geteuid() + 1, {os.getegid()} if is_member else set()
+    monkeypatch.setattr(qemu_processes, "read_credentials", lambda _pid: credentials)
+    tmp_path.chmod(mode)  # noqa: ASYNC240
+    start("web.sock", "", "-qmp", f"unix:{tmp_path}/web.sock,server=on")
+    (tmp_path / "web.sock").unlink()
+    assert bool((await backend.inventory()).machines) == is_vm
 
 
 async def test_bad_sockets_are_reported_without_blocking_others(

@@ -237,7 +237,9 @@ def describe(host: HostState) -> str:
             f"or run `unisono fence retire {host.name}` if it is gone for good"
         )
     clause = {
-        Presence.MEMBER: "has not replied: check its hypervisor and its unisono-fenced log",
+        Presence.MEMBER: (
+            "has not replied: check its hypervisor, and the version and log of unisono-fenced"
+        ),
         Presence.NO_DAEMON: "is up without a compatible unisono-fenced: start the daemon there",
         Presence.LOST: (
             "is lost and has no current fencing confirmation: "

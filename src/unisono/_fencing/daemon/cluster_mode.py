@@ -17,6 +17,7 @@ from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.daemon.host_group import HostGroup
+from unisono._fencing.daemon.link_probe import may_probe
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.node_list import read_addresses
 from unisono._fencing.daemon.placement_file import PlacementFile
@@ -62,6 +63,11 @@ class ClusterMode:
 
     def start(self) -> None:
         """Start the background tasks, which keep trying until they can join the group."""
+        if not may_probe():
+            self._log_message(
+                "cannot send ARP requests, so a fenced host that boots again may go unnoticed: "
+                "allow CAP_NET_RAW and AF_PACKET, or run `unisono fence hook install` on all hosts"
+            )
         coroutines = [self._group.run(self._instance), self._confirmer.run()]
         coroutines += [self.hook.run(), self._placement.run()]
         if self._virtd is not None:

@@ -112,6 +112,8 @@ class Confirmer:
         found = await asyncio.gather(*(self._is_reachable(report.node) for report in reports))
         if returned := [report for report, is_up in zip(reports, found, strict=True) if is_up]:
             await self._group.commit(*returned)
+            for report in returned:
+                self._group.log(f"node {report.node} responds again: its confirmation has ended")
 
     async def _fenced(self, host: HostRecord, seconds: float) -> HostFenced:
         loss = host.node, host.incarnation, host.lost_at  # the record may change during the probe

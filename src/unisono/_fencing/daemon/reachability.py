@@ -1,13 +1,18 @@
 """Detects a fenced host that is up again, although it has not rejoined the ring.
 
-A TCP connection that is accepted or refused shows that the host's kernel is running. Silence shows
-nothing, so this can end a fencing confirmation early but never replace one.
+A reply to ARP or neighbour discovery shows that the host's kernel is running, and so does a TCP
+connection that is accepted or refused, which also works through a router. Silence shows nothing,
+so this can end a fencing confirmation early but never replace one.
 """
 
 import asyncio
-from collections.abc import Iterable
+import socket
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
+
+from unisono._fencing.daemon.link_probe import is_on_link
 
 PORTS: Final = (22, 16509, 16514)
 """The ports of SSH and libvirtd, which a host's firewall is least likely to drop."""
@@ -17,13 +22,29 @@ CONNECT_SECONDS_MAX: Final = 1.2
 
 async def is_reachable(addresses: Iterable[str]) -> bool:
     """Return True if a host responds at any of the addresses."""
-    attempts = (_responds(address, port) for address in addresses for port in PORTS)
-    return any(await asyncio.gather(*attempts))
+    return any(await asyncio.gather(*map(_probe, addresses)))
+
+
+async def _probe(host: str) -> bool:
+    probes: list[Awaitable[bool]] = []
+    for address in await _resolve(host):
+        probes += [is_on_link(address), *(_responds(address, port) for port in PORTS)]
+    return any(await asyncio.gather(*probes))
+
+
+async def _resolve(host: str) -> set[str]:
+    with suppress(ValueError):
+        return {str(ip_address(host))}
+    with suppress(OSError, UnicodeError):
+        async with asyncio.timeout(CONNECT_SECONDS_MAX):
+            found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+        return {str(address[0]) for *_, address in found}
+    return set()
 
 
 async def _responds(address: str, port: int) -> bool:
     loop = asyncio.get_running_loop()
-    with suppress(OSError, UnicodeError):
+    with suppress(OSError):
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
                 transport, _ = await loop.create_connection(asyncio.Protocol, address, port)

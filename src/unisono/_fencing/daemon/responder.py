@@ -33,6 +33,7 @@ from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level
 
 SUBSYSTEM: Final = "FENCE"
+UNIDENTIFIED: Final = "cannot check the requester's permission: a status request logs the reason"
 ACTION_NAMES: Final = {
     NULL: "null", OFF: "off", REBOOT: "reboot", ON: "on", STATUS: "status", DEVSTATUS: "monitor",
     HOSTLIST: "list", EXPLAIN: "explain",
@@ -138,7 +139,9 @@ class Responder:
             machine = found if isinstance(found, Machine) else None
             if not self.access.may_fence(source, target, machine):
                 if isinstance(found, Result) and found.outcome is Outcome.FAILED:
-                    return found  # a group may list the VM under its other identifier
+                    # A group may list the VM under its other identifier. The reason can name other
+                    # VMs, so it is for the log only.
+                    return found._replace(reason=UNIDENTIFIED) if action == EXPLAIN else found
                 return Result(
                     Outcome.DENIED, "no group contains both the requester and the VM (see groups)"
                 )

@@ -6,6 +6,7 @@ image of its memory.
 """
 
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
@@ -53,8 +54,14 @@ class Migration(Enum):
     OUTGOING = auto()
 
 
-def list_domains(connection: Any, libvirt: ModuleType, pid_files: Path | None) -> list[Domain]:
-    """Return all domains. `pid_files` is the directory of QEMU's pid files, if it is local."""
+def list_domains(
+    connection: Any, libvirt: ModuleType, pid_files: Path | None, were_saved: Collection[str]
+) -> list[Domain]:
+    """Return all domains.
+
+    `pid_files` is the directory of QEMU's pid files, if it is local. The domains in `were_saved`
+    still count as saved if libvirtd has forgotten why they are shut off.
+    """
     states = _read_states(connection, libvirt)
     is_any_off = any(state == libvirt.VIR_DOMAIN_SHUTOFF for _, state, _ in states)
     without_image = _find_off_without_image(connection, libvirt) if is_any_off else set()
@@ -65,7 +72,9 @@ def list_domains(connection: Any, libvirt: ModuleType, pid_files: Path | None) -
             condition = Condition.ACTIVE
         elif uuid not in without_image:
             condition = Condition.MANAGED_SAVE  # or it has just been started or undefined
-        elif reason == libvirt.VIR_DOMAIN_SHUTOFF_SAVED:
+        elif reason == libvirt.VIR_DOMAIN_SHUTOFF_SAVED or (
+            reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
+        ):
             condition = Condition.SAVED
         elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
             condition = Condition.ORPHANED

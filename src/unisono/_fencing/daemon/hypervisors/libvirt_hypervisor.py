@@ -15,10 +15,10 @@ from zlib import crc32
 
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors import libvirt_domains as domains
-from unisono._fencing.daemon.hypervisors.discarded_images import DiscardedImages
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.libvirt_domains import Condition, Domain, Migration
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
+from unisono._fencing.daemon.hypervisors.uuid_set import UuidSet
 from unisono._fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
     FENCING_MACHINES_MAX,
@@ -63,11 +63,13 @@ class LibvirtHypervisor:
         self._events = -1
         """ID of the registered lifecycle event callback."""
         self._error_message = "not connected yet"
-        self._discarded = DiscardedImages(
-            state_dir / f"discarded-images-{crc32(uri.encode()):08x}" if state_dir else None
-        )
-        self._saved_to_file: set[str] = set()
-        """UUIDs that the latest scan found saved without a managed image."""
+        self._discarded = _load_set(state_dir, "discarded-images", uri)
+        """The domains whose saved memory has been removed, or superseded on another host.
+
+        They are off, although libvirt reports them as saved until their next start.
+        """
+        self._saved_to_file = _load_set(state_dir, "saved-domains", uri)
+        """The domains that are saved without a managed image. libvirtd forgets that on restart."""
         self._marked_off: dict[str, str] = {}
         """Names by UUID of the domains passed to `mark_off`, while events prove them still off."""
         self._scan: asyncio.Task[Inventory] | None = None
@@ -137,7 +139,7 @@ class LibvirtHypervisor:
 
         libvirt would report it as saved for ever, and every `off` would fail.
         """
-        if uuid in self._saved_to_file and uuid not in self._discarded.uuids:
+        if uuid in self._saved_to_file.uuids and uuid not in self._discarded.uuids:
             self._discarded.add(uuid)
             self._changed()
 
@@ -170,9 +172,12 @@ class LibvirtHypervisor:
         # A scan that overlaps `stop` may still list the image, so it must not undo that record.
         discarded = set(self._discarded.uuids)
         pid_files = PID_FILES.get(self.location)
-        found = await self._call(self._queries, domains.list_domains, self._libvirt, pid_files)
-        self._saved_to_file = {d.uuid for d in found if d.condition is Condition.SAVED}
-        for uuid in discarded - self._saved_to_file:
+        were_saved = frozenset(self._saved_to_file.uuids)
+        found = await self._call(
+            self._queries, domains.list_domains, self._libvirt, pid_files, were_saved
+        )
+        self._saved_to_file.replace({d.uuid for d in found if d.condition is Condition.SAVED})
+        for uuid in discarded - self._saved_to_file.uuids:
             self._discarded.discard(uuid)
         return [
             domain._replace(condition=Condition.OFF)
@@ -303,6 +308,10 @@ class LibvirtHypervisor:
             self._saved_to_file.discard(uuid)
             self._discarded.discard(uuid)
         self._changed()
+
+
+def _load_set(state_dir: Path | None, name: str, uri: str) -> UuidSet:
+    return UuidSet(state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None)
 
 
 def _retrieve_exception(scan: "asyncio.Task[Inventory]") -> None:

@@ -2,7 +2,8 @@
 
 import os
 import re
-from collections.abc import Iterator
+import stat
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -69,6 +70,27 @@ def qemu_processes() -> Iterator[CommandLine]:
             with suppress(OSError):
                 if (command := read_command_line(int(entry.name))).is_qemu:
                     yield command
+
+
+def is_authorised(pid: int, users: Collection[int], directory: Path) -> bool:
+    """Return True if the process belongs to one of `users` or may create files in `directory`.
+
+    Any user can choose any command line, so a command line alone says nothing about a VM.
+    """
+    try:
+        uid, groups = read_credentials(pid)
+        status = directory.stat()
+    except OSError:
+        return False
+    writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid in groups else 0)
+    return uid in users or uid == status.st_uid or bool(status.st_mode & writers)
+
+
+def read_credentials(pid: int) -> tuple[int, set[int]]:
+    """Return a process's real user ID and its group IDs; raise OSError if it is gone."""
+    lines = Path(f"/proc/{pid}/status").read_bytes().split(b"\n")
+    fields = {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
+    return int(fields[b"Uid"][0]), {*map(int, fields[b"Gid"] + fields[b"Groups"])}
 
 
 def sees_other_directory(pid: int, directory: Path) -> bool:

@@ -20,10 +20,12 @@ from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,
+    is_authorised,
     is_in_other_network,
     normalize_uuid,
     qemu_processes,
     read_command_line,
+    read_credentials,
     sees_other_directory,
 )
 from unisono._fencing.daemon.hypervisors.qmp import MonitorAbsent, Qmp
@@ -78,6 +80,8 @@ class QmpHypervisor:
         """The error for each unresponsive socket. These sockets are retried in the background."""
         self._state_queries: dict[int, asyncio.Task[bool]] = {}
         """The unfinished queries of run states, by pidfd."""
+        self._users = {0, os.geteuid()}
+        """The users whose processes can be VMs: these two, and any found behind a socket."""
         self._changed: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
         self._retries: asyncio.Task[None] | None = None
@@ -193,6 +197,8 @@ class QmpHypervisor:
             self._unresponsive[path] = str(error)
             return
         self._unresponsive.pop(path, None)
+        with suppress(OSError):  # QEMU may have changed its user since it created the socket
+            self._users.add(read_credentials(process.command.pid)[0])
         self._remember(process)
         self._identified[path] = socket_id, process.command.pid
 
@@ -219,16 +225,18 @@ class QmpHypervisor:
     def _adopt_processes_without_socket(self) -> None:
         """Watch QEMU processes that run a known VM, or whose socket in `location` is gone."""
         pids = self._running_pids()
-        known = [process.machine for process in self._known.values()]
+        known = {process.machine.identity for process in self._known.values()}
+        location = Path(self.location)
+        directory = location if location.is_dir() else location.parent
         for command in qemu_processes():
-            if command.pid in pids:
+            if command.pid in pids or not is_authorised(command.pid, self._users, directory):
                 continue
             machine = command.machine
             if path := command.find_socket(self.location):
                 if not sees_other_directory(command.pid, path.parent):
                     self._adopt(machine._replace(name=machine.name or path.stem), command)
             elif (
-                any(_may_be_same(machine, other) for other in known)
+                machine.identity in known
                 and not any(map(command.find_socket, self._all_locations()))
                 and not is_in_other_network(command.pid)
             ):

@@ -1,15 +1,11 @@
-"""Remembers the domains whose saved memory has been removed, or superseded on another host.
-
-libvirt reports such a domain as "shut off (saved)" until its next start, exactly like one that
-`virsh save` wrote to a file. The former is off; the latter can still be restored.
-"""
+"""A set of domain UUIDs that survives restarts of the daemon."""
 
 from contextlib import suppress
 from pathlib import Path
 
 
-class DiscardedImages:
-    """A set of UUIDs, stored as empty files. Losing an entry only makes `off` fail."""
+class UuidSet:
+    """A set of UUIDs, stored as empty files. It works from memory if they cannot be written."""
 
     def __init__(self, directory: Path | None) -> None:
         """Load the set from `directory`, or keep it in memory if that is None."""
@@ -20,7 +16,7 @@ class DiscardedImages:
                 self.uuids = {path.name for path in directory.iterdir()}
 
     def add(self, uuid: str) -> None:
-        """Record that the domain's image is gone or obsolete."""
+        """Add a UUID."""
         self.uuids.add(uuid)
         if self._directory is not None:
             with suppress(OSError):
@@ -28,9 +24,16 @@ class DiscardedImages:
                 (self._directory / uuid).touch()
 
     def discard(self, uuid: str) -> None:
-        """Forget a domain that has run since, and may therefore have been saved again."""
+        """Remove a UUID if it is present."""
         if uuid in self.uuids:
             self.uuids.remove(uuid)
             if self._directory is not None:
                 with suppress(OSError):
                     (self._directory / uuid).unlink()
+
+    def replace(self, uuids: set[str]) -> None:
+        """Make the set equal to `uuids`."""
+        for uuid in uuids - self.uuids:
+            self.add(uuid)
+        for uuid in self.uuids - uuids:
+            self.discard(uuid)
