@@ -73,6 +73,10 @@ AIS_MESSAGE_BYTES_MAX: Final = 512 * KIB
 AIS_MESSAGES_MAX: Final = 262_144
 AIS_MESSAGES_PER_USER_MAX: Final = 16_384
 """The default limit on queued messages per sending user, so that a flooder is rejected first."""
+AIS_TURN_LENGTH: Final = 16
+"""The number of one user's messages or events after which other waiting users get a turn."""
+AIS_ROUND_USERS_MAX: Final = 1_024
+"""The maximum number of users whose turns a queue tracks."""
 AIS_AREA_BYTES_MAX: Final = 4 * MIB
 """The maximum size of one priority area (SA_MSG_MAX_PRIORITY_AREA_SIZE_ID)."""
 AIS_QUEUES_PER_GROUP_MAX: Final = 256

@@ -128,6 +128,8 @@ class Client:
         self._run = run
         self._random = run.random
         self._consent = run.consent
+        self._expect = ais.EVERYBODY if uid == ATTACKER else ()
+        """The owners to accept when managing objects. Only the policy stops the attacker."""
 
     async def step(self) -> None:
         """Perform a random operation. Any error is acceptable; wrong data is not."""
@@ -271,18 +273,19 @@ class Client:
     async def join_group(self) -> None:
         """Add a queue to the group. The victim's group is private, and the attacker's public."""
         assert self.session is not None
-        group = self.session.group(GROUP)
+        group = self.session.group(GROUP, expect=self._expect)
         with suppress(ais.Refusal):
-            await group.create(policy=() if self.uid == VICTIM else PUBLIC)
+            selection = self._random.choice(tuple(ais.GroupPolicy))
+            await group.create(selection, policy=() if self.uid == VICTIM else PUBLIC)
         await group.insert(self._random.choice(self._run.queues)[1])
 
     async def set_policy(self) -> None:
         assert self.session is not None
         key = self._choose_key()
         if self._chooses_to_share():
-            await self._grant(key, self.session.set_policy(*key, PUBLIC))
+            await self._grant(key, self.session.set_policy(*key, PUBLIC, expect=self._expect))
             return
-        await self.session.set_policy(*key, ais.SAME_CREDENTIALS)
+        await self.session.set_policy(*key, ais.SAME_CREDENTIALS, expect=self._expect)
         if self.uid == VICTIM:
             self._consent.revoke(key)
 
@@ -290,7 +293,7 @@ class Client:
         assert self.session is not None
         key = self._random.choice([(ais.Kind.GROUP, GROUP), *self._run.keys])
         try:
-            await self.session.unlink(*key)
+            await self.session.unlink(*key, expect=self._expect)
         except ais.Refusal:
             raise
         except ClusterError:

@@ -4,12 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.simulated import AisCluster, simulated
+from tests.ais.client.simulated import AisCluster, holding, simulated
 from tests.ais.client.threaded import in_thread
 from unisono import ClusterError, ais
 from unisono._base.errors import CsError
 from unisono.ais import sa
-from unisono.ais._wire.ckpt import CreationFlag, SetActiveReplica
+from unisono.ais._client.inbox import Inbox
+from unisono.ais._limits import AIS_NOTIFICATIONS_UNREAD_MAX
+from unisono.ais._wire.ckpt import CreationFlag, SectionsChanged, SetActiveReplica
 
 PUBLIC = (ais.Entry(ais.ALL_RIGHTS, everybody=True),)
 
@@ -66,3 +68,27 @@ async def test_inactive_collocated_checkpoint_does_not_look_empty(cluster: AisCl
         async with alice.checkpoint("x", create=None) as table:
             with pytest.raises(ais.Refusal, match="no active replica"):
                 await table.get("key")
+
+
+@simulated(nodes=1)
+async def test_lock_on_a_shared_resource_can_be_checked_until_root_deletes_it(
+    cluster: AisCluster,
+) -> None:
+    async with (
+        ais.connect(cluster.process(1, uid=0, gid=0)) as root,
+        ais.connect(cluster.process(1, uid=1001, gid=1001)) as owner,
+        ais.connect(cluster.process(1, uid=1002, gid=1002)) as guest,
+        owner.resource("x", policy=PUBLIC),
+        holding(guest.lock("x", expect=[ais.Entry(0, uid=1001)])) as lock,
+    ):
+        await lock.check()
+        await root.unlink(ais.Kind.RESOURCE, "x", as_admin=True)
+        with pytest.raises(ais.LockLost, match="root has deleted"):
+            await lock.check()
+
+
+def test_flood_of_changes_does_not_end_the_stream() -> None:
+    inbox = Inbox()
+    for _ in range(2 * AIS_NOTIFICATIONS_UNREAD_MAX):
+        inbox.put(SectionsChanged(1, (b"s",)))
+    assert list(iter(inbox.take, None))[AIS_NOTIFICATIONS_UNREAD_MAX:] == [SectionsChanged(1, ())]

@@ -100,7 +100,7 @@ async def test_message_in_flight_during_restart_is_received_once(cluster: AisClu
 
         async def is_taken() -> None:
             queue = cluster.state.collections[Kind.QUEUE].names[b"jobs"]
-            await until(lambda: not any(area.messages for area in queue.areas))
+            await until(lambda: not queue.first())
 
         for data in (b"1", b"2"):
             await sender.send("jobs", data)

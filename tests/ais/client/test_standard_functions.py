@@ -404,11 +404,11 @@ def test_absolute_timer_follows_wall_clock_step(
     assert sa.saTmrFinalize(tmr) == Error.OK
 
 
-def test_dispatch_overflow_drops_oldest_notifications(
+def test_dispatch_overflow_merges_notifications(
     instance: Path,
 ) -> None:
-    calls: list[bytes] = []
-    callbacks = {"saCkptTrackCallback": lambda _checkpoint, sections: calls.extend(sections)}
+    calls: list[tuple[bytes, ...]] = []
+    callbacks = {"saCkptTrackCallback": lambda _checkpoint, sections: calls.append(sections)}
     error, handle, _ = sa.saCkptInitialize(callbacks, instance=instance)
     assert error == Error.OK
     notices = find_service(handle, "Ckpt").connection.core.catch_all
@@ -418,6 +418,6 @@ def test_dispatch_overflow_drops_oldest_notifications(
         notices.put(SectionsChanged(opened.number, (b"%d" % number,)))
     for _ in range(2):
         assert sa.saCkptDispatch(handle, DISPATCH_ALL) == Error.OK
-    assert len(calls) == AIS_NOTIFICATIONS_UNREAD_MAX
-    assert calls[-1] == b"%d" % (AIS_NOTIFICATIONS_UNREAD_MAX + 4)
+    assert len(calls) == AIS_NOTIFICATIONS_UNREAD_MAX + 1
+    assert (calls[0], calls[-1]) == ((b"0",), ())
     assert sa.saCkptFinalize(handle) == Error.OK

@@ -14,7 +14,14 @@ from unisono._base.limits import MIB
 from unisono.ais._daemon import client_connection
 from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
 from unisono.ais._services import delivery_queue
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais._wire.ckpt import (
+    CheckpointAttributes,
+    OpenCheckpoint,
+    Overwrite,
+    Range,
+    Read,
+    SectionsChanged,
+)
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
 from unisono.ais._wire.messages import MESSAGES, encode_message
 from unisono.ais._wire.msg import (
@@ -104,6 +111,20 @@ async def test_slow_reader_has_its_requests_held_back(
     assert AIS_UNREAD_BYTES_SLOW < most < 2 * AIS_UNREAD_BYTES_SLOW
     await greedy.until(lambda: len(greedy.responses) == len(numbers))
     assert {response.code for response in greedy.responses.values()} == {CsError.OK}
+
+
+async def test_flood_of_notifications_does_not_disconnect_a_slow_client(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client_connection, "AIS_UNREAD_BYTES_MAX", 2 * AIS_UNREAD_BYTES_SLOW)
+    await services.start(1)
+    client = await services.connect(1)
+    await client.ask(GetLimits())
+    (connection,) = services.services[1]._clients.values()
+    for _ in range(40):
+        connection.notify(SectionsChanged(1, (bytes(100_000),)))
+    assert connection.is_open
+    await client.until(lambda: SectionsChanged(1, ()) in client.notifications)
 
 
 async def test_at_17_slow_subscribers_use_bounded_memory(

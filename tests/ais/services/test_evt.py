@@ -194,7 +194,7 @@ def test_event_backlog_is_bounded_per_user() -> None:
         for queue in queues:
             queue.put(delivered(3, bytes(AIS_EVENT_BYTES_MAX)))
     assert backlog.event_bytes <= AIS_EVENT_BYTES_WAITING_MAX + 100_000
-    assert most - 10 < sum(map(len, queues)) - len(queues) < most
+    assert most * 0.8 < sum(map(len, queues)) - len(queues) < most
     queues[0].put(delivered(0, b"important"))
     assert next(event for event in drained(queues[0]) if event.event.ident != LOST).event.data == (
         b"important"

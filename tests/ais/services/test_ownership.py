@@ -7,6 +7,7 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
+from unisono.ais._services.policy import may_create
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint
 from unisono.ais._wire.evt import OpenChannel
 from unisono.ais._wire.identity import (
@@ -15,9 +16,10 @@ from unisono.ais._wire.identity import (
     EVERYBODY_SENDS,
     SAME_CREDENTIALS,
     Entry,
+    Principal,
     Right,
 )
-from unisono.ais._wire.lck import OpenResource
+from unisono.ais._wire.lck import Lock, LockFlag, LockMode, OpenResource
 from unisono.ais._wire.msg import (
     CreateGroup,
     Get,
@@ -268,3 +270,37 @@ def test_refusal_names_the_owner_only_to_callers_with_status(cluster: Cluster) -
     for name, policy, is_named in ((b"a", PUBLIC, True), (b"b", EVERYBODY_SENDS, False)):
         mallory.open(queue(name, policy=policy))
         assert (b"1002" in ann.responses[ann.send(Send(name))].reason) == is_named
+
+
+def test_deny_entry_that_comes_too_late_is_rejected(cluster: Cluster) -> None:
+    ann, deny = cluster.connect(), Entry(ALL_RIGHTS, uid=1002, denies=True)
+    staff, nobody = Entry(Right.SEND, gid=50), Entry(ALL_RIGHTS, everybody=True, denies=True)
+    for policy in ((*EVERYBODY_SENDS, deny), (staff, deny), (*PUBLIC, deny, staff)):
+        assert ann.ask(channel(policy=policy)) == CsError.INVALID_PARAM
+    ann.open(channel(b"a", policy=(deny, *EVERYBODY_SENDS)))
+    ann.open(channel(b"b", policy=(*SAME_CREDENTIALS, deny, staff, nobody)))
+
+
+def test_namespace_is_not_open_to_the_same_uid_in_another_realm() -> None:
+    stranger = Principal(4, 1001, 1001, realm=1)
+    assert not may_create(stranger, b"x", (Namespace(b"x", ANN),)).is_allowed
+    assert may_create(stranger, b"x", (Namespace(b"x", (Entry(0, uid=1001, realm=1),)),)).is_allowed
+
+
+@in_one_test("departure", ["none", "exit", "node"])
+def test_root_can_reclaim_the_name_of_a_lock(departure: str) -> None:
+    cluster = Cluster()
+    root, ann, mallory = cluster.connect(uid=0), cluster.connect(), cluster.connect(2, uid=1002)
+    mallory.ask(Lock(mallory.open(resource(policy=PUBLIC)), LockMode.EXCLUSIVE, LockFlag.ORPHAN))
+    waiting = ann.send(Lock(ann.open(resource(expect=MALLORY)), LockMode.EXCLUSIVE))
+    if departure == "exit":
+        mallory.exit()
+    elif departure == "node":
+        cluster.lose(2)
+    unlink = Unlink(Kind.RESOURCE, b"x", True, EVERYBODY)
+    assert ann.ask(unlink) == CsError.NOT_SUPPORTED
+    assert root.ask(unlink) == Done()
+    assert ann.response(waiting) == CsError.BAD_HANDLE
+    assert not cluster.states[0].collections[Kind.RESOURCE].objects
+    assert ann.ask(Lock(ann.open(resource()), LockMode.EXCLUSIVE)).lock
+    cluster.check()

@@ -156,7 +156,7 @@ def check_limits(state: State) -> None:
         assert sum(sizes) == checkpoint.memory_used <= checkpoint.attributes.size
     for queue in state.collections[objects.Kind.QUEUE].objects.values():
         for area in queue.areas:
-            assert sum(len(message.data) for message in area.messages) == area.used <= area.size
+            assert sum(len(message.data) for message in area.messages()) == area.used <= area.size
 
 
 @pytest.mark.parametrize("seed", one_in(6, range(6)))

@@ -7,8 +7,10 @@ import pytest
 
 from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
-from unisono.ais._services import state
-from unisono.ais._services.delivery_queue import DeliveryQueue
+from unisono._base.ids import SECOND
+from unisono.ais._limits import AIS_SUBSCRIPTIONS_PER_HANDLE_MAX, AIS_TURN_LENGTH
+from unisono.ais._services import delivery_queue, state
+from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
@@ -18,11 +20,33 @@ from unisono.ais._wire.ckpt import (
     Part,
     Write,
 )
-from unisono.ais._wire.evt import Event, EventDelivered, OpenChannel
+from unisono.ais._wire.evt import (
+    Event,
+    EventDelivered,
+    Filter,
+    FilterKind,
+    OpenChannel,
+    Publish,
+    Subscribe,
+    Unsubscribe,
+)
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Principal
 from unisono.ais._wire.lck import OpenResource
 from unisono.ais._wire.msg import Get, OpenQueue, QueueAttributes, Send
-from unisono.ais._wire.objects import END, LIMITS, Close, Done, Kind, Limit, Quota, Settings, Unlink
+from unisono.ais._wire.objects import (
+    END,
+    LIMITS,
+    Close,
+    Done,
+    GetLimits,
+    Kind,
+    Limit,
+    Limits,
+    Quota,
+    Response,
+    Settings,
+    Unlink,
+)
 
 PUBLIC = (Entry(ALL_RIGHTS, everybody=True),)
 TABLE = CheckpointAttributes(1, 1_600, END, 16, 1_600, 8)
@@ -169,3 +193,77 @@ def test_lost_connections_of_one_user_do_not_displace_those_of_another(
     flood = [cluster.connect(2, uid=1002).ident for _ in range(5)]
     cluster.lose(2)
     assert list(cluster.states[0].context.lost_connections) == [victim.ident, *flood[-2:]]
+
+
+@pytest.mark.parametrize("priority", [0, 3])
+def test_flooding_users_cannot_keep_a_message_from_the_reader(
+    cluster: Cluster, priority: int
+) -> None:
+    owner, victim, *flooders = (cluster.connect(uid=uid) for uid in range(1001, 1005))
+    handle = public_queue(owner)
+    for flooder in flooders * 3 * AIS_TURN_LENGTH:
+        flooder.ask(message(0)._replace(priority=priority))
+    victim.ask(message(1)._replace(priority=3))
+    senders = []
+    for _ in range(6 * AIS_TURN_LENGTH + 1):
+        senders.append(owner.ask(Get(handle)).sender.uid)
+        if len(senders) == AIS_TURN_LENGTH:
+            cluster.join()
+    assert senders.index(1002) == 2 * AIS_TURN_LENGTH
+    assert owner.ask(Get(handle, timeout=0)) == CsError.TIMEOUT
+
+
+def test_turns_preserve_the_order_of_one_users_messages(cluster: Cluster) -> None:
+    owner = cluster.connect()
+    handle = public_queue(owner)
+    sent = [(number % 4, b"%02d" % number) for number in range(3 * AIS_TURN_LENGTH)]
+    for priority, data in sent:
+        owner.ask(Send(b"x", data, priority))
+    assert [owner.ask(Get(handle)).data for _ in sent] == [data for _, data in sorted(sent)]
+
+
+def delivery(uid: int, priority: int) -> EventDelivered:
+    event = Event(2_000, Principal(1, uid, uid), 0, (b"p",), priority, 0, b"", b"")
+    return EventDelivered(1, 1, event)
+
+
+def test_endless_flood_does_not_hold_back_another_publishers_event() -> None:
+    queue, senders = DeliveryQueue(10), set()
+    queue.put(delivery(1001, 3))
+    for _ in range(4 * AIS_TURN_LENGTH):
+        queue.put(delivery(1002, 0))
+        queue.put(delivery(1002, 0))
+        taken = queue.take()
+        assert taken
+        senders.add(taken.event.sender.uid)
+    assert 1001 in senders
+
+
+def test_flooded_client_leaves_room_for_the_events_of_its_users_other_clients(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", 20_000)
+    backlog = Backlog()
+    stalled, healthy = DeliveryQueue(backlog=backlog), DeliveryQueue(backlog=backlog)
+    for _ in range(100):
+        stalled.put(delivery(1002, 0))
+    healthy.put(delivery(1001, 3))
+    assert healthy.take() == delivery(1001, 3)
+
+
+def test_retained_event_of_another_user_cannot_block_subscriptions(cluster: Cluster) -> None:
+    owner, guest = cluster.connect(), cluster.connect(uid=1002)
+    own, handle = (each.open(OpenChannel(b"x", 7, PUBLIC, EVERYBODY)) for each in (owner, guest))
+    guest.ask(Publish(handle, (b"p",), retention=1_000 * SECOND))
+    for number in range(2 * AIS_SUBSCRIPTIONS_PER_HANDLE_MAX):
+        assert owner.ask(Subscribe(own, number, (Filter(FilterKind.PASS_ALL),))) == Done()
+        owner.ask(Unsubscribe(own, number))
+
+
+def test_unacknowledged_responses_of_other_users_do_not_block_requests() -> None:
+    cluster = limited(Quota.RESPONSES, 1_000, 1_000)
+    hoarder, victim = cluster.connect(uid=1002), cluster.connect()
+    for replica in cluster.states:  # a response is stored even if it overshoots the quota
+        connection = replica.connections[hoarder.ident]
+        replica.context.charge_response(connection, Response(CsError.OK, body=bytes(1_001)))
+    assert isinstance(victim.ask(GetLimits()), Limits)

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, get_args, get_origin, get_type_hints
 
-from tests.ais.services.test_random import RequestGenerator
+from tests.ais.services.test_random import OPEN_REQUESTS, RequestGenerator
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._daemon.sealed_members import SealedMembers
@@ -116,6 +116,14 @@ LAYOUTS = {
 }
 
 
+FINAL_REQUESTS = [
+    each._replace(name=b"final-%d" % n)
+    for n, each in enumerate(OPEN_REQUESTS)
+    if "name" in each._fields
+]
+"""Requests that leave an object of every kind in the snapshot, whatever the random ones did."""
+
+
 def create_state() -> State:
     """Return the state that a recorded log starts from."""
     state = State()
@@ -144,6 +152,9 @@ def generate_operations(state: State) -> Iterator[Operation]:
             if isinstance(reply, Reply) and reply[:2] == (ident, sequence):
                 if reply.response.code == CsError.OK:
                     generator.learn(request, messages.decode_message(reply.response.body))
+    for sequence, request in enumerate(FINAL_REQUESTS, REQUESTS):
+        ident, body = ConnectionId(1, 1, 2), messages.encode_message(request)
+        yield Operation(OperationType.REQUEST, ident, time, sequence, sequence - 1, body)
     yield Operation(OperationType.JOINED, ConnectionId(2, 2, 0), time, body=announcement)
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais._limits import AIS_NOTIFICATIONS_UNREAD_MAX, AIS_RETAINED_EVENTS_MAX
 from unisono.ais._services.delivery_queue import DeliveryQueue
+from unisono.ais._services.merged_notifications import MergedNotifications
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.msg import MessageArrived
 
@@ -22,13 +23,14 @@ class Inbox:
     """The unread notifications of one stream.
 
     Beyond `events_max` events, those with the lowest priority are dropped and a lost-event marker
-    is queued. If other notifications overflow, the stream fails with NO_SPACE.
+    is queued. Other notifications that overflow are merged, or else the stream fails with NO_SPACE.
     """
 
-    __slots__ = ("_events", "_retained", "_notifications", "error", "readers")
+    __slots__ = ("_events", "_merged", "_retained", "_notifications", "error", "readers")
 
     def __init__(self, events_max: int = 0) -> None:
         self._notifications: deque[Any] = deque()
+        self._merged = MergedNotifications()
         self._events = DeliveryQueue(events_max)
         self._retained: dict[tuple[int, int], None] = {}
         """The handles and IDs of recently delivered retained events."""
@@ -37,7 +39,7 @@ class Inbox:
         """The number of concurrent `Queue.get` calls, which may share one arrival notification."""
 
     def __bool__(self) -> bool:
-        return bool(self._notifications or self._events)
+        return bool(self._notifications or self._merged or self._events)
 
     def put(self, value: Any) -> None:
         """Append a notification."""
@@ -46,6 +48,8 @@ class Inbox:
                 self._events.put(value)
         elif isinstance(value, MessageArrived) and value in self._notifications:
             pass  # already queued
+        elif self._merge(value):
+            pass
         elif len(self._notifications) < AIS_NOTIFICATIONS_UNREAD_MAX:
             self._notifications.append(value)
         else:
@@ -54,6 +58,11 @@ class Inbox:
                 "the stream and read it faster"
             )
             self.error = ClusterError(CsError.NO_SPACE, text)
+
+    def _merge(self, value: Any) -> bool:
+        """Merge a notification if the application has fallen behind, and return True if so."""
+        is_behind = len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX or bool(self._merged)
+        return is_behind and self._merged.add(value)
 
     def _is_duplicate(self, new: EventDelivered) -> bool:
         key = new.handle, new.event.ident
@@ -69,7 +78,9 @@ class Inbox:
 
         Once it is drained, a failed inbox raises its error.
         """
-        value = self._notifications.popleft() if self._notifications else self._events.take()
+        if self._notifications:
+            return self._notifications.popleft()
+        value = self._merged.take() or self._events.take()
         if value is None and self.error is not None:
             raise self.error
         return value

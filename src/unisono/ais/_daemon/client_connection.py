@@ -2,7 +2,8 @@
 
 The kernel credentials of every read must match those of the process that connected. A client that
 does not read its output affects only itself: its events wait in a bounded queue, the daemon stops
-reading its requests, and eventually disconnects it. A protocol error closes the connection.
+reading its requests, and eventually disconnects it. Notifications that other users can trigger are
+merged, so that they cannot cause that. A protocol error closes the connection.
 """
 
 import asyncio
@@ -24,6 +25,7 @@ from unisono.ais._limits import (
     AIS_UNREAD_BYTES_SLOW,
 )
 from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
+from unisono.ais._services.merged_notifications import MergedNotifications
 from unisono.ais._services.requests import BATCHABLE
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -112,6 +114,7 @@ class ClientConnection:
         self.unread_bytes = 0
         self._backlog = backlog
         self._events = DeliveryQueue(backlog=backlog)
+        self._merged = MergedNotifications()
         self._closing_requests: dict[int, Close | Unsubscribe] = {}
         """The pending `Close` and `Unsubscribe` requests, by sequence number."""
         self._invalid_handles = 0
@@ -296,6 +299,8 @@ class ClientConnection:
                 return
             self._events.discard(value.handle)
             self._invalid_handles -= AIS_REQUESTS_PER_CONNECTION_MAX  # allow for requests in flight
+        if (self.is_slow or self._merged) and self._merged.add(value):
+            return
         self._send(encode_frame(FrameKind.NOTICE, value))
 
     def _send(self, data: bytes) -> None:
@@ -343,7 +348,11 @@ class ClientConnection:
         self._flush()
 
     def _fill(self) -> bool:
-        """Move queued events to the output buffer, and return True if it is not empty."""
+        """Move queued notifications to the output buffer, and return True if it is not empty."""
+        while self._merged and not self.is_slow:
+            frame = encode_frame(FrameKind.NOTICE, self._merged.take())
+            self._output.append(frame)
+            self._count(len(frame))
         while self.unread_bytes < EVENT_BYTES and (event := self._events.take()) is not None:
             frame = encode_delivery(event)
             self._output.append(frame)

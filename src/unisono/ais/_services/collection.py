@@ -159,7 +159,7 @@ class Collection(Generic[O]):
         if obj is None:
             raise self.not_found(name)
         self.check(connection, obj, right, as_admin=as_admin)
-        if expect or not (as_admin and self._is_admin(connection, obj)):
+        if expect or not (as_admin and self.is_admin(connection, obj)):
             self.check_owner(connection, obj, expect)
         return obj
 
@@ -225,7 +225,7 @@ class Collection(Generic[O]):
         """Raise `RequestError` unless the caller has `rights` on the object."""
         principal, context = self.principal_of(connection), self.context
         may_override = as_admin and not rights & ~(Right.STATUS | Right.MANAGE)
-        if may_override and self._is_admin(connection, obj):
+        if may_override and self.is_admin(connection, obj):
             context.audit(principal, self.kind, "as admin", obj.name, obj.ident)
             return
         decision = decide(principal, rights, obj.owner, obj.policy)
@@ -252,14 +252,16 @@ class Collection(Generic[O]):
         advice = (
             "which is not one of the expected owners"
             if expect
-            else "so it is not used by default: list its owner in `expect`, or reserve the name "
-            "for that owner with a namespace in unisono-aisd.conf"
+            else "so it is not used by default: list its owner in `expect`, or use a name that is "
+            "reserved for that owner (user/UID/..., system/... for root, or a namespace in "
+            "unisono-aisd.conf)"
         )
         raise RequestError(
             CsError.ACCESS, f"{self._describe(obj.name)} belongs to {owner}, {advice}"
         )
 
-    def _is_admin(self, connection: ConnectionId, obj: O) -> bool:
+    def is_admin(self, connection: ConnectionId, obj: O) -> bool:
+        """Return True if the caller is root in the realm of the object's owner."""
         principal = self.principal_of(connection)
         return not (principal.uid or principal.flags) and principal.realm == obj.owner.realm
 
@@ -276,8 +278,9 @@ class Collection(Generic[O]):
             if not creating:
                 return self.not_found(obj.name)
             creation = may_create(principal, obj.name, namespaces)
-            reason = reason if creation.is_allowed else creation.reason
-        return RequestError(CsError.ACCESS, reason)
+            if not creation.is_allowed:
+                return RequestError(CsError.ACCESS, creation.reason)
+        return RequestError(CsError.ACCESS, f"cannot use {self._describe(obj.name)}: {reason}")
 
     def is_hidden_from(self, connection: ConnectionId, obj: O, right: Right) -> bool:
         """Return True if the caller lacks `right` and must not learn that the object exists."""

@@ -171,8 +171,11 @@ class Context:
             return False
         if not size and _ALL_RESPONSES not in self.used:
             return True
+        principal = connection.principal
+        if size <= AIS_RESPONSE_BYTES_EXEMPT and not self.usage_of(principal, Quota.RESPONSES):
+            return True  # even if other users have exhausted the cluster-wide quota
         try:
-            self.check_quota(connection.principal, Quota.RESPONSES, size)
+            self.check_quota(principal, Quota.RESPONSES, max(size, 1))
         except RequestError:
             return False
         return True

@@ -1,10 +1,13 @@
 """Bounded priority queues of events that a client has not yet read.
 
 Each connection has a `DeliveryQueue` on its own node, and the queues of one user share a `Backlog`
-that bounds their total size. Events of equal priority stay in order. On overflow, the user with the
-most queued events loses its newest event of the lowest priority, so a flood displaces no other
-publisher's events. The affected subscription receives one lost-event marker until the queue has
-drained to half its capacity.
+that bounds their total size. A queue may hold only as much of the backlog as it leaves free, so a
+stalled client does not cost the others their events.
+
+Events of equal priority stay in order. On overflow, the user with the most queued events loses its
+newest event of the lowest priority, so a flood displaces no other publisher's events, and the users
+take turns whatever their priorities. The affected subscription receives one lost-event marker until
+the queue has drained to half its capacity.
 """
 
 from collections import Counter, deque
@@ -13,6 +16,7 @@ from unisono.ais._limits import (
     AIS_DELIVERY_QUEUE_EVENTS_MAX,
     AIS_EVENT_BYTES_WAITING_MAX,
     AIS_EVENT_OVERHEAD_BYTES,
+    AIS_TURN_LENGTH,
 )
 from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, Event, EventDelivered
 from unisono.ais._wire.identity import ANY, Principal
@@ -32,7 +36,7 @@ class Backlog:
 class DeliveryQueue:
     """The undelivered events of one connection."""
 
-    __slots__ = ("_backlog", "_lost", "_max", "_queues", "_senders", "_size")
+    __slots__ = ("_backlog", "_bytes", "_lost", "_max", "_queues", "_senders", "_size", "_taken")
 
     def __init__(
         self, events_max: int = AIS_DELIVERY_QUEUE_EVENTS_MAX, backlog: Backlog | None = None
@@ -41,6 +45,9 @@ class DeliveryQueue:
         self._backlog = backlog or Backlog()
         self._queues: list[deque[EventDelivered]] = [deque() for _ in range(LOWEST_PRIORITY + 1)]
         self._size = 0
+        self._bytes = 0
+        self._taken = 0
+        """The number of events that have been taken during overflows."""
         self._lost: set[tuple[int, int]] = set()
         """The (handle, subscription) pairs that have already been sent a lost-event marker."""
         self._senders: Counter[object] | None = None
@@ -56,7 +63,7 @@ class DeliveryQueue:
         lost: list[EventDelivered] = []
         while (
             self._size > self._max + len(self._lost)
-            or self._backlog.event_bytes > AIS_EVENT_BYTES_WAITING_MAX
+            or self._backlog.event_bytes + self._bytes > AIS_EVENT_BYTES_WAITING_MAX
         ):
             lost.append(self._evict(delivery))
             if lost[-1] is delivery:
@@ -83,12 +90,18 @@ class DeliveryQueue:
 
     def _count(self, delivery: EventDelivered, sign: int) -> None:
         self._size += sign
-        self._backlog.event_bytes += sign * _size(delivery)
+        size = sign * _size(delivery)
+        self._bytes += size
+        self._backlog.event_bytes += size
         if self._senders is not None and not delivery.event.is_lost:
             self._senders[delivery.event.sender.account] += sign
 
     def take(self) -> EventDelivered | None:
         """Remove and return the next event, or None if the queue is empty."""
+        if self._senders is not None:
+            self._taken += 1
+            if not self._taken % AIS_TURN_LENGTH and (event := self._take_in_turn(self._senders)):
+                return event
         for queue in self._queues:
             if queue:
                 event = queue.popleft()
@@ -97,6 +110,18 @@ class DeliveryQueue:
                     self._lost.clear()
                     self._senders = None
                 return event
+        return None
+
+    def _take_in_turn(self, senders: Counter[object]) -> EventDelivered | None:
+        """Remove and return the most important event of the next user in round-robin order."""
+        account = next((account for account, count in senders.items() if count), None)
+        for queue in self._queues:
+            for queued in queue:
+                if queued.event.sender.account == account:
+                    queue.remove(queued)
+                    self._count(queued, -1)
+                    senders[account] = senders.pop(account)
+                    return queued
         return None
 
     def discard(self, handle: int, subscription: int | None = None) -> None:

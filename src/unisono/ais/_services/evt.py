@@ -239,12 +239,7 @@ class Channels(Collection[Channel]):
                 f"a subscription needs at least one filter (got {len(filters)}) and at most "
                 f"{AIS_PATTERNS_MAX} sender entries (got {len(senders)})",
             )
-        oldest = min(channel.retained, default=END)
-        existing = [
-            subscription
-            for subscription in channel.subscriptions.get(handle, [])
-            if subscription.ended >= oldest
-        ]
+        existing = self._relevant_subscriptions(channel, handle)
         if any(previous.ident == ident and previous.ended == END for previous in existing):
             raise RequestError(CsError.EXIST, f"subscription {ident} already exists on this handle")
         if len(existing) >= AIS_SUBSCRIPTIONS_PER_HANDLE_MAX:
@@ -270,6 +265,21 @@ class Channels(Collection[Channel]):
                 self._add_receiver(receivers, channel, handle, new, retained.event)
                 self._deliver(receivers, retained.event)
         return DONE
+
+    def _relevant_subscriptions(self, channel: Channel, handle: int) -> list[Subscription]:
+        """Return the active subscriptions, and ended ones that may have received a retained event.
+
+        At the limit, only the events of the subscriber's own user count. Another user could
+        otherwise keep the handle from subscribing, which is worse than receiving its event twice.
+        """
+        oldest = min(channel.retained, default=END)
+        relevant = [each for each in channel.subscriptions.get(handle, ()) if each.ended >= oldest]
+        if len(relevant) < AIS_SUBSCRIPTIONS_PER_HANDLE_MAX:
+            return relevant
+        account = self.principal_of(channel.handles[handle].connection).account
+        events = (retained.event for retained in channel.retained.values())
+        oldest = next((event.ident for event in events if event.sender.account == account), END)
+        return [each for each in relevant if each.ended >= oldest]
 
     def unsubscribe(self, connection: ConnectionId, request: wire.Unsubscribe) -> Done:
         """End a subscription. The daemon must also drop its events from the `DeliveryQueue`."""

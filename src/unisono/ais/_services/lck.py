@@ -171,16 +171,33 @@ class Resources(Collection[Resource]):
         self._grant(resource)
 
     def unlink(self, connection: ConnectionId, request: Unlink) -> Done:
-        """Reject the request, because a resource exists only while it is in use."""
-        raise RequestError(
-            CsError.NOT_SUPPORTED,
-            "a lock resource cannot be unlinked: it is deleted when no longer open or locked",
-        )
+        """Let root reclaim a name. Otherwise a resource exists for as long as it is in use."""
+        resource = self.find(request.name)
+        is_root = not self.principal_of(connection).uid
+        if not (
+            request.as_admin and (self.is_admin(connection, resource) if resource else is_root)
+        ):
+            raise RequestError(
+                CsError.NOT_SUPPORTED,
+                "only root can unlink a lock resource, with as_admin: it is deleted when no "
+                "longer open or locked",
+            )
+        return super().unlink(connection, request)
+
+    def on_unlink(self, resource: Resource) -> None:
+        """Revoke all locks, so that none coexists with a lock on a new resource of this name."""
+        for ident in list(resource.waiting):
+            self.cancel(resource, ident, CsError.BAD_HANDLE)
+        for ident in list(resource.held):
+            self._drop(resource, ident)
+        for handle in list(resource.handles):
+            self.revoke(resource, handle, "root has deleted the lock resource")
 
     def settle(self, resource: Resource) -> None:
         """Delete the resource once it has no handles and no held locks."""
         self.count(resource, 1)
-        if not (self.is_in_use(resource) or resource.held) and resource.ident in self.objects:
+        is_needed = resource.handles if resource.is_unlinked else self.is_in_use(resource)
+        if not (is_needed or resource.held) and resource.ident in self.objects:
             self.remove(resource)
 
     def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:

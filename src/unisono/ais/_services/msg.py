@@ -8,7 +8,6 @@ priority area, and only a share of a sender's message quota can wait in another 
 The requests are defined in `unisono.ais._wire.msg`, and queue groups in `groups`.
 """
 
-from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -92,9 +91,9 @@ class Queues(Collection[Queue]):
         self.context.begin_mutation()
         if queue is None:
             assert attributes is not None
-            areas = [Area(size, 0, END, 0, False, deque()) for size in attributes.sizes]
+            areas = [Area(size, 0, END, 0, False, {}) for size in attributes.sizes]
             fixed = attributes._replace(retention=0)
-            new: list[Any] = [fixed, attributes.retention, END, 0, areas, [], {}]
+            new: list[Any] = [fixed, attributes.retention, END, 0, areas, [], {}, {}]
             queue = self.add(connection, name, policy, *new)
         elif flags & QueueFlag.EMPTY:
             self._empty(queue)
@@ -108,7 +107,7 @@ class Queues(Collection[Queue]):
         queue.kept_until, queue.closed = END, 0
         self._set_deadline(queue)
         opened = self.open(connection, queue, flags, _RIGHTS, request.policy)
-        if flags & QueueFlag.RECEIVE_CALLBACK and any(area.messages for area in queue.areas):
+        if flags & QueueFlag.RECEIVE_CALLBACK and queue.first():
             self.context.notify(connection, wire.MessageArrived(opened.handle))
         return opened
 
@@ -119,7 +118,9 @@ class Queues(Collection[Queue]):
             connection, request.name, Right.STATUS, request.expect, as_admin=request.as_admin
         )
         areas = (
-            wire.AreaStatus(area.size, area.used, len(area.messages), area.full, area.free)
+            wire.AreaStatus(
+                area.size, area.used, sum(map(len, area.by_user.values())), area.full, area.free
+            )
             for area in queue.areas
         )
         persistent = queue.attributes.is_persistent
@@ -257,19 +258,18 @@ class Queues(Collection[Queue]):
         new = Received(
             ident, principal, context.timestamp, priority, kind, version, claim, data, expects_reply
         )
-        area.messages.append(new)
-        area.used += len(data)
+        area.append(new)
         self._count_message(queue, new, 1)
         self._serve(queue)
         for handle, open_handle in queue.handles.items():
-            if area.messages and open_handle.flags & QueueFlag.RECEIVE_CALLBACK:
+            if area.by_user and open_handle.flags & QueueFlag.RECEIVE_CALLBACK:
                 context.notify(open_handle.connection, wire.MessageArrived(handle))
         self._notify_capacity(queue, priority)
 
     # -- Receiving ---------------------------------------------------------------------------------
 
     def get_message(self, connection: ConnectionId, request: wire.Get) -> object:
-        """Take the oldest message of the highest priority, waiting for one if necessary."""
+        """Take the next message, waiting for one if necessary."""
         queue, _ = self.resolve_handle(connection, request.handle)
         first = queue.first()
         if request.bytes_max < 0 or request.timeout < 0:
@@ -329,9 +329,7 @@ class Queues(Collection[Queue]):
     def _take(self, queue: Queue, first: Received) -> Received:
         """Dequeue `first` and return it as the reader sees it."""
         ((handle, open_handle),) = queue.handles.items()
-        area = queue.areas[first.priority]
-        area.messages.popleft()
-        area.used -= len(first.data)
+        queue.remove_first(first)
         self._count_message(queue, first, -1)
         self._notify_capacity(queue, first.priority)
         call = queue.calls.get(first.ident)
@@ -450,12 +448,13 @@ class Queues(Collection[Queue]):
         super().remove(queue)
 
     def _empty(self, queue: Queue) -> None:
+        queue.taken.clear()
         for priority, area in enumerate(queue.areas):
-            for message in area.messages:
+            for message in area.messages():
                 self._count_message(queue, message, -1)
                 if message.ident in queue.calls:
                     self._end_call(queue, message.ident, _NO_REPLY)
-            area.messages.clear()
+            area.by_user.clear()
             area.used = 0
             self._notify_capacity(queue, priority)
 
@@ -500,7 +499,7 @@ class Queues(Collection[Queue]):
         super().index(queue)
         self._set_deadline(queue)
         for area in queue.areas:
-            for message in area.messages:
+            for message in area.messages():
                 self._count_message(queue, message, 1)
         for ident in queue.calls:
             self._index_call(queue, ident)

@@ -4,6 +4,9 @@ The first entry that matches both the caller and the permission decides, and acc
 none does. Root has no implicit permissions. A caller whose user is unmapped matches no entry.
 """
 
+from collections.abc import Iterable
+from functools import reduce
+from operator import or_
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError
@@ -13,6 +16,7 @@ from unisono.ais._services.nodes import find_rule
 from unisono.ais._wire.identity import (
     ALL_RIGHTS,
     ANY,
+    EVERYBODY,
     CredentialFlag,
     Entry,
     NodeRule,
@@ -117,7 +121,7 @@ def check_entries(request: Any) -> None:
 def check_effective(policy: Policy, rules: tuple[NodeRule, ...]) -> None:
     """Raise `RequestError` if an entry of `policy` could never grant or deny anything."""
     for number, entry in enumerate(policy, 1):
-        if reason := _why_ineffective(entry, rules):
+        if reason := _why_ineffective(entry, rules) or _why_too_late(policy, number - 1):
             raise RequestError(
                 CsError.INVALID_PARAM, f"entry {number} of the policy has no effect: {reason}"
             )
@@ -134,6 +138,27 @@ def _why_ineffective(entry: Entry, rules: tuple[NodeRule, ...]) -> str:
     if (entry.uid, entry.gid) != (ANY, ANY) and not entry.denies and all(has_names):
         return "this cluster compares names; use user and group instead of uid and gid"
     return ""
+
+
+def _why_too_late(policy: Policy, index: int) -> str:
+    """Detect a deny entry that was meant as an exception to an earlier entry, which always wins."""
+    entry = policy[index]
+    if not entry.denies or _matches_everybody(entry):
+        return ""
+    earlier = [other for other in policy[:index] if not other.denies]
+    undecided = entry.rights & ~_rights_of(filter(_matches_everybody, earlier))
+    later = (other for other in policy[index + 1 :] if not other.denies)
+    if entry.rights & _rights_of(earlier) and not undecided & _rights_of(later):
+        return "the first matching entry decides; put it before the entries that grant access"
+    return ""
+
+
+def _matches_everybody(entry: Entry) -> bool:
+    return entry[1:-1] == EVERYBODY[0][1:-1]
+
+
+def _rights_of(entries: Iterable[Entry]) -> int:
+    return reduce(or_, (entry.rights for entry in entries), 0)
 
 
 def decide(principal: Principal, rights: int, owner: Principal, policy: Policy) -> Decision:
@@ -189,9 +214,17 @@ def _is_reserved_for(owner: Principal, name: bytes, namespaces: tuple[Namespace,
     first, _, rest = name.partition(b"/")
     if rest and first in (b"system", b"user"):
         return True
-    creators = rule_for(name, namespaces).creators
-    entry = next(entry for entry in creators if entry_matches(entry, owner, owner))
-    return _is_personal(entry) or bool(entry.label)
+    entry = _find_creator(rule_for(name, namespaces), owner)
+    return entry is not None and (_is_personal(entry) or bool(entry.label))
+
+
+def _find_creator(namespace: Namespace, principal: Principal) -> Entry | None:
+    """Return the `create` entry that decides. Users and groups are in realm 0 unless it says so."""
+    in_default_realm = principal._replace(realm=0)
+    entries = namespace.creators
+    return next(
+        (each for each in entries if entry_matches(each, principal, in_default_realm)), None
+    )
 
 
 def rule_for(name: bytes, namespaces: tuple[Namespace, ...]) -> Namespace:
@@ -218,8 +251,7 @@ def may_create(principal: Principal, name: bytes, namespaces: tuple[Namespace, .
             f"names under user/ are per user: use user/{own_directory.decode()}/",
         )
     rule = rule_for(name, namespaces)
-    for entry in rule.creators:
-        if entry_matches(entry, principal, principal):
-            prefix = rule.prefix.decode(errors="backslashreplace")
-            return Decision(not entry.denies, f"decided by a create entry of namespace {prefix!r}")
-    return Decision(False, "the namespace does not allow the caller to create objects")
+    prefix = rule.prefix.decode(errors="backslashreplace")
+    if entry := _find_creator(rule, principal):
+        return Decision(not entry.denies, f"decided by a create entry of namespace {prefix!r}")
+    return Decision(False, f"the namespace {prefix!r} does not allow the caller to create objects")

@@ -140,7 +140,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
                 "create",
                 "Clients that may create objects in the namespace. May be repeated; the first "
                 "matching entry decides. If that entry names a user, group or label, clients "
-                "accept the creator as the object's owner without having to list it in `expect`.",
+                "accept the creator as the object's owner without having to list it in `expect`. "
+                "Users and groups are those of realm 0 unless the entry names another.",
                 derived_default="every admitted client",
             ),
             text(

@@ -106,7 +106,7 @@ class Namespace(NamedTuple):
 
     prefix: bytes
     creators: tuple[Entry, ...]
-    """The principals that may create objects. Owner and realm have no meaning here."""
+    """The principals that may create objects. Users and groups default to realm 0."""
     policy: tuple[Entry, ...] = ()
     """The policy for objects created without one. If empty, the default policy applies."""
     is_hidden: bool = False

@@ -38,17 +38,19 @@ _UNKNOWN: Final = Refusal(
 
 
 class _ServiceInbox(Inbox):
-    """A service's notifications. On overflow it drops the oldest instead of failing."""
+    """A service's notifications. If they overflow and cannot be merged, it drops the oldest."""
 
     __slots__ = ()
 
     def put(self, value: Any) -> None:
         """Append a notification.
 
-        Arrivals are not merged, because an application may take one message per callback.
+        Arrivals are merged only on overflow: an application may take one message per callback.
         """
         if isinstance(value, EventDelivered):
             super().put(value)
+            return
+        if self._merge(value):
             return
         if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX:
             self._notifications.popleft()

@@ -190,7 +190,8 @@ class Checkpoint(NamedObject):
     def changes(self) -> Notices[SectionsChanged]:
         """Return a stream that reports the sections that other clients write or delete.
 
-        Enter it with `async with`, then iterate with `async for`.
+        Enter it with `async with`, then iterate with `async for`. A notification without sections
+        means that any may have changed, for example because the reader has fallen behind.
         """
         begin, end = (TrackSections(self._open_handle, enabled) for enabled in (True, False))
         return Notices(self._link, self._open_handle, begin, end)

@@ -86,7 +86,8 @@ class Queue(NamedObject):
 
     Open it with `async with`, then call `get` or iterate with `async for`. Only one session can
     have a queue open at a time. Messages are delivered by priority, and in FIFO order within a
-    priority. All methods can raise the errors described in `Session`.
+    priority. If several users have messages waiting, they take turns of 16 messages, so that none
+    can starve the others. All methods can raise the errors described in `Session`.
 
     Example:
         >>> async with session.queue("jobs") as jobs:

@@ -286,6 +286,8 @@ class Session:
     ) -> None:
         """Remove an object's name. The object is deleted when its last user closes it.
 
+        A lock resource can be unlinked only with `as_admin`, and its holders lose their locks.
+
         Args:
             kind: The object's type.
             name: The object's name.

@@ -270,12 +270,13 @@ class Lock:
         if connection.core.loss_reason is None:
             # A lock lasts as long as its connection. Opening the resource is a totally ordered
             # request, so its success proves that the cluster still knows this connection.
-            request = wire.OpenResource(self._resource.name)
+            resource = self._resource
+            request = resource._request._replace(incarnation=resource.incarnation)
             try:
                 opened = link.request_on(connection, request, now() + link.timeout)
                 link.release(Close(opened.handle))
             except ClusterError as error:
-                if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT):
+                if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT, CsError.BAD_HANDLE):
                     raise self._lost_error(error) from error
                 if connection.core.loss_reason is None:
                     raise
