@@ -35,6 +35,11 @@ from unisono._client.discovery import ais_status_endpoint, fenced_endpoint
 from unisono._linux.process import lock_holder
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
+HEALTHY_HOST: dict[str, Any] = {
+    "hypervisors": {},
+    "listeners_waiting": {},
+    "listeners_on_all_interfaces": {},
+}
 both_daemons = pytest.mark.parametrize("daemon", [AIS, FENCING], ids=["ais", "fencing"])
 
 
@@ -74,13 +79,20 @@ def crash_and_read_dump(
     daemon: ChildProcess, name: str, instance: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pid = daemon.pid
+    capsys.readouterr()
+    arguments = ["blackbox", "--daemon", name, "--instance", str(instance), "--json"]
+    assert main([*arguments, "--request"]) == 0
+    requested = json.loads(capsys.readouterr().out)
+    assert (requested["pid"], requested["why"], requested["running"]) == (pid, "requested", True)
     daemon.send_signal(signal.SIGSEGV)
     daemon.wait(60)
     daemon.kill()
-    dumps = instance / f"{name}.blackbox"
-    daemon.wait_until(lambda: any(dumps.glob("*.qb")), "leave a dump")
-    capsys.readouterr()
-    assert main(["blackbox", "--daemon", name, "--instance", str(instance), "--json"]) == 0
+
+    def has_crash_dump() -> bool:
+        return main(arguments) == 0 and json.loads(capsys.readouterr().out)["why"] == "died"
+
+    daemon.wait_until(has_crash_dump, "leave a dump")
+    assert main(arguments) == 0
     dump = json.loads(capsys.readouterr().out)
     assert (dump["pid"], dump["signal"]) == (pid, "SIGSEGV")
     assert re.fullmatch(f"{name} .* starting up", dump["entries"][0]["text"])
@@ -172,11 +184,15 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
     daemon.wait_until(names_all_reasons, "report all reasons")
 
 
-def test_listener_without_a_usable_interface_cannot_serve() -> None:
-    fencing = {"hypervisors": {}, "listeners_waiting": {"multicast": "br0"}}
+@pytest.mark.parametrize(
+    ("key", "expected"),
+    [("listeners_waiting", State.NOT_SERVING), ("listeners_on_all_interfaces", State.DEGRADED)],
+)
+def test_listener_without_its_interface_is_reported(key: str, expected: State) -> None:
+    fencing = {**HEALTHY_HOST, key: {"multicast": "br0"}}
     state, (finding,), _ = examine_fencing({"fencing": fencing})
-    assert state is State.NOT_SERVING
-    assert "interface br0" in finding.text
+    assert state is expected
+    assert "br0" in finding.text
 
 
 @pytest.mark.long
@@ -219,7 +235,7 @@ def test_cluster_mode_status_is_classified(
         "answers": True, "reason": "", "hosts_lost": 0, "hosts_without_daemon": 0,
         "hosts_unaccounted": 0, "hook": {"is_installed": True, "problem": ""}, **changes,
     }  # fmt: skip
-    fencing = {"hypervisors": {}, "listeners_waiting": {}, "cluster": cluster}
+    fencing = {**HEALTHY_HOST, "cluster": cluster}
     report = examine_fencing({"fencing": fencing})
     assert report.state is state
     assert [text in finding.text for finding in report.findings] == [True] * bool(text)

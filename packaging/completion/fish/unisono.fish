@@ -156,7 +156,7 @@ complete -c unisono -n '_shtab_unisono_using blackbox' -l instance -xka "(__fish
 complete -c unisono -n '_shtab_unisono_using blackbox' -l daemon -xka "unisonod unisono-fenced unisono-aisd" -d 'the daemon whose newest dump to print (default unisonod)'
 complete -c unisono -n '_shtab_unisono_using blackbox' -l json -d 'print JSON'
 complete -c unisono -n '_shtab_unisono_using blackbox' -l libqb -xka "(__fish_complete_path (commandline -ct))" -d 'convert the dump to a new file that qb-blackbox can read'
-complete -c unisono -n '_shtab_unisono_using blackbox' -l request -d 'ask the running unisonod to write a dump first'
+complete -c unisono -n '_shtab_unisono_using blackbox' -l request -d 'ask the running daemon to write a dump first'
 complete -c unisono -n '_shtab_unisono_using blackbox; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'dump file (default: the newest dump)'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a store -d 'inspect, back up and repair replicated data'
 complete -c unisono -n '_shtab_unisono_using store' -s h -l help -d 'show this help message and exit'

@@ -20,10 +20,11 @@ from unisono._base.event import event
 from unisono._base.wire import stream_protocol
 from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
-from unisono._client.discovery import find_instance
+from unisono._client.daemon_status import find_process
+from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, find_instance
 from unisono._client.request import REQUEST_ID, call
 from unisono._linux.process_identity import boot_id, start_ticks
-from unisono._runtime.blackbox.dump_directory import dump_subdirectory, list_dumps
+from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory, list_dumps
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump
 from unisono._runtime.blackbox.wire.dump_file import DIED
@@ -45,6 +46,7 @@ STATE_DIRECTORIES: Final = {
     "unisono-aisd": Path("/var/lib/unisono-aisd"),
 }
 """The default state directories of the daemons other than unisonod."""
+_STATUS_ENDPOINTS: Final = {"unisono-fenced": fenced_endpoint, "unisono-aisd": ais_status_endpoint}
 
 
 class DumpError(UnisonoError):
@@ -91,12 +93,15 @@ def parser() -> CommandParser:
         help="convert the dump to a new file that qb-blackbox can read",
     )
     parser.add_argument(
-        "--request", action="store_true", help="ask the running unisonod to write a dump first"
+        "--request", action="store_true", help="ask the running daemon to write a dump first"
     )
     return parser
 
 
 REQUEST_SECONDS_MAX: Final = 30.0
+POLL_INTERVAL_SECONDS: Final = 0.05
+RESEND_SECONDS: Final = 2.0
+"""Interval between dump signals. A daemon ignores one that closely follows another."""
 _ERROR_MESSAGES: Final[dict[int, str]] = {
     CsError.ACCESS: "permission denied: only root and the daemon's own user may request a dump",
     CsError.TRY_AGAIN: "dump requests are rate-limited; try again in a second",
@@ -123,19 +128,47 @@ def request_dump(instance: Path | None) -> Path:
     raise DumpError("the daemon did not respond to the dump request")
 
 
+def signal_for_dump(daemon: str, instance: Path | None, directory: Path) -> Path:
+    """Make unisono-fenced or unisono-aisd write a dump to `directory`, and return its path.
+
+    Raises:
+        UnisonoError: If the daemon is not running, may not be signalled or writes no dump.
+    """
+    pid = find_process(_STATUS_ENDPOINTS[daemon](instance))
+    if not pid:
+        raise DumpError(f"{daemon} runs in another PID namespace; run this command there")
+    existing = _dump_names(directory)
+    signal_at = time.monotonic()
+    deadline = signal_at + REQUEST_SECONDS_MAX
+    while (now := time.monotonic()) < deadline:
+        if now >= signal_at:
+            signal_at = now + RESEND_SECONDS
+            try:
+                os.kill(pid, DUMP_SIGNAL)
+            except OSError as error:
+                raise DumpError(f"cannot signal {daemon} ({pid}): {error.strerror}") from error
+        time.sleep(POLL_INTERVAL_SECONDS)
+        if new := _dump_names(directory) - existing:
+            return directory / max(new)
+    raise DumpError(f"{daemon} wrote no dump within {REQUEST_SECONDS_MAX:g} s; check its log")
+
+
 def newest_dump(directory: Path, hint: str) -> Path:
     """Return the newest dump in a directory. Raises DumpError, with `hint`, if there is none."""
+    if names := _dump_names(directory):
+        return directory / max(names)
+    raise DumpError(f"{directory} contains no dump; {hint}")
+
+
+def _dump_names(directory: Path) -> set[str]:
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
         raise DumpError(f"cannot open the state directory {directory}: {error.strerror}") from error
     try:
-        dumps = list_dumps(descriptor)
+        return {name for name, _size in list_dumps(descriptor)}
     finally:
         os.close(descriptor)
-    if not dumps:
-        raise DumpError(f"{directory} contains no dump; {hint}")
-    return directory / dumps[-1][0]
 
 
 def read_file(path: Path) -> bytes:
@@ -251,7 +284,9 @@ def _export(path: Path, entries: list[Entry]) -> None:
 def _locate_dump(instance: Path | None, daemon: str | None, *, request: bool) -> Path:
     if daemon in STATE_DIRECTORIES:
         directory = dump_subdirectory(instance or STATE_DIRECTORIES[daemon], daemon)
-        return newest_dump(directory, f"{daemon} writes one when it crashes")
+        if request:
+            return signal_for_dump(daemon, instance, directory)
+        return newest_dump(directory, "use --request to get one from the running daemon")
     if request:
         return request_dump(instance)
     hint = "use --request to get one from a running daemon, or --daemon to select another daemon"
@@ -286,8 +321,6 @@ def run(arguments: Sequence[str]) -> int:
     options = command.parse_args(arguments)
     if options.file and (options.request or options.instance or options.daemon):
         command.error("FILE cannot be combined with --request, --instance or --daemon")
-    if options.request and options.daemon in STATE_DIRECTORIES:
-        command.error(f"{options.daemon} writes a dump only when it crashes, not on --request")
     try:
         return _run(options)
     except UnisonoError as error:

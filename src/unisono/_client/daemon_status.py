@@ -6,6 +6,7 @@ from typing import Any, Final
 from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._client.discovery import AIS_RUN_DIR, connect_stream
+from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint
 
 TIMEOUT_SECONDS: Final = 5.0
@@ -35,6 +36,17 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
     if not isinstance(status, dict):
         raise WireError(f"invalid response from {endpoint.path}: expected a JSON status")
     return status
+
+
+def find_process(endpoint: Endpoint) -> int:
+    """Return the PID of the daemon behind a status socket, or 0 if it is in another namespace.
+
+    Raises:
+        ConnectionLost: If no daemon is listening.
+        ClusterError: As in `connect_stream`.
+    """
+    with connect_stream(endpoint, *_trusted_users(endpoint)) as stream:
+        return peer_credentials(stream).pid
 
 
 def _trusted_users(endpoint: Endpoint) -> list[int]:

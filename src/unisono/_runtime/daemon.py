@@ -44,7 +44,7 @@ from unisono._linux.process import (
 )
 from unisono._runtime import config_wait
 from unisono._runtime.blackbox.control import BlackboxControl
-from unisono._runtime.blackbox.dump_directory import dump_subdirectory
+from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
 from unisono._runtime.errno_hints import errno_hint
 from unisono._runtime.gc_policy import IdleGarbageCollector
 from unisono._runtime.instance import Instance
@@ -65,7 +65,7 @@ STATE_DIR_MODE: Final = 0o755
 DUMP_DIR_MODE: Final = 0o700
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _IGNORED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
-"""Signals that have no meaning for the daemon and whose default action would kill it."""
+"""Signals that are ignored unless the daemon handles them, as their default action is fatal."""
 _BLOCKED_SIGNALS: Final = (*_STOP_SIGNALS, signal.SIGHUP, *_IGNORED_SIGNALS)
 
 
@@ -89,6 +89,8 @@ class RunningDaemon:
 
     def __init__(self, log: DaemonLog, readiness: Readiness) -> None:
         self.log = log
+        self.write_dump: Callable[[], None] | None = None
+        """Called on `DUMP_SIGNAL`, if it is set before `handle_signals` is entered."""
         self._readiness = readiness
         self._collector: IdleGarbageCollector | None = None
 
@@ -119,6 +121,8 @@ class RunningDaemon:
         loop.add_signal_handler(signal.SIGHUP, on_sighup)
         for signum in _IGNORED_SIGNALS:
             signal.signal(signum, signal.SIG_IGN)
+        if self.write_dump is not None:
+            loop.add_signal_handler(DUMP_SIGNAL, self.write_dump)
         unblock_signals(_BLOCKED_SIGNALS)
         try:
             yield
@@ -276,7 +280,7 @@ class Daemon:
         """Open the log, run `serve` in a new event loop and return its exit status.
 
         With `state_dir`, the log is also recorded in a blackbox, which is dumped below that
-        directory if the daemon crashes.
+        directory if the daemon crashes or receives `DUMP_SIGNAL`.
         """
         if state_dir is not None:
             serve = partial(
@@ -357,6 +361,7 @@ async def _serve_with_blackbox(
 ) -> int:
     """Run `serve` while recording its log, and leave a dump unless it ends in an orderly way."""
     blackbox = _open_blackbox(settings, directory, running.log)
+    running.write_dump = blackbox.dump
     status = EXIT_FATAL_ERROR
     try:
         status = await serve(running)

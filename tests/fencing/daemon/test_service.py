@@ -19,8 +19,9 @@ from unisono._cli.metrics.status_cache import measure_fenced
 from unisono._client.discovery import fenced_endpoint
 from unisono._client.metrics.metrics import Sample
 from unisono._fencing.core.replays import FINGERPRINT_BYTES
-from unisono._fencing.daemon import replay_file
+from unisono._fencing.daemon import health_check, local_backend, replay_file
 from unisono._fencing.daemon.config_file import read_configuration
+from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
 from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
 from unisono._fencing.daemon.service import FencingService
 from unisono._fencing.daemon.sessions import Sessions
@@ -326,3 +327,24 @@ async def test_only_slow_unauthenticated_sessions_are_evicted(
     assert [type(failure) for failure in failures] == [ValueError] and ended[-1] == ("d", False)
     await sessions.close()
     assert not sessions
+
+
+async def test_status_reveals_a_hypervisor_that_is_connected_but_hangs(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service = await start()
+    monkeypatch.setattr(health_check, "INTERVAL_SECONDS_MIN", 0)
+
+    async def is_responding() -> bool:
+        checks = service.status()["fencing"]["hypervisor_checks"]
+        # A check may have been in progress already, so wait for the one after it.
+        while (fencing := service.status()["fencing"])["hypervisor_checks"] < checks + 2:
+            await asyncio.sleep(0)
+        return all(fencing["hypervisors"].values())
+
+    assert await is_responding()
+    with monkeypatch.context() as patch:
+        patch.setattr(local_backend, "FENCING_INVENTORY_SECONDS_MAX", 0)
+        patch.setattr(NullHypervisor, "inventory", lambda _self: asyncio.Event().wait())
+        assert not await is_responding()
+    assert await is_responding()

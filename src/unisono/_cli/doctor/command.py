@@ -1,6 +1,9 @@
 """The arguments and output of `unisono doctor`."""
 
 import json
+import shutil
+import sys
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -51,16 +54,27 @@ def diagnose(config: Path | None, instance: Path | None) -> dict[str, Report]:
     return reports
 
 
+def _wrap(line: str) -> str:
+    """Fit a line to the terminal, without splitting paths. Redirected output is left as it is."""
+    if not sys.stdout.isatty():
+        return line
+    width = shutil.get_terminal_size().columns
+    return textwrap.fill(
+        line, width, subsequent_indent="   ", break_long_words=False, break_on_hyphens=False
+    )
+
+
 def _format_text(reports: Mapping[str, Report]) -> Iterator[str]:
     for name, report in reports.items():
         yield f"{name:<16}{report.state}"
     yield ""
     findings = [finding for report in reports.values() for finding in report.findings]
     for number, finding in enumerate(findings, 1):
-        yield f"{number}. {printable(finding.text)}.\n   {printable(finding.remedy)}."
+        yield _wrap(f"{number}. {printable(finding.text)}.")
+        yield _wrap(f"   {printable(finding.remedy)}.")
     for name, report in reports.items():
         for note in report.notes:
-            yield f"Note on {name}: {printable(note)}."
+            yield _wrap(f"Note on {name}: {printable(note)}.")
     if not findings:
         yield "No problems found."
 

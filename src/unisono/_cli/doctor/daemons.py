@@ -2,11 +2,12 @@
 
 import os
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
+from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UnisonoError
 from unisono._cli.doctor.report import Finding, Report, State
 from unisono._cli.doctor.ring_rules import examine
 from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
@@ -26,6 +27,9 @@ from unisono.ais._cli.objects import list_objects
 
 PROBE_SECONDS: Final = 5.0
 """Time limit for a test request to unisono-aisd."""
+HYPERVISOR_CHECK_SECONDS: Final = 30.0
+"""Time limit for unisono-fenced to test its hypervisors, which it gives 5 s to respond."""
+POLL_INTERVAL_SECONDS: Final = 0.05
 CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for checking a configuration file, which may block on name resolution."""
 NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
@@ -74,6 +78,19 @@ def _examine_ais(instance: Path | None) -> Report:
     return report
 
 
+def _examine_fencing(instance: Path | None) -> Report:
+    """Analyse the status once the daemon has tested its hypervisors, which reading it triggers."""
+    endpoint = fenced_endpoint(instance)
+    checks = read_status(endpoint)["fencing"]["hypervisor_checks"]
+    deadline = time.monotonic() + HYPERVISOR_CHECK_SECONDS
+    while time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_SECONDS)
+        status = read_status(endpoint)
+        if status["fencing"]["hypervisor_checks"] != checks:
+            return examine_fencing(status)
+    raise ClusterTimeout("unisono-fenced did not finish testing its hypervisors")
+
+
 RING: Final = Daemon("unisonod", "unisono", "-c", configuration_file, (), _examine_ring)
 AIS: Final = Daemon(
     "unisono-aisd",
@@ -89,7 +106,7 @@ FENCING: Final = Daemon(
     "-f",
     lambda: Path("/etc/fence_virt.conf"),
     ("/run/unisono-fenced/pid", "/run/unisono-fenced.pid"),
-    lambda instance: examine_fencing(read_status(fenced_endpoint(instance))),
+    _examine_fencing,
 )
 
 

@@ -45,7 +45,8 @@ def _check_ais_cluster(ais: dict[str, Any]) -> Iterator[Finding]:
             f"The AIS daemons are incompatible: {mismatch}",
             "Upgrade the older daemons; `unisono ais status` shows the versions",
         )
-    if missing := ais["voters"]["missing"]:
+    # A daemon that is not serving cannot tell which others are running, or its reason names them.
+    if ais["serves"] and (missing := ais["voters"]["missing"]):
         yield Finding(
             f"The AIS daemons of these nodes are missing: {', '.join(missing)}",
             "Run `unisono doctor` on those nodes",
@@ -56,11 +57,13 @@ def examine_fencing(status: dict[str, Any]) -> Report:
     """Return the condition of unisono-fenced."""
     fencing = status["fencing"]
     blockers = list(_check_host(fencing))
+    problems = list(_check_missing_interfaces(fencing))
     cluster = fencing.get("cluster")
     if cluster is None:
-        return report_running(blockers, [])
+        return report_running(blockers, problems)
     blockers += _check_cluster(cluster)
-    problems = list(_check_other_hosts(cluster)) if cluster["answers"] else []
+    if cluster["answers"]:
+        problems += _check_other_hosts(cluster)
     hook = cluster["hook"]
     if not hook["is_installed"]:
         return report_running(blockers, problems, [_NO_HOOK])
@@ -93,6 +96,15 @@ def _check_other_hosts(cluster: dict[str, Any]) -> Iterator[Finding]:
         )
     if (count := cluster["hosts_lost"]) and not cluster["hosts_unaccounted"]:
         yield Finding(f"The VMs on {count} absent host(s) cannot be fenced", _RECOVER_HOSTS)
+
+
+def _check_missing_interfaces(fencing: dict[str, Any]) -> Iterator[Finding]:
+    for listener, interface in fencing["listeners_on_all_interfaces"].items():
+        yield Finding(
+            f"The listener {listener} of unisono-fenced uses all interfaces, because {interface} "
+            "does not exist",
+            "Create the interface, or name the one that leads to the VMs in fence_virt.conf",
+        )
 
 
 def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:

@@ -141,6 +141,10 @@ class LocalBackend:
         for hypervisor in self._hypervisors:
             hypervisor.watch(changed)
 
+    async def find_failing(self) -> set[str]:
+        """Return the locations of the hypervisors that cannot list all their VMs right now."""
+        return {scan.hypervisor.location for scan in await self._read() if scan.errors}
+
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Tell the hypervisors that another host runs a VM that is saved here."""
         for hypervisor in self._hypervisors:

@@ -94,6 +94,11 @@ class MulticastListener(SignedListener):
         """The port and timeout of each callback that is being connected."""
         self.reconfigure(settings, keys)
 
+    @property
+    def is_substituting(self) -> bool:
+        """Whether the listener uses all interfaces because the configured one does not exist."""
+        return self._interfaces.is_substituting and not self.is_waiting
+
     def reconfigure(self, settings: MulticastSettings, keys: KeyRing) -> None:
         """Apply new settings and keys for the same address."""
         self.settings = self._signed = settings
@@ -146,7 +151,7 @@ class MulticastListener(SignedListener):
         name = self.settings.interface or "network"
         if self.is_waiting:
             state = f"is waiting for interface {name} to come up"
-        elif self._interfaces.is_substituting:
+        elif self.is_substituting:
             state = f"is waiting for interface {name}, and uses all interfaces until it exists"
         else:
             state = f"is listening on {name}" if self._state else ""

@@ -31,6 +31,7 @@ from unisono._fencing.core.settings import (
     VsockSettings,
 )
 from unisono._fencing.daemon.config_file import Configuration
+from unisono._fencing.daemon.health_check import HealthCheck
 from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
@@ -92,6 +93,7 @@ class FencingService:
         self._listeners: dict[tuple[object, ...], Listener] = {}
         """Open listeners, by `ListenerSettings.location`."""
         self._backend = LocalBackend(())
+        self._health = HealthCheck(self._backend.find_failing)
         self._cluster = self._make_cluster(configuration.settings, instance)
         self._backend.is_standalone = self._cluster is None
         self._replays = ReplayFile(state_dir / FILE_NAME, self._warn)
@@ -118,6 +120,7 @@ class FencingService:
         if self._cluster is not None:
             self._cluster.start()
         self._spawn(self._await_hypervisors())
+        self._spawn(self._health.run())
 
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
         """Resolve `stopped`, after which the owner must call `close`.
@@ -152,19 +155,32 @@ class FencingService:
         self._spawn(reload_file(self._log, self._reloads, self._read, self._replace))
 
     def status(self) -> dict[str, Any]:
-        """Return the daemon's status report."""
+        """Return the daemon's status report, and test the hypervisors for the next one."""
+        self._health.request()
+        multicast = [
+            listener
+            for listener in self._listeners.values()
+            if isinstance(listener, MulticastListener)
+        ]
         uptime, statistics = time.monotonic() - self._started_at, self._statistics
         fencing = {
             "sessions": len(self._context.sessions),
             "listeners": len(self._listeners),
             "listeners_waiting": {
                 listener.settings.name: listener.settings.interface
-                for listener in self._listeners.values()
-                if isinstance(listener, MulticastListener) and listener.is_waiting
+                for listener in multicast
+                if listener.is_waiting
+            },
+            "listeners_on_all_interfaces": {
+                listener.settings.name: listener.settings.interface
+                for listener in multicast
+                if listener.is_substituting
             },
             "hypervisors": {
-                location: not e.error_message for (_, location), e in self._hypervisors.items()
+                location: not hypervisor.error_message and location not in self._health.failing
+                for (_, location), hypervisor in self._hypervisors.items()
             },
+            "hypervisor_checks": self._health.completed,
             "requests": {name: dict(counts) for name, counts in statistics.requests.items()},
             "seconds": dict(statistics.seconds),
             "dropped": dict(statistics.dropped),

@@ -148,6 +148,12 @@ class BlackboxControl:
         else:
             self._answer([request], b"", error)
 
+    def dump(self) -> None:
+        """Write a dump that no client waits for, and log its path or the reason for a failure."""
+        if not self._dumper.request():
+            reason = "the blackbox is disabled, or the previous request was too recent"
+            self._on_log(Log(LogEvent.BLACKBOX_NOT_DUMPED, text=reason))
+
     def _on_dumper(self) -> None:
         descriptor = self._dumper.descriptor
         for answer in self._dumper.receive():

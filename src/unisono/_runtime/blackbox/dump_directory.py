@@ -9,6 +9,7 @@ files in the directory are never touched.
 import errno
 import os
 import re
+import signal
 import stat
 import time
 from contextlib import suppress
@@ -18,6 +19,8 @@ from typing import Final
 from unisono._runtime.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
 
 MODE: Final = 0o600
+DUMP_SIGNAL: Final = signal.SIGUSR2
+"""Makes unisono-fenced or unisono-aisd write a dump."""
 _NAME: Final = re.compile(r"blackbox-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}\.dump")
 _SUFFIX: Final = ".dump"
 _LIBQB_SUFFIX: Final = ".qb"

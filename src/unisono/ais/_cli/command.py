@@ -43,6 +43,7 @@ def parser() -> CommandParser:
         "operands",
         metavar="ARGUMENT",
         nargs="*",
+        default=[],
         help=f"arguments of the action; OPERATION is one of {', '.join(OPERATIONS)}",
     )
     parser.add_argument(
