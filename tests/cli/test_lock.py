@@ -248,11 +248,7 @@ def test_refusal_is_a_conflict_even_if_the_view_then_changes(
     start: Start, nodes: list[tuple[str, ...]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Jobs that start at the same time join and leave while the refusal is being reported."""
-
-    async def find_obstacle(_: object) -> str:
-        return "a view change is in progress"
-
-    monkeypatch.setattr(unisono._cli.lock.holder, "_find_obstacle", find_obstacle)
+    monkeypatch.setattr(unisono._cli.lock.holder._Holder, "_explain", lambda *_: "a view change")
     tree = Tree(tmp_path)
     for node in nodes:
         start(*node, "--", *tree.command())

@@ -15,6 +15,7 @@ from tests.sam import programs
 from tests.sam.trees import TIMEOUT_SECONDS, Tree, lines, running, wait_until
 from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
+from unisono._base.ids import SECOND
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.local_cluster import free_network
 from unisono._client.cmap_client import CmapClient, Value
@@ -206,3 +207,20 @@ def test_frozen_supervisor_cannot_keep_its_program_running(daemon: Daemon, tmp_p
         count = len(tree.runs())
         supervisor.send_signal(signal.SIGCONT)
         tree.wait_for_runs(count + 1)
+
+
+@pytest.mark.long
+def test_state_is_published_once_a_frozen_daemon_resumes(
+    daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The program sends no heartbeats, so only the retry can write the keys."""
+    monkeypatch.setattr("unisono.sam.cluster.WRITE_RETRY_NS", 2 * SECOND)
+    tree, key = Tree(tmp_path), f"resources.process.{os.getpid()}.state"
+    daemon.process.send_signal(signal.SIGSTOP)
+    with running(Supervisor(tree.command(), publish=True, grace=0, instance=daemon.instance)):
+        try:
+            tree.wait_for_runs(1)
+        finally:
+            daemon.process.send_signal(signal.SIGCONT)
+        with CmapClient(str(daemon.instance)) as keys:
+            wait_until(lambda: keys.text(key) == "running")

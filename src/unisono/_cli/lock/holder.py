@@ -32,7 +32,7 @@ _CUT_OFF_SECONDS: Final = 2.0
 """The timeout for each step of leaving a cluster that has just failed to respond."""
 _MAJORITY_HINT: Final = (
     "locks are stored by the processes that use them, not by the daemons, so run this on the other "
-    "nodes too, or keep `unisono lock member -- sleep infinity` running on each"
+    "nodes too, or keep `unisono lock member --restart always -- sleep infinity` running on each"
 )
 
 
@@ -193,7 +193,7 @@ class _Holder:
                     return True
         finally:
             hint.cancel()
-        if not lock._was_refused and (reason := await _find_obstacle(node)):
+        if not lock._was_refused and (reason := self._explain(await node._member())):
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
             self._status, self._is_cut_off = statuses.UNAVAILABLE, True
         else:
@@ -203,8 +203,18 @@ class _Holder:
 
     def _hint_at_missing_members(self, node: Node) -> None:
         member = node._cluster_member
-        if member is not None and not self._options.peers and _lacks_members(member):
-            self._report("warning", _MAJORITY_HINT)
+        if member is not None and self._needs_hint(member):
+            self._report("warning", f"still waiting: {self._explain(member)}")
+
+    def _needs_hint(self, member: Member) -> bool:
+        """Return True if members are missing, which healthy daemons may seem to contradict."""
+        blocked = member.driver.core.blocked
+        return blocked is not None and bool(blocked.missing) and not self._options.peers
+
+    def _explain(self, member: Member) -> str:
+        """Return why no lock can be granted at the moment, or an empty string."""
+        reason = member.driver.explain_unavailability()
+        return f"{reason} ({_MAJORITY_HINT})" if reason and self._needs_hint(member) else reason
 
     async def _run_command(self, lock: Lock) -> Outcome:
         options, token = self._options, lock.token
@@ -244,15 +254,3 @@ class _Holder:
             return False
         is_final = self._is_stopping or self._was_interrupted or outcome.reason is Reason.GAVE_UP
         return options.restart in policies and not is_final
-
-
-def _lacks_members(member: Member) -> bool:
-    blocked = member.driver.core.blocked
-    return blocked is not None and bool(blocked.missing)
-
-
-async def _find_obstacle(node: Node) -> str:
-    """Return why no lock can be granted at the moment, or an empty string."""
-    member = await node._member()
-    reason = member.driver.explain_unavailability()
-    return f"{reason} ({_MAJORITY_HINT})" if reason and _lacks_members(member) else reason
