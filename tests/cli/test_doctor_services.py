@@ -96,6 +96,7 @@ def crash_and_read_dump(
     dump = json.loads(capsys.readouterr().out)
     assert (dump["pid"], dump["signal"]) == (pid, "SIGSEGV")
     assert re.fullmatch(f"{name} .* starting up", dump["entries"][0]["text"])
+    assert "blackbox_dumped" in [entry["function"] for entry in dump["entries"]]  # a log event
 
 
 def test_host_without_any_daemon_is_not_healthy(

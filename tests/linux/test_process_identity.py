@@ -19,8 +19,9 @@ def test_boot_id_is_stable_and_nonzero() -> None:
     assert boot_id() == boot_id() != bytes(BOOT_ID_BYTES)
 
 
-def test_start_time_handles_parentheses_in_command_name(tmp_path: Path) -> None:
-    program = tmp_path / ") 1 (2 3"
+@pytest.mark.parametrize("name", [b") 1 (2 3", b"\xff"])
+def test_start_time_handles_any_command_name(name: bytes, tmp_path: Path) -> None:
+    program = tmp_path / os.fsdecode(name)
     shutil.copy("/bin/sleep", program)
     with subprocess.Popen([program, "60"]) as process:
         ticks = start_ticks(process.pid)

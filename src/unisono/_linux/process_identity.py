@@ -9,7 +9,7 @@ from typing import Final
 BOOT_ID_BYTES: Final = 16
 _START_FIELD: Final = 22
 _FIELDS_BEFORE_STATE: Final = 2
-_EXITED_STATES: Final = ("Z", "X")
+_EXITED_STATES: Final = (b"Z", b"X")
 """The states in /proc/PID/stat of a process that has exited."""
 
 
@@ -29,9 +29,8 @@ def start_ticks(pid: int) -> int:
     A zombie counts as having exited.
     """
     try:
-        # The second field is the command name in parentheses. It may contain spaces and
-        # parentheses.
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        # The second field is the command name in parentheses. It may contain any bytes.
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         if fields[0] in _EXITED_STATES:
             return 0
         return int(fields[_START_FIELD - _FIELDS_BEFORE_STATE - 1])

@@ -384,7 +384,7 @@ def _open_blackbox(settings: LoggingSettings, directory: Path, log: DaemonLog) -
         settings, 0, directory, on_log=log.on_log, report=lambda _report: None, loop=loop
     )
     blackbox.open()
-    log.listener = blackbox.listener
+    log.listener, log.event_listener = blackbox.listener, blackbox.record
     return blackbox
 
 

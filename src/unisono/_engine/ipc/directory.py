@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.ipc_interface import Credentials
+from unisono._linux.process_identity import start_ticks
 
 SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  where libqb keeps its rings
 DIRECTORY_MODE: Final = 0o700
@@ -90,7 +91,7 @@ def sweep(shared_memory: str = SHARED_MEMORY) -> list[str]:
 def _is_dead(match: re.Match[str]) -> bool:
     if int(match["space"], 16) != _pid_namespace():
         return False
-    return _start_time(int(match["pid"])) != int(match["start"], 16)
+    return start_ticks(int(match["pid"])) != int(match["start"], 16)
 
 
 def _remove_stale(path: str) -> bool:
@@ -129,21 +130,8 @@ def _remove_files(fd: int) -> None:
 @cache
 def _identity(pid: int) -> str:
     """Return the part of a directory name that identifies this process despite pid reuse."""
-    return f"{_pid_namespace():x}.{_start_time(pid):x}"
+    return f"{_pid_namespace():x}.{start_ticks(pid):x}"
 
 
 def _pid_namespace() -> int:
     return Path("/proc/self/ns/pid").stat().st_ino
-
-
-def _start_time(pid: int) -> int:
-    """Return a process's start time in clock ticks since boot, or -1 if it has exited.
-
-    This is field 22 of /proc/PID/stat; see proc(5).
-    """
-    try:
-        status = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return -1
-    fields = status.rpartition(")")[2].split()
-    return -1 if fields[0] in "ZX" else int(fields[19])

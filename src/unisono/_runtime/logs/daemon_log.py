@@ -68,6 +68,8 @@ class DaemonLog:
         """
         self.listener: Callable[[Level, str, str], None] = lambda _level, _subsystem, _text: None
         """Called for every `write`, regardless of level. It is not called for log events."""
+        self.event_listener: Callable[[Log], None] = lambda _entry: None
+        """Called for every log event that is written, so a flood of events does not reach it."""
         self.call_later: Callable[[float, Callable[[], None]], object] = (
             lambda _seconds, _callback: None
         )
@@ -118,6 +120,7 @@ class DaemonLog:
         if suppressed:
             text = f"Suppressed {suppressed} messages similar to the next one"
             self.write(line.level, line.subsystem, text)
+        self.event_listener(entry)
         text = line.text.format(a=entry.a, b=entry.b, text=entry.text)[:LOG_TEXT_CHARACTERS_MAX]
         # Use the event number as the line number, because it is stable across versions.
         location = ("log_events.py", int(entry.event))
