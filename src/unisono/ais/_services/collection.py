@@ -280,7 +280,10 @@ class Collection(Generic[O]):
             creation = may_create(principal, obj.name, namespaces)
             if not creation.is_allowed:
                 return RequestError(CsError.ACCESS, creation.reason)
-        return RequestError(CsError.ACCESS, f"cannot use {self._describe(obj.name)}: {reason}")
+        whose = "" if is_same(principal, obj.owner) else ", which belongs to another user or group"
+        return RequestError(
+            CsError.ACCESS, f"cannot use {self._describe(obj.name)}{whose}: {reason}"
+        )
 
     def is_hidden_from(self, connection: ConnectionId, obj: O, right: Right) -> bool:
         """Return True if the caller lacks `right` and must not learn that the object exists."""
