@@ -33,8 +33,8 @@ def test_redelivered_retained_events_are_deduplicated() -> None:
 
 
 def sections(cluster: AisCluster) -> list[bytes]:
-    (found,) = cluster.state.collections[Kind.CHECKPOINT].objects.values()
-    return [section.data for section in found.sections.values()]
+    checkpoints = cluster.state.collections[Kind.CHECKPOINT].objects.values()
+    return [section.data for each in checkpoints for section in each.sections.values()]
 
 
 @simulated(nodes=2)

@@ -9,7 +9,7 @@ import pytest
 from tests.ais.daemon.serving import Services
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._daemon import sealed_group, shared_state
+from unisono.ais._daemon import divergence, sealed_group
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -115,7 +115,7 @@ async def test_at_39_operation_for_another_nodes_client_is_rejected(
 async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.05)
+    monkeypatch.setattr(divergence, "AIS_COMPARE_SECONDS", 0.05)
     await cluster.start(1, 2, 3)
     client, affected = await cluster.connect(1), await cluster.connect(2)
     handle = (await client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES))).handle
@@ -142,7 +142,7 @@ async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
 async def test_daemon_exits_after_repeated_divergence(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.02)
+    monkeypatch.setattr(divergence, "AIS_COMPARE_SECONDS", 0.02)
     await cluster.start(1, 2, 3)
     defective = cluster.tasks.pop(2)
     while not defective.done():

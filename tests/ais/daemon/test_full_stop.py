@@ -61,7 +61,8 @@ def test_objects_survive_a_full_stop_and_a_clock_jump(size: int, how: str, jump:
             session.queue("jobs", create=PERSISTENT) as jobs,
         ):
             async with session.checkpoint("closed", create=ais.table(keep=60)) as closed:
-                await closed.set("k", b"kept", expires=60)
+                await closed.set("k", b"kept")
+                await closed.set("login", b"valid", expires=60)
             await table.set("k", b"paid")
             for data in (b"taken", b"waiting"):
                 await session.send("jobs", data)
@@ -76,9 +77,68 @@ def test_objects_survive_a_full_stop_and_a_clock_jump(size: int, how: str, jump:
             assert await take_token(session) > token
             async with session.checkpoint("closed", create=None) as closed:
                 assert await closed.get("k") == b"kept"
+                assert await closed.get("login") == (None if jump > 0 else b"valid")
             await session.send("jobs", b"new")
             sent = (await jobs.get(1)).details.sent
             assert abs(sent - wall_time() - jump * SECOND) < 60 * SECOND
+
+    cluster.run(main())
+
+
+@pytest.mark.parametrize(
+    ("size", "stopped"), [(1, (1,)), (2, (2,)), pytest.param(3, (1, 2), marks=pytest.mark.long)]
+)
+def test_outage_counts_towards_expiration_but_not_retention(
+    size: int, stopped: tuple[int, ...]
+) -> None:
+    cluster = Cluster(size, ais=True)
+
+    async def main() -> None:
+        async with ais.connect(cluster.process(1)) as session:
+            async with session.checkpoint("logins", create=ais.table(keep=4)) as table:
+                await table.set("short", b"", expires=4)
+                await table.set("long", b"", expires=12)
+        for node in stopped:
+            cluster.crash_ais(node)
+        await asyncio.sleep(7)
+        for node in stopped:
+            cluster.start_ais(node)
+        await asyncio.sleep(2)
+        async with (
+            ais.connect(cluster.process(size)) as session,
+            session.checkpoint("logins", create=None) as table,
+        ):
+            assert (await table.get("short"), await table.get("long")) == (None, b"")
+            await table.set("new", b"", expires=6)
+            await asyncio.sleep(4)
+            assert (await table.get("long"), await table.get("new")) == (None, b"")
+
+    cluster.run(main())
+
+
+def test_one_wrong_clock_expires_nothing_after_a_full_stop() -> None:
+    cluster = Cluster(2, ais=True)
+
+    async def main() -> None:
+        async with ais.connect(cluster.process(2)) as session, session.checkpoint("t") as table:
+            await table.set("k", b"valid", expires=60)
+            await restart(
+                cluster, cluster.crash_ais, while_down=lambda _: cluster.set_clock(1, YEAR)
+            )
+            assert await table.get("k") == b"valid"
+
+    cluster.run(main())
+
+
+def test_timestamps_follow_a_clock_that_is_set_while_serving() -> None:
+    cluster = Cluster(1, ais=True)
+
+    async def main() -> None:
+        async with ais.connect(cluster.process(1)) as session, session.queue("jobs") as jobs:
+            cluster.set_clock(1, YEAR)
+            await session.send("jobs", b"")
+            sent = (await jobs.get(1)).details.sent
+            assert abs(sent - wall_time() - YEAR * SECOND) < 2 * SECOND
 
     cluster.run(main())
 
@@ -157,6 +217,7 @@ def test_total_loss_is_reported_and_tokens_keep_rising() -> None:
                 await table.get("k")
             assert await take_token(session) > token
             assert health(cluster, 1)["state_id"] not in ("", state_id)
+            assert "all earlier objects are lost" in health(cluster, 1)["warnings"][-1]
         assert sum("starts with an empty state" in line for line in cluster._ais_daemons.lines) == 2
 
     cluster.run(main())

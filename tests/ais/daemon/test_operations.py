@@ -133,6 +133,31 @@ def test_full_stop_and_recovery(site: Site, capsys: pytest.CaptureFixture[str]) 
         with session.lock("lock") as lock:
             assert lock.token > token
     assert site.read(0, "k") == b"paid"
+    site.until(0, lambda status: status["origin"].startswith("restored"))
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_configured_state_id_keeps_an_empty_state_from_being_served(site: Site) -> None:
+    def read_state_id() -> str:
+        return str(read_status(site.rings[0].directory)["ais"]["state_id"])
+
+    def confirm_state() -> None:
+        site.configure(f"state_id: {read_state_id()}", 0)
+        site.daemons[0].send_signal(signal.SIGHUP)
+        site.until(0, lambda status: status["serves"] and not status["warnings"])
+
+    site.start(0)
+    site.until(0, lambda status: "created empty" in status["warnings"][0])
+    confirm_state()
+    site.stop(0)
+    shutil.rmtree(site.state_dir(0))
+    site.start(0, wait=False)
+    site.until(0, lambda status: "ais.state_id" in status["reason"])
+    with pytest.raises(ClusterError, match="data may have been lost"):
+        with blocking.connect(site.rings[0].directory, timeout=1) as session:
+            session.checkpoint("t").__enter__()
+    confirm_state()
+    site.write(0, "k", b"paid")
 
 
 @pytest.mark.slow

@@ -168,13 +168,13 @@ def test_daemon_that_replays_the_log_adopts_the_cluster_time() -> None:
     async def main() -> None:
         one, _, three = await start(cluster)
         await one.ask(KEPT)
-        before = one.shared.now()
+        before = one.shared._clocks.now()
         three.process.kill()
         cluster.set_clock(3, 3_600)
         three = Daemon(cluster, 3, incarnation=2)
         await until(lambda: three.is_serving)
         await three.ask(KEPT)
-        assert one.shared.now() - before < 60 * SECOND
+        assert one.shared._clocks.now() - before < 60 * SECOND
 
     cluster.run(main())
 
@@ -188,7 +188,7 @@ def run_with_faults(seed: int, *, creates_only: bool) -> list[Daemon]:
             daemon.connect()
         handles = daemon.known.handles.get(ckpt.__name__)
         if not creates_only:
-            daemon.send(daemon.known.any_request(daemon.shared.now(), daemon.sequence))
+            daemon.send(daemon.known.any_request(daemon.shared._clocks.now(), daemon.sequence))
         else:
             name = b"%d" % random.getrandbits(32)
             daemon.send(ckpt.CreateSection(handles[0], name) if handles else KEPT)

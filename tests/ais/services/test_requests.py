@@ -13,7 +13,7 @@ from unisono.ais._limits import (
 )
 from unisono.ais._services import requests as requests_module
 from unisono.ais._services.operation_queue import OperationQueue, pack, unpack
-from unisono.ais._services.requests import Requests, with_cluster_time
+from unisono.ais._services.requests import Requests, with_steady_time
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, SetExpiration
 from unisono.ais._wire.identity import ConnectionId, Principal
@@ -148,19 +148,19 @@ def test_requests_wait_until_connect_is_applied() -> None:
     assert refused.sequence == 1
 
 
-def test_wall_clock_times_are_converted_to_cluster_time() -> None:
+def test_wall_clock_times_are_converted_to_steady_time() -> None:
     def shift(time: int) -> int:
         return time + 5
 
     def convert(expires: int) -> bytes:
-        return with_cluster_time(encode_message(SetExpiration(1, b"s", expires)), shift)
+        return with_steady_time(encode_message(SetExpiration(1, b"s", expires)), shift)
 
     assert convert(10) == encode_message(SetExpiration(1, b"s", 15))
     for time in (END, 0, -1):
         assert convert(time) == encode_message(SetExpiration(1, b"s", time))
     broken = encode_message(SetExpiration(1, b"s", 10))[:-1]
-    assert with_cluster_time(broken, shift) == broken
-    assert with_cluster_time(ASK, shift) == ASK
+    assert with_steady_time(broken, shift) == broken
+    assert with_steady_time(ASK, shift) == ASK
 
 
 def test_acknowledgement_releases_scarce_quota_promptly() -> None:

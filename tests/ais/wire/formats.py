@@ -134,7 +134,7 @@ def create_state() -> State:
 
 def generate_operations(state: State) -> Iterator[Operation]:
     """Yield random requests of several clients. The caller applies each one to `state`."""
-    random, time = Random(1), START_TIME
+    random, time = Random(5), START_TIME
     announcement = encode(Announcement, Announcement(LEVELS, (), b"", time))
     clients = {ConnectionId(1 + n % 2, 1, n): RequestGenerator(random) for n in range(1, 5)}
     for node in (1, 2):

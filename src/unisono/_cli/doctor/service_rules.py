@@ -27,6 +27,11 @@ def examine_ais(status: dict[str, Any]) -> Report:
 def _ais_remedy(reason: str) -> str:
     if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"
+    if "ais.state_id" in reason:
+        return (
+            "Bring back the state directories or restore a backup; to accept the current state, "
+            "set ais.state_id to the ID that `unisono ais status` shows"
+        )
     return (
         "Run `unisono ais status` on each node and start the daemons that are missing; if all are "
         "running, compare their keys and check `journalctl -u unisono-aisd`"

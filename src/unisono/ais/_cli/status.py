@@ -34,7 +34,8 @@ def format_status(status: dict[str, Any]) -> Iterator[str]:
         f" (missing: {', '.join(voters['missing'])})" if voters["missing"] else ""
     )
     yield f"Storage:   {storage['directory'] or 'memory only'}"
-    yield f"State ID:  {ais['state_id'] or 'none'}"
+    origin = f" ({ais['origin']})" if ais["origin"] else ""
+    yield f"State ID:  {ais['state_id'] or 'none'}{origin}"
     yield (
         f"Release:   {status['daemon']['version']} (client protocol {versions['client_protocol']}, "
         f"group protocol {versions['group_protocol']})"

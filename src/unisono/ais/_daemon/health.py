@@ -1,9 +1,12 @@
 """The part of the daemon's status that tells an operator whether and why it is serving."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from unisono._base.ids import SECOND
 from unisono.ais._daemon.shared_state import SharedState
+from unisono.ais._services.state import Origin
 from unisono.ais._wire import stream
 from unisono.ais._wire.versions import GROUP_PROTOCOL, Levels
 from unisono.replicated._admin.status import describe_cluster
@@ -11,6 +14,11 @@ from unisono.replicated._admin.status import describe_cluster
 TWO_VOTERS: Final = (
     "with two voters, the services stop if either fails, even with two_node or a quorum device"
 )
+ONE_OF_TWO: Final = (
+    "If the other node is gone for good, stop this daemon and use `unisono store force-new-cluster`"
+)
+NEW_STATE_WARNING_NS: Final = 7 * 86_400 * SECOND
+"""How long the status warns of a new state, unless `ais.state_id` confirms it."""
 
 
 def describe_health(
@@ -34,9 +42,13 @@ def describe_health(
     voters = [each for each in cluster.members if each.role == "voter"] if cluster else []
     reason = problem or (shared.unavailable_reason if shared else "")
     announcements = shared.state.daemons.announcements if shared and driver else {}
+    origin = shared.state.origin if shared and driver else Origin()
+    if reason.startswith("no majority") and len(voters) == 2:
+        reason = f"{reason}. {ONE_OF_TWO}"
     health: dict[str, Any] = {
         "reason": "; ".join(dict.fromkeys((reason, *mismatches))) if reason else "",
         "state_id": cluster.cluster if cluster else "",
+        "origin": _describe_origin(origin),
         "voters": {
             "expected": cluster.size if cluster else 0,
             "present": [each.name for each in voters if each.state == "present"],
@@ -56,7 +68,27 @@ def describe_health(
             "mismatches": mismatches,
         },
     }
-    return health | {"warnings": [*mismatches, *_list_warnings(health)]}
+    warnings = [*mismatches, *_list_warnings(health)]
+    if shared and origin.time and shared.required_state_id != health["state_id"]:
+        if shared.state.context.timestamp - origin.time < NEW_STATE_WARNING_NS:
+            warnings.append(_warn_of_new_state(origin))
+    return health | {"warnings": warnings}
+
+
+def _describe_origin(origin: Origin) -> str:
+    if not origin.time:
+        return ""
+    how = "restored or forced" if origin.is_restored else "created empty"
+    return f"{how} at {datetime.fromtimestamp(origin.time // SECOND, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _warn_of_new_state(origin: Origin) -> str:
+    consequence = (
+        "recent writes may be lost"
+        if origin.is_restored
+        else "unless that was the first start, all earlier objects are lost"
+    )
+    return f"the state was {_describe_origin(origin)}: {consequence}; set ais.state_id to confirm"
 
 
 def _list_warnings(health: dict[str, Any]) -> list[str]:

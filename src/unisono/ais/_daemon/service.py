@@ -189,7 +189,7 @@ class AisService:
             self._members.watch, self._resume_reading, settings.rules, self._host.levels,
             self._host.is_running,
         )  # fmt: skip
-        self._state.configure(settings.common, settings.max_format_level)
+        self._state.configure(settings.common, settings.max_format_level, settings.state_id)
         sealed = self._sealed = SealedNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
@@ -254,7 +254,7 @@ class AisService:
         self._settings = settings
         if self._state is None or self._admission is None:
             return
-        self._state.configure(settings.common, settings.max_format_level)
+        self._state.configure(settings.common, settings.max_format_level, settings.state_id)
         self._configure_admission(settings)
         for client in tuple(self._clients.values()):
             if reason := self._admission.rejection_reason(client.principal):
@@ -271,7 +271,7 @@ class AisService:
             "operations": position.index if position else 0,
             "order": position.digest.hex() if position else "",
             "rejected": state.state.rejected if state else 0,
-            "differences": state.differences if state else 0,
+            "differences": state.divergence.count if state else 0,
             **describe_health(
                 state, self._problem, self._state_dir, self._host.levels, self._list_mismatches()
             ),
@@ -407,10 +407,5 @@ class AisService:
             client.notify(output.value)
 
     def _write_audit(self, subject: AuditRecord) -> None:
-        now = (
-            self._state.now() + self._state.state.context.wall_offset
-            if self._state
-            else wall_time()
-        )
-        for line in self._audit.write(subject, now):
+        for line in self._audit.write(subject, wall_time()):
             self._write_log(Level.NOTICE, AUDIT, line)

@@ -12,34 +12,40 @@ from pathlib import Path
 from typing import Final
 
 import unisono
-from unisono._base.errors import ClusterError, CommitUnknown, CsError
+from unisono._base.errors import CommitUnknown, CsError
 from unisono._base.ids import SECOND
-from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
+from unisono.ais._daemon.clocks import Clocks
+from unisono.ais._daemon.divergence import DivergenceDetector
+from unisono.ais._daemon.reasons import (
+    DIVERGED,
+    FEWER_NODES,
+    FIRST_START,
+    LOST,
+    NEW_STATE,
+    NO_QUORUM,
+    NO_STATE,
+    NO_STORAGE,
+    RING_LOST,
+    STALLED,
+    TOO_FEW_DAEMONS,
+    WRONG_STATE,
+)
 from unisono.ais._daemon.ring_probe import RingProbe
 from unisono.ais._daemon.sealed_group import SealedNode
 from unisono.ais._daemon.storage import create_driver, describe_daemons, serve_admin_socket
-from unisono.ais._limits import (
-    AIS_BATCH_BYTES_MAX,
-    AIS_COMPARE_SECONDS,
-    AIS_DEFERRED_OUTPUTS_MAX,
-    AIS_DIVERGENCES_MAX,
-)
-from unisono.ais._services.clock import ClusterClock
-from unisono.ais._services.comparison import Comparison
+from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
 from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.nodes import find_rule
 from unisono.ais._services.operation_queue import Account, OperationQueue, pack, unpack
-from unisono.ais._services.requests import Requests, with_cluster_time
+from unisono.ais._services.requests import Requests, with_steady_time
 from unisono.ais._services.state import Snapshot, State
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais._wire.messages import (
     Announcement,
     ClientProcess,
-    Digest,
     Operation,
     OperationType,
-    StatePart,
     encode_operation,
 )
 from unisono.ais._wire.objects import (
@@ -60,33 +66,6 @@ from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
 from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
-NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
-TOO_FEW_DAEMONS: Final = (
-    b"too few daemons are available for a quorum; the request was not executed "
-    b"(see `unisono ais status`)"
-)
-NO_STATE: Final = (
-    b"the replicas are not in sync yet; the request was not executed (see `unisono ais status`)"
-)
-RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
-STALLED: Final = (
-    b"writes have stalled (the ring daemon or disks hang); the request was not executed"
-)
-NO_STORAGE: Final = b"this node cannot write to its state directory; the request was not executed"
-LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
-DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
-DIVERGED_REPEATEDLY: Final = (
-    "the replica on this node has diverged repeatedly: check that all nodes run the same "
-    "version, and test this host's memory"
-)
-FIRST_START: Final = (
-    "No daemon that is present has any data, and an absent one might. If this is the first start "
-    "and you cannot wait, set ais.nodes to the number of daemons that are running"
-)
-NEW_STATE: Final = (
-    "No daemon has any data, so the cluster starts with an empty state. Unless this is its first "
-    "start, all earlier objects are lost: stop the daemons and restore a backup"
-)
 _TIMER_SLACK_SECONDS: Final = 0.001
 """A margin for event loop timers, which can fire slightly early."""
 
@@ -133,10 +112,11 @@ class SharedState:
         """The format level that was last seen in the replicated state."""
         self._is_running = is_running
         self._may_configure = find_rule(node, rules).trust == Trust.FULL
-        self.clock = ClusterClock(wall_time(), self._monotonic())
-        self.clock.pause(self._monotonic())
+        self._clocks = Clocks()
         self.has_quorum = False
         """Whether client requests can be served."""
+        self.required_state_id = ""
+        """The ID of the only state that may be served, or empty to serve any."""
         self._settings = settings
         self._settings_digest = _digest(settings)
         self._cluster_settings = self.state.context.settings
@@ -158,15 +138,14 @@ class SharedState:
         """The TICK operations in flight, with the connections that wait for each."""
         self._own_sequence = 0
         """The sequence number of the daemon's own operations, which makes each of them unique."""
-        self._comparison = Comparison(self.state)
+        self.divergence = DivergenceDetector(node, self.state, self._write_own, log)
         self._pending_own_ops: dict[OperationType, bytes] = {}
         """The COMPARE, DIGEST and RENEW operations that are waiting to be sent."""
-        self.differences = 0
-        """The number of times that this replica has diverged."""
         self._nodes: tuple[int, ...] = ()
         """The nodes that take part in the view, excluding lagging ones."""
         self._is_in_sync = False
         self._must_send_joined = False
+        self._awaits_announcements = True
         self._must_tick = False
         self._must_compact = False
         self._timer: asyncio.TimerHandle | None = None
@@ -189,18 +168,19 @@ class SharedState:
         """Why requests cannot be served, or an empty string."""
         if self.has_quorum:
             return ""
-        if self.driver is None or self._unavailable_reason in (NO_QUORUM, RING_LOST, STALLED):
+        own_reasons = NO_QUORUM, RING_LOST, STALLED, WRONG_STATE
+        if self.driver is None or self._unavailable_reason in own_reasons:
             return self._unavailable_reason.decode().partition(";")[0]
-        return self._add_hint(self.driver.explain_unavailability())
+        return self._add_hint(self.driver.explain_unavailability()) or "the daemon is joining"
 
     def _add_hint(self, reason: str) -> str:
-        """Explain why a majority is not enough while no daemon has any data."""
+        """Add what the operator can do while a new cluster is waiting for all of its daemons."""
         core = self.driver and self.driver.core
-        is_empty = core and core.blocked and not any(each.commit for each in core.peers.values())
-        return f"{reason}. {FIRST_START}" if is_empty and not self._node.mismatches else reason
-
-    def _monotonic(self) -> int:
-        return int(self._loop.time() * SECOND)
+        if not core or not core.blocked or self._node.mismatches:
+            return reason
+        if not any(each.commit for each in core.peers.values()):
+            return f"{reason}. {FIRST_START}"
+        return f"{reason}. {FEWER_NODES}" if reason.startswith("a new cluster") else reason
 
     # -- Clients -----------------------------------------------------------------------------------
 
@@ -231,7 +211,7 @@ class SharedState:
                 Reply(connection, sequence, Response(CsError.TRY_AGAIN, self._unavailable_reason))
             )
             return
-        body = with_cluster_time(body, self._convert)
+        body = with_steady_time(body, self._clocks.to_steady_time)
         self.requests.add(connection, sequence, body)
         self._wakeup.set()
 
@@ -253,22 +233,26 @@ class SharedState:
         """Return the size of a user's requests that are waiting to be sent or evaluated."""
         return self._queue.size(principal.account) + self.requests.size(principal.account)
 
-    def _convert(self, wall: int) -> int:
-        return self.clock.convert(wall, wall_time(), self._monotonic())
-
     def _write(self, operation: Operation) -> None:
         self._queue.add(self._accounts[operation.connection], operation)
         self._wakeup.set()
 
+    def _write_own(self, kind: OperationType, body: bytes) -> None:
+        self._pending_own_ops[kind] = body
+        self._wakeup.set()
+
     # -- Configuration -----------------------------------------------------------------------------
 
-    def configure(self, settings: Settings, max_level: int = 0) -> None:
-        """Replace the local settings and the limit on the format level, and announce them."""
+    def configure(self, settings: Settings, max_level: int = 0, state_id: str = "") -> None:
+        """Replace and announce the local settings, format level limit and required state ID."""
         low, high = self._levels
         self._accepted_levels = Levels(low, max(low, min(high, max_level or high)))
         self._settings, self._settings_digest = settings, _digest(settings)
         self._must_send_joined = True
         self._wakeup.set()
+        self.required_state_id = state_id
+        if self.has_quorum or (self._is_in_sync and self._unavailable_reason == WRONG_STATE):
+            self._resume_service()
 
     def _check_settings(self) -> None:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
@@ -330,7 +314,7 @@ class SharedState:
         driver.on_status, self._node = self._on_status, node
         stall_timeout = await node.read_stall_timeout()
         tasks = [
-            asyncio.create_task(self._compare_periodically()),
+            asyncio.create_task(self.divergence.run(self._is_leader)),
             asyncio.create_task(self._probe.run(stall_timeout)),
         ]
         try:
@@ -378,17 +362,22 @@ class SharedState:
         if not self._is_in_sync:
             return []
         batch: list[bytes] = []
-        if self._must_send_joined:
+        if self._must_send_joined or self._clocks.was_wall_clock_set:
             self._must_send_joined = False
             batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
         if self._has_newer_settings():
             batch.append(self._encode_own(OperationType.SETTINGS, encode(Settings, self._settings)))
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
-        for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
-            self.requests.written(operation)
-            batch.append(encode_operation(operation._replace(time=self.now())))
-        waiting = self.requests.take_waiting()
+        waiting: list[ConnectionId] = []
+        # Until then, clients could read sections that have expired during an outage.
+        if self.state.daemons.has_majority_announced:
+            for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
+                self.requests.written(operation)
+                batch.append(encode_operation(operation._replace(time=self._clocks.now())))
+            waiting = self.requests.take_waiting()
+        else:
+            self._awaits_announcements = True
         if waiting or self._must_tick:
             self._must_tick = False
             batch.append(self._encode_own(OperationType.TICK))
@@ -396,17 +385,14 @@ class SharedState:
         return batch
 
     def _encode_announcement(self) -> bytes:
-        fields = self._accepted_levels, self._rules, self._settings_digest, wall_time()
-        return encode(Announcement, Announcement(*fields))
+        fields = self._accepted_levels, self._rules, self._settings_digest
+        return encode(Announcement, Announcement(*fields, *self._clocks.announce()))
 
     def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
         self._own_sequence += 1
         me = ConnectionId(self.node, self.incarnation, 0)
-        return encode_operation(Operation(kind, me, self.now(), self._own_sequence, body=body))
-
-    def now(self) -> int:
-        """Return the current cluster time, in nanoseconds."""
-        return self.clock.read(self._monotonic())
+        now = self._clocks.now()
+        return encode_operation(Operation(kind, me, now, self._own_sequence, body=body))
 
     # -- State machine interface -------------------------------------------------------------------
 
@@ -420,11 +406,16 @@ class SharedState:
                 self._on_level_change()
             outputs += state.drain()
             while state.compared:
-                self._compare(*state.compared.popleft())
+                compared = state.compared.popleft()
+                # An old digest may describe a state that has been replaced since.
+                if self._is_in_sync and self.divergence.check(*compared, self._nodes):
+                    self._recover_from_divergence()
             if self._ticks and self._is_in_sync and (waiting := self._ticks.pop(operation, None)):
                 outputs += self.requests.dry_run(waiting)
-        self._update_clock()
+        self._clocks.follow(state.context)
         self._deliver_or_defer(outputs)
+        if self._awaits_announcements and self._is_in_sync:
+            self._check_announcements()
         if self._unannounced:
             self._unannounced.difference_update(state.connections)
         while self.state.faults:
@@ -458,14 +449,6 @@ class SharedState:
             replica.begin_checkpoint()
             self.driver.poll()
 
-    def _update_clock(self) -> None:
-        """Follow the state's time. A daemon that has just started discards its own wall clock."""
-        now = self.state.context.now
-        if self._own_sequence or not now:
-            self.clock.follow(now, self._monotonic())
-        else:
-            self.clock.adopt(now, self._monotonic())
-
     def _deliver_or_defer(self, outputs: list[Output]) -> None:
         """Deliver outputs, unless the replica is catching up.
 
@@ -487,6 +470,8 @@ class SharedState:
         self.state.start_view(
             describe_daemons(view), configuration.cluster, configuration.token_base
         )
+        self._must_send_joined = True
+        self._wakeup.set()
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a copy of the state's records for a state transfer."""
@@ -499,7 +484,7 @@ class SharedState:
     def _restore(self, snapshot: Snapshot) -> None:
         self.state.restore(snapshot)
         self._level = self.state.level
-        self._update_clock()
+        self._clocks.follow(self.state.context)
         self._deferred = None
         self._unannounced.difference_update(self.state.connections)
 
@@ -520,43 +505,11 @@ class SharedState:
             and self._is_running(each.process.pid, each.process.process)
         )
         if running:
-            self._pending_own_ops[OperationType.RENEW] = encode(tuple[ClientProcess, ...], running)
-            self._wakeup.set()
-
-    # -- Divergence detection ----------------------------------------------------------------------
-
-    async def _compare_periodically(self) -> None:
-        while True:
-            await asyncio.sleep(AIS_COMPARE_SECONDS)
-            if self._is_in_sync and self._nodes[:1] == (self.node,):
-                self._pending_own_ops[OperationType.COMPARE] = encode(
-                    StatePart, self._comparison.next
-                )
-                self._wakeup.set()
-
-    def _compare(self, operation: Operation, payload: StatePart | Digest) -> None:
-        if not self._is_in_sync:
-            return  # an old digest may describe a state that has been replaced since
-        if isinstance(payload, StatePart):
-            digest = self._comparison.measure(operation, payload)
-            self._pending_own_ops[OperationType.DIGEST] = encode(Digest, digest)
-            self._wakeup.set()
-            return
-        for node in self._comparison.record_digest(operation.connection.node, payload, self._nodes):
-            self._log(Level.ERROR, f"Replica on node {node} has diverged (digest mismatch)")
-            if node == self.node:
-                self._recover_from_divergence()
+            self._write_own(OperationType.RENEW, encode(tuple[ClientProcess, ...], running))
 
     def _recover_from_divergence(self) -> None:
-        """Request a state transfer and disconnect the clients, which may have read bad data.
-
-        Raises:
-            ClusterError: If the replica has diverged too often.
-        """
+        """Request a state transfer and disconnect the clients, which may have read bad data."""
         assert self.driver is not None
-        self.differences += 1
-        if self.differences > AIS_DIVERGENCES_MAX:
-            raise ClusterError(CsError.FAILED_OPERATION, DIVERGED_REPEATEDLY)
         self._suspend_service(DIVERGED)
         self._notify_clients(Closed(0, DIVERGED))
         self.driver.core.discard_state()
@@ -598,33 +551,54 @@ class SharedState:
     def _on_status(self) -> None:
         self._is_in_sync = self.driver is not None and self.driver.is_synced
         if self._is_in_sync:
+            self._unavailable_reason = NO_STATE
             self._on_synced()
         elif self.driver is not None and self.driver.storage_error is not None:
             self._suspend_service(NO_STORAGE)
 
     def _on_synced(self) -> None:
-        self.clock.resume(self._monotonic())
+        self._clocks.resume(self.state.context)
         if not self.state.context.now:
-            self.clock.adopt(wall_time(), self._monotonic())
             self._log(Level.WARNING, NEW_STATE)
         self._must_send_joined = True
         self._check_incarnation()
         self._renew_absences()
         self._close_discarded_connections()
-        if not self.has_quorum:
-            self.has_quorum = True
-            self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
-            self._notify_clients(QuorumChanged(True))
+        if self._clocks.has_steady_time:
+            self._resume_service()
         deferred, self._deferred = self._deferred, []
         self._deliver_or_defer(self.state.catch_up(self.node) if deferred is None else deferred)
         self._due = -1  # the clock may have changed
         self._schedule_tick()
         self._wakeup.set()
 
+    def _check_announcements(self) -> None:
+        """Continue with the clients' requests once the state has counted the last outage."""
+        if not self.state.daemons.has_majority_announced:
+            return
+        self._awaits_announcements = False
+        self._wakeup.set()
+        if not self._clocks.has_steady_time:
+            self._clocks.start_steady_time(self.state.context)
+            self._resume_service()
+
+    def _resume_service(self) -> None:
+        """Serve clients, unless the state is not the required one."""
+        state_id = self.state.context.state_id.hex()
+        if self.required_state_id not in ("", state_id):
+            self._suspend_service(WRONG_STATE)
+            text = f"The state's ID is {state_id}, but ais.state_id is {self.required_state_id}"
+            self._log(Level.CRIT, f"{text}: restore the data, or set ais.state_id to the new ID")
+        elif not self.has_quorum:
+            self._clocks.resume(self.state.context)
+            self.has_quorum = True
+            self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
+            self._notify_clients(QuorumChanged(True))
+
     def _suspend_service(self, reason: bytes) -> None:
         """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
         self._unavailable_reason = reason
-        self.clock.pause(self._monotonic())
+        self._clocks.pause()
         if self.has_quorum:
             self.has_quorum = False
             self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")
@@ -668,10 +642,13 @@ class SharedState:
                 )
             self.incarnation = max(incarnations) + 1
 
+    def _is_leader(self) -> bool:
+        """Return True if this daemon is in sync and has the lowest node ID."""
+        return self._is_in_sync and self._nodes[:1] == (self.node,)
+
     def _schedule_tick(self) -> None:
-        """Schedule a TICK for the next deadline, if this node has the lowest ID."""
-        is_leader = self._is_in_sync and self._nodes[:1] == (self.node,)
-        due = self.state.deadline() if is_leader else END
+        """Schedule a TICK for the next deadline, if this daemon is the leader."""
+        due = self.state.deadline() if self._is_leader() else END
         if due == self._due:
             return
         self._due = due
@@ -679,7 +656,7 @@ class SharedState:
             self._timer.cancel()
             self._timer = None
         if due < END:
-            seconds = max(0, due - self.now()) / SECOND + _TIMER_SLACK_SECONDS
+            seconds = max(0, due - self._clocks.now()) / SECOND + _TIMER_SLACK_SECONDS
             self._timer = self._loop.call_later(seconds, self._on_deadline)
 
     def _on_deadline(self) -> None:

@@ -75,7 +75,12 @@ async def create_driver(
 def describe_daemons(view: ViewRecord) -> Daemons:
     """Return the membership in a view record."""
     processes = {*view.lagging, *(each.process for each in view.participants)}
-    nodes = (voter.name.removeprefix("node") for voter in view.configuration.voters)
+    # A directory that has been moved to another node may still vote under its old name.
+    present = {each.member: str(each.process[0]) for each in view.participants}
+    nodes = (
+        present.get(voter.id, voter.name.removeprefix("node"))
+        for voter in view.configuration.voters
+    )
     return Daemons(
         tuple(DaemonProcess(*each) for each in sorted(processes)),
         tuple(sorted(int(node) for node in nodes if node.isdecimal())),

@@ -25,6 +25,7 @@ class Section:
 
     data: bytes
     expires: int
+    """The steady time at which the section is deleted, or `END`."""
     updated: int
     guest: bytes
     """The user that wrote the section last and is charged for it, or empty for the owner."""

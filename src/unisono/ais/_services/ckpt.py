@@ -168,9 +168,17 @@ class Checkpoints(Collection[Checkpoint]):
         self._set_deadline(checkpoint)
         for name, section in checkpoint.sections.items():
             self._count_section(checkpoint, section, 1)
-            self.context.deadlines.set(
-                (self.kind, checkpoint.ident, _SECTION, name), section.expires
-            )
+            self._schedule_expiration(checkpoint, name, section.expires)
+
+    def reschedule_expirations(self) -> None:
+        """Move the deadlines of all sections after `Context.downtime` has grown."""
+        for checkpoint in self.objects.values():
+            for name, section in checkpoint.sections.items():
+                self._schedule_expiration(checkpoint, name, section.expires)
+
+    def _schedule_expiration(self, checkpoint: Checkpoint, name: bytes, expires: int) -> None:
+        due = END if expires == END else expires - self.context.downtime
+        self.context.deadlines.set((self.kind, checkpoint.ident, _SECTION, name), due)
 
     # -- Whole-checkpoint requests -----------------------------------------------------------------
 
@@ -234,7 +242,7 @@ class Checkpoints(Collection[Checkpoint]):
                 f"section name too long: {len(name)} bytes (maximum "
                 f"{attributes.section_name_bytes_max})",
             )
-        if expires <= self.context.now:
+        if expires <= self.context.steady_time:
             raise RequestError(CsError.INVALID_PARAM, f"expiration time {expires} is in the past")
         if attributes.sections_max == 1 or name in checkpoint.sections:
             raise RequestError(CsError.EXIST, "section already exists")
@@ -251,7 +259,7 @@ class Checkpoints(Collection[Checkpoint]):
             name, checkpoint.last_generated_name = b"%d" % number, number
         checkpoint.sections[name] = section = Section(b"", expires, 0, b"")
         self._store(checkpoint, section, data, guest)
-        self.context.deadlines.set((self.kind, checkpoint.ident, _SECTION, name), expires)
+        self._schedule_expiration(checkpoint, name, expires)
         self._notify_trackers(checkpoint, name, exclude=request.handle)
         return wire.SectionName(name)
 
@@ -268,8 +276,7 @@ class Checkpoints(Collection[Checkpoint]):
         checkpoint, section = self._resolve_section(connection, request.handle, request.section)
         self.context.begin_mutation()
         section.expires = request.expires
-        key = self.kind, checkpoint.ident, _SECTION, request.section
-        self.context.deadlines.set(key, request.expires)
+        self._schedule_expiration(checkpoint, request.section, request.expires)
         return DONE
 
     def write(self, connection: ConnectionId, request: wire.Write) -> Done:

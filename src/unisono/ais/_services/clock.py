@@ -1,20 +1,27 @@
-"""The cluster time with which a daemon stamps its operations.
+"""The two clocks of the replicated state.
 
-Only the node that creates a new state reads its wall clock, and only once. After that the time
-advances with the monotonic clock, so setting a system clock never expires anything. It stands still
-while the daemon cannot serve, so an outage of the whole cluster expires nothing either. A daemon
-that was away on its own catches up from the operations of the others.
+Both start at the wall clock of the node that creates the state, and then advance with the monotonic
+clock, so setting a system clock while the cluster is serving never expires anything.
+
+* The *cluster time* stamps operations and measures retention and timeouts. It stands still while
+  the cluster cannot serve, so that an outage does not use up the time that clients have to return.
+* The *steady time* also counts outages. Sections expire by it, because a client has chosen the
+  moment at which their data stops being valid.
+
+A daemon that was away on its own catches up from the operations of the others.
 """
 
 from typing import Final
 
 from unisono._base.ids import SECOND
 
+CLOCK_TOLERANCE_NS: Final = SECOND
+"""Shorter outages and smaller differences between wall clocks are ignored."""
 _SKEW_TOLERANCE_NS: Final = SECOND // 100
 
 
 class ClusterClock:
-    """A local estimate of the replicated state's current time."""
+    """A local estimate of one of the replicated state's clocks."""
 
     __slots__ = ("_offset", "_paused_at", "_skew")
 
@@ -46,7 +53,7 @@ class ClusterClock:
         self._offset += cluster_time - self.read(monotonic)
 
     def convert(self, time: int, wall: int, monotonic: int) -> int:
-        """Convert a local wall-clock time to cluster time.
+        """Convert a local wall-clock time to this clock's time.
 
         The two clocks are not read at the same instant. That jitter is ignored, so that equal
         times remain equal, for example a section's expiration and the limit of an iteration.

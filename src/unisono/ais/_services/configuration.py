@@ -196,6 +196,7 @@ class _Reader:
             ais.text("storage") == "disk",
             ais.text("state_dir"),
             ais.number("max_format_level"),
+            ais.text("state_id").lower(),
         )
 
     def _read_logging(self) -> LoggingSettings:

@@ -90,8 +90,10 @@ class Context:
         """The node for whose clients outputs are produced, or 0 for all nodes."""
         self.now = 0
         """The current cluster time, in nanoseconds."""
+        self.downtime = 0
+        """The total length of all outages, during which the cluster time stood still."""
         self.wall_offset = 0
-        """How far the wall clock is ahead of the cluster time, which pauses during outages."""
+        """How far the wall clock is ahead of the steady time, because it has been set."""
         self.state_id = b""
         """The random ID of this state's history. It changes after a total loss or a restore."""
         self.last_id = 1_000
@@ -111,12 +113,17 @@ class Context:
         self.outputs: list[Output] = []
 
     @property
+    def steady_time(self) -> int:
+        """The current time including outages, by which sections expire."""
+        return self.now + self.downtime
+
+    @property
     def timestamp(self) -> int:
         """The current time as reported to clients, in nanoseconds since the epoch."""
-        return self.now + self.wall_offset
+        return self.now + self.downtime + self.wall_offset
 
     def to_wall_time(self, time: int) -> int:
-        """Convert a cluster time, which may be `END`, for a client."""
+        """Convert a steady time, which may be `END`, for a client."""
         return END if time == END else min(time + self.wall_offset, END - 1)
 
     def begin_mutation(self) -> None:

@@ -34,6 +34,12 @@ class Daemons:
         """The nodes whose daemons are in the group."""
         return {each.node for each in self.processes}
 
+    @property
+    def has_majority_announced(self) -> bool:
+        """Whether a majority of the voters has made its announcement in this view."""
+        count = sum(node in self.announcements for node in self.voters)
+        return 2 * count > len(self.voters) or not self.voters
+
     def find_restarted(self, previous: "Daemons") -> set[int]:
         """Return the nodes whose daemon has been replaced since the previous view."""
         unchanged = {each.node for each in self.processes if each in previous.processes}

@@ -59,8 +59,8 @@ _TIMED: Final = {
 """The name of the wall-clock time field, for each request prefix that has one."""
 
 
-def with_cluster_time(body: bytes, convert: Callable[[int], int]) -> bytes:
-    """Return the encoded request with any wall-clock time converted to cluster time."""
+def with_steady_time(body: bytes, convert: Callable[[int], int]) -> bytes:
+    """Return the encoded request with any wall-clock time converted by `convert`."""
     name = _TIMED.get(body[:2])
     if name is None:
         return body

@@ -101,6 +101,12 @@ SECTIONS: Final[dict[str, SectionSchema]] = {
                 "Directory in which the state is stored. It must be on a local file system.",
                 derived_default="/var/lib/unisono-aisd, or ais-state in the --instance directory",
             ),
+            text(
+                "state_id",
+                "The state ID that `unisono ais status` shows. If set, the daemon serves no other "
+                "state, so it refuses requests instead of starting empty after all data is lost.",
+                derived_default="any state is served",
+            ),
             number(
                 "max_format_level",
                 0,

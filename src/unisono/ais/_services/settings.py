@@ -29,3 +29,5 @@ class DaemonSettings(NamedTuple):
     """The directory that holds the state, or empty for the default."""
     max_format_level: int = 0
     """The highest format level to announce, or 0 for the highest that this release supports."""
+    state_id: str = ""
+    """The ID of the only state that may be served, or empty to serve any."""

@@ -25,6 +25,7 @@ from unisono.ais._limits import (
 )
 from unisono.ais._services.absent_holders import GRACE_DEADLINE, Absence, process_of
 from unisono.ais._services.ckpt import Checkpoints
+from unisono.ais._services.clock import CLOCK_TOLERANCE_NS
 from unisono.ais._services.collection import Collection, Handlers, SeriesHandlers
 from unisono.ais._services.context import (
     Connection,
@@ -106,6 +107,15 @@ _TIME_MAX: Final = END // 2
 """The upper bound on operation times, which leaves room to add durations."""
 
 
+class Origin(NamedTuple):
+    """When and how the state got its current ID."""
+
+    time: int = 0
+    """The wall-clock time in nanoseconds, or 0 until the daemons have announced it."""
+    is_restored: bool = False
+    """Whether it started from a backup or from one node's data, rather than empty."""
+
+
 class _SharedRecord(NamedTuple):
     """The first record of a snapshot."""
 
@@ -117,7 +127,9 @@ class _SharedRecord(NamedTuple):
     daemons: Daemons
     rules: tuple[NodeRule, ...]
     state_id: bytes
+    origin: Origin
     token_base: int
+    downtime: int
     wall_offset: int
     connection_history: dict[int, dict[int, int]]
 
@@ -151,6 +163,7 @@ class State:
         self.level = NO_LEVEL
         """The format level. The caller must stop applying operations if it does not support it."""
         self.daemons = Daemons((), (), {})
+        self.origin = Origin()
         self._token_base = 0
         self._history = ConnectionHistory({})
         self._install(_create_context(node))
@@ -201,6 +214,7 @@ class State:
         context = self.context
         restarted, self.daemons = daemons.find_restarted(self.daemons), daemons
         if state_id != context.state_id:
+            self.origin = Origin(is_restored=context.now > 0)
             context.state_id = state_id
             for collection in self.collections.values():
                 collection.renew_incarnations()
@@ -276,15 +290,43 @@ class State:
     def _on_announcement(self, node: int, announcement: Announcement) -> None:
         if not NO_LEVEL < announcement.levels.low <= announcement.levels.high:
             raise WireError(f"node {node} announced invalid format levels: {announcement.levels}")
-        context = self.context
+        times = announcement.wall_time, announcement.steady_time
+        if not all(0 <= time < _TIME_MAX for time in times):
+            raise WireError(f"node {node} announced invalid times: {times}")
+        had_majority = self.daemons.has_majority_announced
         self._rules = announcement.rules  # daemons with different rules exclude each other
         self.daemons.announcements[node] = announcement
         self.level = self.daemons.choose_level(self.level)
-        is_trusted = find_rule(node, self._rules).trust == Trust.FULL
-        if is_trusted and node == min(self.daemons.nodes, default=node):
-            wall_time = min(max(announcement.wall_time, 0), _TIME_MAX)
-            if abs(wall_time - context.timestamp) > SECOND:
-                context.wall_offset = wall_time - context.now
+        if not self.daemons.has_majority_announced:
+            return
+        self._count_outage()
+        trusted = (
+            each
+            for each in self.daemons.announcements
+            if find_rule(each, self._rules).trust == Trust.FULL
+        )
+        timekeeper = min(trusted, default=node)
+        if timekeeper == node or not had_majority:
+            error = self.daemons.announcements[timekeeper].wall_time - self.context.timestamp
+            if abs(error) > CLOCK_TOLERANCE_NS:
+                self.context.wall_offset += error
+        if not self.origin.time:
+            self.origin = self.origin._replace(time=self.context.timestamp)
+
+    def _count_outage(self) -> None:
+        """Add the time for which the cluster did not serve to the downtime.
+
+        A daemon that kept running has measured it. If a whole majority has restarted, only wall
+        clocks can tell. The earliest counts, so that one wrong clock cannot expire everything.
+        """
+        context, announcements = self.context, self.daemons.announcements.values()
+        if steady_time := max(each.steady_time for each in announcements):
+            outage = steady_time - context.steady_time
+        else:
+            outage = min(each.wall_time for each in announcements) - context.timestamp
+        if outage > CLOCK_TOLERANCE_NS:
+            context.downtime += outage
+            cast("Checkpoints", self.collections[Kind.CHECKPOINT]).reschedule_expirations()
 
     def _grace_deadline(self) -> int:
         return add_duration(self.context.now, self.context.settings.grace_seconds * SECOND)
@@ -623,7 +665,9 @@ class State:
             self.daemons,
             self._rules,
             context.state_id,
+            self.origin,
             self._token_base,
+            context.downtime,
             context.wall_offset,
             self._history.last_numbers,
         )
@@ -646,7 +690,7 @@ class State:
         """Replace the state with a complete snapshot."""
         if shared := snapshot.shared:
             self.level, self.daemons, self._rules = shared.level, shared.daemons, shared.rules
-            self._token_base = shared.token_base
+            self.origin, self._token_base = shared.origin, shared.token_base
             self._history = ConnectionHistory(shared.connection_history)
         self._install(snapshot.context)
 
@@ -709,7 +753,7 @@ class Snapshot:
             shared = self.shared = decode(_SharedRecord, record)
             context.now, context.wall_offset = shared.now, shared.wall_offset
             context.last_id, context.state_id = shared.last_id, shared.state_id
-            context.settings = shared.settings
+            context.settings, context.downtime = shared.settings, shared.downtime
         elif kind == _CONNECTION:
             ident, connection = decode(_ConnectionRecord, record)
             context.connections[ident] = connection

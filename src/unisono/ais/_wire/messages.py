@@ -72,6 +72,8 @@ class Announcement(NamedTuple):
     """A digest of the cluster-wide settings in its configuration."""
     wall_time: int
     """Its wall clock at the time of the operation, in nanoseconds since the epoch."""
+    steady_time: int = 0
+    """Its steady time, or 0 if it has not served since it started."""
 
 
 class ClientProcess(NamedTuple):
