@@ -1,6 +1,7 @@
 """The daemon's state directory, and the replica that uses it."""
 
 import os
+import stat
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -42,7 +43,7 @@ def find_state_dir(settings: DaemonSettings, socket_dir: Path) -> Path | None:
 
 
 def check_directory(directory: Path) -> None:
-    """Create the directory if necessary. Raises StorageError if the daemon cannot write to it."""
+    """Create the directory if necessary. Raises StorageError if it is unusable or unsafe."""
     if run_inline.get():  # simulations have their own disks
         return
     try:
@@ -51,12 +52,24 @@ def check_directory(directory: Path) -> None:
         problem = f"cannot be created ({error.strerror})"
     else:
         if directory.is_dir() and os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+            _check_permissions(directory)
             return
         problem = "is not a writable directory"
     raise StorageError(
         f"the state directory {directory} {problem}: create it for uid {os.geteuid()}, set "
         "ais.state_dir, or set ais.storage to memory if the data may be lost"
     )
+
+
+def _check_permissions(directory: Path) -> None:
+    """Refuse a directory in which another user could replace the state, including its policies."""
+    status = directory.stat()
+    if status.st_mode & stat.S_IWOTH or status.st_uid not in (0, os.geteuid()):
+        raise StorageError(
+            f"the state directory {directory} can be modified by other users (owner uid "
+            f"{status.st_uid}, mode {stat.S_IMODE(status.st_mode):o}): give it to uid "
+            f"{os.geteuid()} with mode 700"
+        )
 
 
 async def create_driver(
