@@ -107,6 +107,17 @@ def test_host_without_any_daemon_is_not_healthy(
     assert "No daemon is running or configured" in capsys.readouterr().out
 
 
+def test_findings_fit_the_terminal_and_commands_stay_whole(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "17")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    main(["doctor", "--instance", str(tmp_path)])
+    lines = capsys.readouterr().out.splitlines()
+    assert "1. No daemon is" in lines
+    assert "   `unisono run`." in lines
+
+
 @both_daemons
 def test_silent_daemon_is_frozen(
     daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

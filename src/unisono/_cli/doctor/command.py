@@ -1,6 +1,7 @@
 """The arguments and output of `unisono doctor`."""
 
 import json
+import re
 import shutil
 import sys
 import textwrap
@@ -15,6 +16,7 @@ from unisono._runtime.cli_arguments import CommandParser, add_instance
 from unisono._runtime.printable import printable
 
 EXIT_PROBLEMS_FOUND: Final = 1
+_NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 
 
 def parser() -> CommandParser:
@@ -55,13 +57,14 @@ def diagnose(config: Path | None, instance: Path | None) -> dict[str, Report]:
 
 
 def _wrap(line: str) -> str:
-    """Fit a line to the terminal, without splitting paths. Redirected output is left as it is."""
+    """Fit a line to the terminal, if there is one, without splitting paths or commands."""
     if not sys.stdout.isatty():
         return line
     width = shutil.get_terminal_size().columns
+    line = re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), line)
     return textwrap.fill(
         line, width, subsequent_indent="   ", break_long_words=False, break_on_hyphens=False
-    )
+    ).replace(_NO_BREAK, " ")
 
 
 def _format_text(reports: Mapping[str, Report]) -> Iterator[str]:
