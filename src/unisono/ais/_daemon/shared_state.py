@@ -7,16 +7,15 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
-from typing import Final
 
 import unisono
 from unisono._base.errors import CommitUnknown, CsError
-from unisono._base.ids import SECOND
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.clocks import Clocks
+from unisono.ais._daemon.deadline_timer import DeadlineTimer
 from unisono.ais._daemon.divergence import DivergenceDetector
+from unisono.ais._daemon.local_settings import LocalSettings
 from unisono.ais._daemon.reasons import (
     DIVERGED,
     FEWER_NODES,
@@ -66,9 +65,6 @@ from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
 from unisono.replicated._protocol.log import Entry, Position, ViewRecord
 
-_TIMER_SLACK_SECONDS: Final = 0.001
-"""A margin for event loop timers, which can fire slightly early."""
-
 
 class SharedState:
     """The local replica of the AIS state and its queue of pending writes."""
@@ -111,14 +107,13 @@ class SharedState:
         self._level = self.state.level
         """The format level that was last seen in the replicated state."""
         self._is_running = is_running
-        self._may_configure = find_rule(node, rules).trust == Trust.FULL
         self._clocks = Clocks()
         self.has_quorum = False
         """Whether client requests can be served."""
         self.required_state_id = ""
         """The ID of the only state that may be served, or empty to serve any."""
-        self._settings = settings
-        self._settings_digest = _digest(settings)
+        is_trusted = find_rule(node, rules).trust == Trust.FULL
+        self._settings = LocalSettings(settings, is_trusted=is_trusted)
         self._cluster_settings = self.state.context.settings
         """The settings that were last seen in the replicated state."""
         self._deliver = deliver
@@ -148,10 +143,8 @@ class SharedState:
         self._awaits_announcements = True
         self._must_tick = False
         self._must_compact = False
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = DeadlineTimer(self._clocks.now, self._request_tick)
         self._renewal_timer: asyncio.TimerHandle | None = None
-        self._due = END
-        """The cluster time for which the timer is set."""
         self._unavailable_reason = NO_STATE
         self._wakeup = asyncio.Event()
         self._probe = RingProbe(self._request_tick, self._on_stall)
@@ -247,7 +240,7 @@ class SharedState:
         """Replace and announce the local settings, format level limit and required state ID."""
         low, high = self._levels
         self._accepted_levels = Levels(low, max(low, min(high, max_level or high)))
-        self._settings, self._settings_digest = settings, _digest(settings)
+        self._settings = LocalSettings(settings, is_trusted=self._settings.is_trusted)
         self._must_send_joined = True
         self._wakeup.set()
         self.required_state_id = state_id
@@ -258,32 +251,14 @@ class SharedState:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
         daemons = self.state.daemons
         is_decided = self._is_in_sync and daemons.announcements.keys() >= daemons.nodes
-        if not is_decided or self._has_newer_settings():
+        if not is_decided or self._settings.should_replace(self.state):
             return
         self._renew_absences()  # the grace period may have changed
-        cluster_settings = self._cluster_settings = self.state.context.settings
-        if (
-            cluster_settings.version == self._settings.version
-            and cluster_settings != self._settings
-        ):
+        self._cluster_settings = self.state.context.settings
+        if self._settings.conflict_with(self._cluster_settings):
             text = "The local configuration differs from the cluster's but has the same ais.version"
             hint = "a user or group may have a different ID on this node (see node.users)"
             self._log(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
-
-    def _has_newer_settings(self) -> bool:
-        """Return True if the local settings should replace the cluster's, and may do so.
-
-        Settings are stored with the state. An operator who edits every file and restarts the
-        daemons expects that to take effect, even without a new `ais.version`.
-        """
-        ours, theirs = self._settings, self.state.context.settings
-        if ours.version != theirs.version:
-            return self._may_configure and ours.version > theirs.version
-        return (
-            self._may_configure
-            and ours != theirs
-            and self.state.daemons.agree_on_settings(self._settings_digest)
-        )
 
     # -- Sending -----------------------------------------------------------------------------------
 
@@ -329,9 +304,9 @@ class SharedState:
             self.has_quorum = False
             for task in tasks:
                 task.cancel()
-            for timer in (self._timer, self._renewal_timer):
-                if timer is not None:
-                    timer.cancel()
+            self._timer.cancel()
+            if self._renewal_timer is not None:
+                self._renewal_timer.cancel()
 
     async def _send_batches(self, driver: ReplicaDriver) -> None:
         while True:
@@ -365,8 +340,8 @@ class SharedState:
         if self._must_send_joined or self._clocks.was_wall_clock_set:
             self._must_send_joined = False
             batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
-        if self._has_newer_settings():
-            batch.append(self._encode_own(OperationType.SETTINGS, encode(Settings, self._settings)))
+        if self._settings.should_replace(self.state):
+            batch.append(self._encode_own(OperationType.SETTINGS, self._settings.encoded))
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
         waiting: list[ConnectionId] = []
@@ -385,7 +360,7 @@ class SharedState:
         return batch
 
     def _encode_announcement(self) -> bytes:
-        fields = self._accepted_levels, self._rules, self._settings_digest
+        fields = self._accepted_levels, self._rules, self._settings.digest
         return encode(Announcement, Announcement(*fields, *self._clocks.announce()))
 
     def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
@@ -424,7 +399,7 @@ class SharedState:
             )
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
-        if self._must_compact or self._has_newer_settings():
+        if self._must_compact or self._settings.should_replace(self.state):
             self._wakeup.set()
         self._schedule_tick()
 
@@ -568,7 +543,7 @@ class SharedState:
             self._resume_service()
         deferred, self._deferred = self._deferred, []
         self._deliver_or_defer(self.state.catch_up(self.node) if deferred is None else deferred)
-        self._due = -1  # the clock may have changed
+        self._timer.cancel()  # the clock may have changed
         self._schedule_tick()
         self._wakeup.set()
 
@@ -648,25 +623,7 @@ class SharedState:
 
     def _schedule_tick(self) -> None:
         """Schedule a TICK for the next deadline, if this daemon is the leader."""
-        due = self.state.deadline() if self._is_leader() else END
-        if due == self._due:
-            return
-        self._due = due
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if due < END:
-            seconds = max(0, due - self._clocks.now()) / SECOND + _TIMER_SLACK_SECONDS
-            self._timer = self._loop.call_later(seconds, self._on_deadline)
-
-    def _on_deadline(self) -> None:
-        self._timer = None
-        self._due = END
-        self._request_tick()
-
-
-def _digest(settings: Settings) -> bytes:
-    return sha256(encode(Settings, settings)).digest()
+        self._timer.set(self.state.deadline() if self._is_leader() else END)
 
 
 class _Receiver(Snapshot):
