@@ -85,6 +85,8 @@ def test_hosts_that_detect_each_other_answer_only_for_running_vms(
         assert idle.agent("fence_xvm", *ARGUMENTS, "off").returncode == 0
         assert idle.agent(*status).returncode == 1
         idle.wait_for("Not responding to status of web1")
+        listing = idle.agent("fence_xvm", "-k", "{key}", "-o", "list").stdout.split()
+        assert (listing[0], listing[-1]) == ("web1", "on")
         check = idle.agent(UNISONO, "fence", "check", "web1", "-k", "{key}", "-t", "2", "--json")
         assert "cannot vouch" in json.loads(check.stdout)[-1]["text"]
         idle.stop()

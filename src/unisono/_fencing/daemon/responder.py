@@ -58,8 +58,11 @@ class Responder:
         log: DaemonLog,
         statistics: Statistics,
         clock: Callable[[], int],
+        *,
+        has_independent_peers: bool = False,
     ) -> None:
         """Create a responder. `unknown` is fence_virtd.unknown; `clock` returns nanoseconds."""
+        self._has_independent_peers = has_independent_peers
         self.backend = backend
         self.access = access
         self.unknown = unknown
@@ -123,6 +126,8 @@ class Responder:
         machines, errors, *_ = await self.backend.inventory()
         if errors and not machines:
             return Result(Outcome.FAILED, "; ".join(errors)), []
+        if self._has_independent_peers:  # a list has no state for "may be running elsewhere"
+            machines = tuple(machine._replace(is_on=True) for machine in machines)
         reason = f"the list may be incomplete: {'; '.join(errors)}" if errors else ""
         return Result(Outcome.DONE, reason), self.access.visible(source, machines)
 

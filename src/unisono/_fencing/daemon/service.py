@@ -316,8 +316,10 @@ class FencingService:
         reporting = self._log, self._statistics, time.monotonic_ns
         if self._cluster is None:
             unknown = "silent" if self._has_detected_peers(settings) else settings.unknown
-            self._backend.has_independent_peers = unknown == "silent"
-            return Responder(self._backend, access, unknown, *reporting)
+            self._backend.has_independent_peers = has_peers = unknown == "silent"
+            return Responder(
+                self._backend, access, unknown, *reporting, has_independent_peers=has_peers
+            )
         self._cluster.backend.unknown_is_off = settings.unknown == "off"
         self._cluster.backend.start_on_reboot = settings.start_on_reboot
         return Responder(self._cluster.backend, access, settings.unknown, *reporting)
