@@ -116,6 +116,13 @@ def test_audit_ignores_journal_entries_of_other_units(
     assert json.loads(line)["obj"] == "its"
 
 
+def test_audit_does_not_show_the_system_log_for_an_instance(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["audit", "--instance", str(tmp_path)]) == 1
+    assert f"log file of the daemon in {tmp_path}" in capsys.readouterr().err
+
+
 def test_audit_parser_unescapes_names() -> None:
     line = parse_line("x ais-audit ver=1 t=0 obj=a\\x20b\\xc3\\xa4\\xff uid=5")
     assert line is not None

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.errors import UnisonoError
+from unisono._base.errors import UnisonoError, UsageError
+from unisono._client.discovery import find_instance
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
 from unisono.ais import blocking
@@ -137,6 +138,11 @@ def _may(options: argparse.Namespace) -> int:
 
 def _audit(options: argparse.Namespace) -> int:
     file = Path(options.operands[0]) if options.operands else None
+    if file is None and (instance := find_instance(options.instance)):
+        raise UsageError(
+            "the default audit log belongs to the system-wide daemon: specify the log file of "
+            f"the daemon in {instance} (`unisono run` calls it aisd.log)"
+        )
     for line in read_audit(file, options.lines, follow=options.follow, only_denied=options.denied):
         print(json.dumps(line) if options.json else _format_record(line), flush=options.follow)
     return 0
