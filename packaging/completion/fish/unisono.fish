@@ -91,7 +91,7 @@ complete -c unisono -n '_shtab_unisono_using lock' -l key-file -xka "(__fish_com
 complete -c unisono -n '_shtab_unisono_using lock' -l cluster -x -d 'name of the cluster of --peers (default: lock)'
 complete -c unisono -n '_shtab_unisono_using lock' -l data-dir -xka "(__fish_complete_directories)" -d 'store locks and tokens here, so that they survive when all processes have exited'
 complete -c unisono -n '_shtab_unisono_using lock' -l namespace -x -d 'separates applications that share a cluster (default: default)'
-complete -c unisono -n '_shtab_unisono_using lock' -l voters -x -d 'with a daemon: number of nodes that use the namespace (default: all)'
+complete -c unisono -n '_shtab_unisono_using lock' -l voters -x -d 'with a daemon: number of nodes that use the namespace (default: all); if more nodes use it, a partition can produce two holders'
 complete -c unisono -n '_shtab_unisono_using lock' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using lock' -s v -l verbose -d 'also report normal progress on stderr'
 complete -c unisono -n '_shtab_unisono_using lock' -l json -d 'report all events on stderr, one JSON object per line'
