@@ -290,7 +290,7 @@ async def test_process_of_another_user_counts_only_if_it_could_have_had_a_socket
 ) -> None:
     credentials = os.geteuid() + 1, {os.getegid()} if is_member else set()
     monkeypatch.setattr(qemu_processes, "read_credentials", lambda _pid: credentials)
-    tmp_path.chmod(mode)  # noqa: ASYNC240
+    tmp_path.chmod(mode)  # noqa: ASYNC240  # blocking is harmless in this test
     start("web.sock", "", "-qmp", f"unix:{tmp_path}/web.sock,server=on")
     (tmp_path / "web.sock").unlink()
     assert bool((await backend.inventory()).machines) == is_vm
