@@ -383,7 +383,10 @@ class HostGroup:
                 self.cluster.on_gap(self.wall_time())
                 self._error = "the connection to the cluster daemon was lost"
             case unisono.Waiting(nodes=nodes):
-                self._error = f"waiting for {nodes} more hosts to join"
+                self._error = (
+                    f"waiting for {nodes} more hosts to join; to start without a host that is "
+                    "down, lower cluster.hosts and restart the daemons"
+                )
                 self._missing = nodes
             case unisono.Synced():
                 self.cluster.on_synced()
