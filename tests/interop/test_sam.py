@@ -163,9 +163,10 @@ def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
             lab.freeze(1)
             lab.kill(2)
             wait_until(lambda: not tree.processes())
+            assert len(tree.runs()) == 1, "the membership change restarted the program"
             lab.thaw(1)
             lab.wait_views([1])
-            assert len(tree.runs()) == 1
+            assert len(tree.runs()) == 1, "the stale quorum restarted the program"
             lab.start(2)
             tree.wait_for_runs(2)
         finally:

@@ -1,10 +1,11 @@
 """Renewal of a lease for as long as the local daemon proves that it is in a quorate ring.
 
 Asking the daemon is not enough. One that has just thawed, or whose ring is stuck, still answers
-with the quorum that it used to have. Each renewal therefore sends two messages through the ring,
+with the quorum that it used to have. Each renewal therefore sends three messages through the ring,
 one after the other, and only then asks. The first may be delivered with a stale token that the
-daemon still had, but the second needs the token to go round all members, or a new ring with a new
-quorum state. The lease counts from the time at which the first message was sent.
+daemon still had. The second needs the token to go round all members, or a new ring. A new ring may
+deliver it before the votes have been counted again, but accepts the third only after that. The
+lease counts from the time at which the first message was sent.
 
 Every call to the daemon can block, so all of this runs in a thread of its own.
 """
@@ -31,6 +32,7 @@ from unisono.sam.lease import Lease
 _RETRY_NS: Final = SECOND // 2
 """The interval between attempts to connect, and between copies of an undelivered message."""
 _RENEWAL_INTERVAL_NS_MAX: Final = SECOND
+_MESSAGES_PER_RENEWAL: Final = 3
 _CLOSE_SECONDS_MAX: Final = 1.0
 
 
@@ -94,9 +96,11 @@ class QuorumLease:
         while True:
             sent_at = now()
             if self._is_quorate:
-                self._send_round_ring(ring)
-                self._send_round_ring(ring)
-                if self._confirm():
+                for _ in range(_MESSAGES_PER_RENEWAL):
+                    self._send_round_ring(ring)
+                # A proof that a freeze has interrupted would restart the program for the last
+                # moments of its lease. The next attempt follows immediately.
+                if self._confirm() and now() - sent_at < timeout_ns // 2:
                     self._lease.extend(sent_at + timeout_ns)
             self._wait([], sent_at + interval_ns)
 
