@@ -20,6 +20,8 @@ from unisono._base.config.diagnostics import ConfigErrors
 from unisono._fencing.core.grammar import parse
 from unisono._linux.syscalls import pidfd_open
 
+HUNG, MOVER = f"hung-{os.getpid()}", f"mover-{os.getpid()}"
+"""Unique VM names, because `processes_of` also sees the VMs of concurrent test runs."""
 TOOLS = ("fence_xvm", "fence_virtd", "qemu-system-x86_64", "libvirtd", "virsh")
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "{kind}"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "{interface}"; }} }}
@@ -104,16 +106,16 @@ def test_hung_libvirt_vm_is_stopped_despite_pending_query(network: Network, tmp_
         Libvirtd(network.host(1), tmp_path) as hypervisor,
         FencingHost(tmp_path, text, OURS, network) as host,
     ):
-        hypervisor.start_guest("hung")
-        (guest,) = processes_of("hung")
+        hypervisor.start_guest(HUNG)
+        (guest,) = processes_of(HUNG)
         os.kill(guest, signal.SIGSTOP)
-        argv = network.host(1).command("virsh", "-c", URI, "dommemstat", "hung")
+        argv = network.host(1).command("virsh", "-c", URI, "dommemstat", HUNG)
         with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
             time.sleep(0.5)  # let libvirt block on the guest
             # libvirt waits 10 s before it sends SIGKILL.
-            done = host.agent("fence_xvm", "-k", "{key}", "-t", "50", "-o", "off", "-n", "hung")
+            done = host.agent("fence_xvm", "-k", "{key}", "-t", "50", "-o", "off", "-n", HUNG)
         assert done.returncode == 0, host.log.read_text()
-        assert not processes_of("hung")
+        assert not processes_of(HUNG)
 
 
 def test_migration_source_does_not_report_vm_off(network: Network, tmp_path: Path) -> None:
@@ -126,12 +128,12 @@ def test_migration_source_does_not_report_vm_off(network: Network, tmp_path: Pat
         Libvirtd(network.host(2), there),
         FencingHost(tmp_path, text, OURS, network) as host,
     ):
-        source.start_guest("mover")
-        source.move_guest("mover", network.addresses(2)[0])
-        ask = ("fence_xvm", "-k", "{key}", "-t", "2", "-n", "mover", "-o")
+        source.start_guest(MOVER)
+        source.move_guest(MOVER, network.addresses(2)[0])
+        ask = ("fence_xvm", "-k", "{key}", "-t", "2", "-n", MOVER, "-o")
         assert [host.agent(*ask, action).returncode for action in ("status", "off")] == [1, 1]
-        host.wait_for("Not responding to off of mover: the VM has migrated to another host")
-        assert len(processes_of("mover")) == 1
+        host.wait_for(f"Not responding to off of {MOVER}: the VM has migrated to another host")
+        assert len(processes_of(MOVER)) == 1
 
 
 def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path: Path) -> None:
@@ -144,13 +146,13 @@ def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path
         Libvirtd(network.host(2), there) as source,
         FencingHost(tmp_path, text, OURS, network) as host,
     ):
-        source.start_guest("mover")
-        with source.moving_guest("mover", network.addresses(1)[0]):
-            while not target.is_paused("mover"):
+        source.start_guest(MOVER)
+        with source.moving_guest(MOVER, network.addresses(1)[0]):
+            while not target.is_paused(MOVER):
                 time.sleep(0.1)
-            assert host.agent(*ASK, "off", "-n", "mover").returncode == 1
-        assert "off of mover via multicast: unknown: the VM has migrated" in host.log.read_text()
-        assert len(processes_of("mover")) == 1
+            assert host.agent(*ASK, "off", "-n", MOVER).returncode == 1
+        assert f"off of {MOVER} via multicast: unknown: the VM has migrated" in host.log.read_text()
+        assert len(processes_of(MOVER)) == 1
 
 
 def test_listener_picks_up_new_interface(network: Network, tmp_path: Path) -> None:
