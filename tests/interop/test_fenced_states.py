@@ -118,6 +118,27 @@ def test_vm_saved_to_file_is_not_off(guest: Guest) -> None:
     assert guest.fence("off", "status") == [0, OFF]
 
 
+def test_transient_vm_saved_to_file_is_not_off(guest: Guest) -> None:
+    image = str(guest.file.with_suffix(".img"))
+    guest.virsh("create", str(guest.file), "--paused")
+    guest.virsh("save", guest.name, image)
+    assert guest.name not in guest.virsh("list", "--all")
+    assert guest.fence("status", "off") == [ON, FAILED]
+    guest.host.stop()
+    guest.host.start()
+    assert guest.fence("status", "off") == [ON, FAILED]
+    guest.virsh("restore", image)
+    assert guest.fence("off", "status") == [0, OFF]
+
+
+def test_new_vm_takes_over_name_of_saved_transient_vm(guest: Guest) -> None:
+    guest.virsh("create", str(guest.file), "--paused")
+    guest.virsh("save", guest.name, str(guest.file.with_suffix(".img")))
+    assert guest.fence("status") == [ON]
+    guest.virsh("create", str(guest.file), "--paused")  # with a new UUID
+    assert guest.fence("off", "status") == [0, OFF]
+
+
 def test_transient_vm_is_off_after_off(guest: Guest) -> None:
     guest.virsh("create", str(guest.file), "--paused")
     assert guest.fence("off", "status", "off", "on") == [0, OFF, 0, 0]

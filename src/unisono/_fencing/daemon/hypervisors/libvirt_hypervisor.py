@@ -15,10 +15,10 @@ from zlib import crc32
 
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors import libvirt_domains as domains
+from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.libvirt_domains import Condition, Domain, Migration
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
-from unisono._fencing.daemon.hypervisors.uuid_set import UuidSet
 from unisono._fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
     FENCING_MACHINES_MAX,
@@ -41,7 +41,7 @@ PID_FILES: Final = {"qemu:///system": Path("/run/libvirt/qemu")}
 _Result = TypeVar("_Result")
 _OBSTACLES: Final = {
     Condition.SAVED: "{0} was saved to a file, from which `virsh restore` can resume it; restore "
-    "it, or delete the file and run `virsh start --paused {0}`, then fence it again",
+    "it, or delete the file and start it paused on this host, then fence it again",
     Condition.ORPHANED: "libvirtd reports {0} as shut off, but its QEMU process is alive; kill it",
 }
 """Why a domain that libvirt cannot destroy is nevertheless not off."""
@@ -69,7 +69,11 @@ class LibvirtHypervisor:
         They are off, although libvirt reports them as saved until their next start.
         """
         self._saved_to_file = _load_set(state_dir, "saved-domains", uri)
-        """The domains that are saved without a managed image. libvirtd forgets that on restart."""
+        """The domains that are saved without a managed image.
+
+        libvirtd forgets that when it restarts, and it forgets a transient domain altogether.
+        """
+        self._rescan: asyncio.Task[list[Domain]] | None = None
         self._marked_off: dict[str, str] = {}
         """Names by UUID of the domains passed to `mark_off`, while events prove them still off."""
         self._scan: asyncio.Task[Inventory] | None = None
@@ -114,7 +118,7 @@ class LibvirtHypervisor:
         # An image outlives the process if the domain was being saved or restored.
         had_image = await self._power(domains.discard_image, machine)
         if had_image:
-            self._discarded.add(machine.uuid)
+            self._discarded.add(machine.uuid, machine.name)
             self._log_message(f"{self.location}: discarded the saved memory of {machine.name}")
         elif not was_active:
             await self._check_is_off(machine)
@@ -139,8 +143,8 @@ class LibvirtHypervisor:
 
         libvirt would report it as saved for ever, and every `off` would fail.
         """
-        if uuid in self._saved_to_file.uuids and uuid not in self._discarded.uuids:
-            self._discarded.add(uuid)
+        if uuid in self._saved_to_file and uuid not in self._discarded:
+            self._discarded.add(uuid, self._saved_to_file.names[uuid])
             self._changed()
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
@@ -169,21 +173,41 @@ class LibvirtHypervisor:
     # -- Domains -----------------------------------------------------------------------------------
 
     async def _list(self) -> list[Domain]:
-        # A scan that overlaps `stop` may still list the image, so it must not undo that record.
-        discarded = set(self._discarded.uuids)
+        # A scan that overlaps `stop` or an event is out of date, so it must not undo their records.
+        were_discarded, were_saved = set(self._discarded.names), set(self._saved_to_file.names)
         pid_files = PID_FILES.get(self.location)
-        were_saved = frozenset(self._saved_to_file.uuids)
         found = await self._call(
             self._queries, domains.list_domains, self._libvirt, pid_files, were_saved
         )
-        self._saved_to_file.replace({d.uuid for d in found if d.condition is Condition.SAVED})
-        for uuid in discarded - self._saved_to_file.uuids:
+        found += self._find_unlisted(found)
+        saved = {
+            domain.uuid: domain.name for domain in found if domain.condition is Condition.SAVED
+        }
+        for uuid, name in saved.items():
+            self._saved_to_file.add(uuid, name)
+        for uuid in were_saved - saved.keys():
+            self._saved_to_file.discard(uuid)
+        for uuid in were_discarded - saved.keys():
             self._discarded.discard(uuid)
         return [
             domain._replace(condition=Condition.OFF)
-            if domain.uuid in self._discarded.uuids and domain.condition is Condition.SAVED
+            if domain.uuid in self._discarded and domain.uuid in saved
             else domain
             for domain in found
+        ]
+
+    def _find_unlisted(self, listed: list[Domain]) -> list[Domain]:
+        """Return the saved domains that have no definition, and that libvirt could still restore.
+
+        libvirt refuses to restore a domain whose name now belongs to another one.
+        """
+        if not self._saved_to_file.names:
+            return []
+        uuids, names = {domain.uuid for domain in listed}, {domain.name for domain in listed}
+        return [
+            Domain(name, uuid, Condition.SAVED)
+            for uuid, name in self._saved_to_file.names.items()
+            if uuid not in uuids and name not in names and uuid not in self._discarded
         ]
 
     async def _read_inventory(self) -> Inventory:
@@ -298,6 +322,7 @@ class LibvirtHypervisor:
     def _on_change(self, name: str, uuid: str, event: int, detail: int) -> None:
         libvirt = self._libvirt
         migrated = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
+        saved = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_SAVED
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
             # A transient domain usually comes back under the same name with a new UUID.
             self._marked_off = {
@@ -307,14 +332,23 @@ class LibvirtHypervisor:
             }
             self._saved_to_file.discard(uuid)
             self._discarded.discard(uuid)
+        elif (event, detail) == saved:
+            self._on_saved(name, uuid)
         self._changed()
 
+    def _on_saved(self, name: str, uuid: str) -> None:
+        """Record a save. The event is the same for a managed image, which only a scan reveals."""
+        if len(self._saved_to_file.names) < FENCING_MACHINES_MAX:
+            self._saved_to_file.add(uuid, name)
+        self._rescan = asyncio.create_task(self._list())
+        self._rescan.add_done_callback(_retrieve_exception)
 
-def _load_set(state_dir: Path | None, name: str, uri: str) -> UuidSet:
-    return UuidSet(state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None)
+
+def _load_set(state_dir: Path | None, name: str, uri: str) -> DomainSet:
+    return DomainSet(state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None)
 
 
-def _retrieve_exception(scan: "asyncio.Task[Inventory]") -> None:
+def _retrieve_exception(scan: "asyncio.Task[Any]") -> None:
     """Mark the task's exception as retrieved, in case its caller was cancelled."""
     if not scan.cancelled():
         scan.exception()
