@@ -72,6 +72,9 @@ def check_command(situation: Situation, result: Decision) -> None:
     assert situation.action != STATUS
     assert result.action == OFF or len(targets) == 1
     assert all(host.power_state not in (PowerState.NONE, PowerState.ABSENT) for host in targets)
+    if result.action == OFF and any(host.power_state is PowerState.SAVED for host in targets):
+        silent = [host for host in situation.hosts if host.power_state is PowerState.NONE]
+        assert not any(map(can_continue, silent)), "a saved image is given up in vain"
     if result.action == ON:
         for host in situation.hosts:
             assert host.is_unchanged

@@ -138,7 +138,10 @@ def decide(situation: Situation) -> Decision:
         return Decision(Step.RESPOND, _locate(copies), Outcome.DONE)
     if situation.action == REBOOT:
         return _decide_reboot(situation, copies)
-    return _execute(OFF, copies)
+    if running := [host for host in copies if host.is_running_vm]:
+        return _execute(OFF, running)
+    # A silent host may be running the VM, which would make the saved copies obsolete.
+    return _wait_for_unknown_host(situation.hosts) or _execute(OFF, copies)
 
 
 def _require_evidence(hosts: Sequence[HostState]) -> Decision | None:

@@ -27,8 +27,8 @@ from unisono._fencing.limits import (
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 BACKOFF_SECONDS_MIN: Final = 0.5
-BACKOFF_SECONDS_MAX: Final = 15.0
-"""Bounds of the delay between connection attempts."""
+BACKOFF_SECONDS_MAX: Final = 2.0
+"""Bounds of the delay between connection attempts, during which requests cannot be served."""
 READERS_MAX: Final = 4
 """Maximum number of threads for read-only calls. More than one is needed only if calls hang."""
 KEEPALIVE_SECONDS: Final = 5
