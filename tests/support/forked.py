@@ -70,6 +70,8 @@ def _run(arguments: list[str]) -> int:
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)  # installed by pytest-timeout
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    for number in (signal.SIGHUP, signal.SIGQUIT):  # ignored under nohup or in a background job
+        signal.signal(number, signal.SIG_DFL)
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
     signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
     warnings.simplefilter("ignore")  # pytest turns warnings into errors
