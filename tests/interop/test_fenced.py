@@ -34,7 +34,7 @@ ASK = ("fence_xvm", "-k", "{key}", "-t", "30", "-o")
 def network() -> Iterator[Network]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
-    with closing(Network(2)) as created:
+    with closing(Network(3)) as created:
         yield created
 
 
@@ -143,7 +143,7 @@ def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path
     there.mkdir()
     with (
         Libvirtd(network.host(1), tmp_path) as target,
-        Libvirtd(network.host(2), there) as source,
+        Libvirtd(network.host(3), there) as source,  # the agent needs a link that is not throttled
         FencingHost(tmp_path, text, OURS, network) as host,
     ):
         source.start_guest(MOVER)

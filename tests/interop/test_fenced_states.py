@@ -37,9 +37,9 @@ class Guest:
         self.virsh("define", str(self.file))
         self.virsh("start", self.name, *options)
 
-    def fence(self, *actions: str) -> list[int]:
+    def fence(self, *actions: str, timeout: int = 30) -> list[int]:
         """Send requests with Debian's agent and return its exit statuses."""
-        argv = "fence_xvm", "-k", "{key}", "-n", self.name, "-o"
+        argv = "fence_xvm", "-k", "{key}", "-t", str(timeout), "-n", self.name, "-o"
         return [self.host.agent(*argv, action).returncode for action in actions]
 
 
@@ -146,4 +146,5 @@ def test_transient_vm_is_off_after_off(guest: Guest) -> None:
     assert guest.fence("off") == [0]
     guest.virsh("create", str(guest.file), "--paused")  # with a new UUID
     guest.virsh("destroy", guest.name)  # for all that the daemon knows, it has migrated
-    assert guest.fence("status") == [FAILED]
+    assert guest.fence("status", timeout=2) == [FAILED]
+    guest.host.wait_for(f"Not responding to status of {guest.name}")
