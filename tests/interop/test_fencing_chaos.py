@@ -52,9 +52,10 @@ def test_answers_agree_with_qemu_processes(
 
 
 @pytest.mark.usefixtures("tools")
-def test_vm_restored_on_another_host_can_be_fenced(tmp_path: Path) -> None:
-    """The first host's libvirt goes on reporting the VM as saved."""
-    steps = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start", "save")]
+@pytest.mark.parametrize("verbs", [("save",), ("pause", "save")], ids=["running", "paused"])
+def test_vm_restored_on_another_host_can_be_fenced(verbs: tuple[str, ...], tmp_path: Path) -> None:
+    """The first host's libvirt still reports the VM as saved, and the second's may as migrating."""
+    steps = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start", *verbs)]
     steps += [GuestAction("restore", VM, 2)]
     steps += [Batch((Request(operation, VM, VM),)) for operation in ("off", "status")]
     settings = Settings(Path(sys.executable).parent, tmp_path)

@@ -73,6 +73,11 @@ class LibvirtHypervisor:
 
         libvirtd forgets that when it restarts, and it forgets a transient domain altogether.
         """
+        self._restored: set[str] = set()
+        """The domains whose process came from a saved image and has not been resumed.
+
+        libvirt reports such a domain as paused for migration.
+        """
         self._rescan: asyncio.Task[list[Domain]] | None = None
         self._marked_off: dict[str, str] = {}
         """Names by UUID of the domains passed to `mark_off`, while events prove them still off."""
@@ -216,7 +221,7 @@ class LibvirtHypervisor:
         return Inventory(
             tuple(Machine(d.name, d.uuid, d.condition is not Condition.OFF) for d in found),
             saved=frozenset(d.uuid for d in found if d.condition in saved),
-            migrating=frozenset(d.uuid for d in found if d.is_migrating),
+            migrating=frozenset(d.uuid for d in found if d.is_migrating) - self._restored,
         )
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
@@ -267,6 +272,7 @@ class LibvirtHypervisor:
             self._connection, self._error_message = None, f"connection lost: {reason}"
             self._log_message(f"{self.location}: {self._error_message}")
             self._marked_off.clear()
+            self._restored.clear()
             self._lost.set()
 
     async def _keep_connected(self) -> None:
@@ -323,6 +329,7 @@ class LibvirtHypervisor:
         libvirt = self._libvirt
         migrated = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_MIGRATED
         saved = libvirt.VIR_DOMAIN_EVENT_STOPPED, libvirt.VIR_DOMAIN_EVENT_STOPPED_SAVED
+        restored = libvirt.VIR_DOMAIN_EVENT_STARTED, libvirt.VIR_DOMAIN_EVENT_STARTED_RESTORED
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED or (event, detail) == migrated:
             # A transient domain usually comes back under the same name with a new UUID.
             self._marked_off = {
@@ -334,6 +341,10 @@ class LibvirtHypervisor:
             self._discarded.discard(uuid)
         elif (event, detail) == saved:
             self._on_saved(name, uuid)
+        if (event, detail) == restored:
+            self._restored.add(uuid)
+        elif event in (libvirt.VIR_DOMAIN_EVENT_RESUMED, libvirt.VIR_DOMAIN_EVENT_STOPPED):
+            self._restored.discard(uuid)
         self._changed()
 
     def _on_saved(self, name: str, uuid: str) -> None:
