@@ -63,6 +63,43 @@ class _PowerOff(NamedTuple):
     time: float
 
 
+class _Reading:
+    """One scan of every hypervisor. Concurrent requests share it, and the lookups in it."""
+
+    def __init__(self, scans: Sequence[_Scan]) -> None:
+        self.scans = scans
+        self.inventory = _merge(scans)
+        self._located: dict[str, _LocatedVm | Result] = {}
+
+    def locate(self, target: str) -> _LocatedVm | Result:
+        """Return the VM with this name or UUID, or a `Result` that explains the failure."""
+        if target not in self._located:
+            self._located[target] = self._locate(target)
+        return self._located[target]
+
+    def _locate(self, target: str) -> _LocatedVm | Result:
+        machine = find(self.inventory, target)
+        if isinstance(machine, Result):
+            return machine
+        copies = [
+            (scan, listed)
+            for scan in self.scans
+            for listed in scan.machines
+            if listed.identity == machine.identity
+        ]
+        running = [scan for scan, listed in copies if listed.is_on]
+        if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
+            text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
+            return Result(Outcome.FAILED, text)
+        return _LocatedVm(
+            machine,
+            tuple(dict.fromkeys(scan.hypervisor for scan, _ in copies)),
+            tuple(dict.fromkeys(scan.hypervisor for scan in running)),
+            self.inventory.errors,
+            has_process=any(machine.uuid not in scan.saved for scan in running),
+        )
+
+
 class LocalBackend:
     """A `Backend` that combines all local hypervisors."""
 
@@ -81,7 +118,7 @@ class LocalBackend:
         self._powered_off: dict[str, _PowerOff] = {}
         self._hypervisors = tuple(hypervisors)
         self._changed: Callable[[], None] = lambda: None
-        self._scan_task: asyncio.Task[list[_Scan]] | None = None
+        self._scan_task: asyncio.Task[_Reading] | None = None
         """The scheduled or running inventory scan, shared by all callers that arrive before it
         starts.
         """
@@ -97,7 +134,7 @@ class LocalBackend:
 
     async def inventory(self) -> Inventory:
         """Return all VMs. A VM is on if any hypervisor that lists it is running it."""
-        return _merge(await self._read())
+        return (await self._read()).inventory
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
         """Look up the VM, and return SILENT if another host may have to answer for it."""
@@ -143,7 +180,7 @@ class LocalBackend:
 
     async def find_failing(self) -> set[str]:
         """Return the locations of the hypervisors that cannot list all their VMs right now."""
-        return {scan.hypervisor.location for scan in await self._read() if scan.errors}
+        return {scan.hypervisor.location for scan in (await self._read()).scans if scan.errors}
 
     def mark_running_elsewhere(self, uuid: str) -> None:
         """Tell the hypervisors that another host runs a VM that is saved here."""
@@ -181,7 +218,7 @@ class LocalBackend:
 
     # -- Inventory ---------------------------------------------------------------------------------
 
-    async def _read(self) -> list[_Scan]:
+    async def _read(self) -> _Reading:
         """Return a scan that started after this call; concurrent callers share one."""
         while self._scan_task is not None and self._scan_started:
             await asyncio.wait([self._scan_task])
@@ -189,44 +226,24 @@ class LocalBackend:
             self._scan_task = asyncio.create_task(self._scan_all())
         return await asyncio.shield(self._scan_task)
 
-    async def _scan_all(self) -> list[_Scan]:
+    async def _scan_all(self) -> _Reading:
         self._scan_started = True
         try:
             if len(self._hypervisors) == 1:
-                return [await _scan_hypervisor(self._hypervisors[0])]
-            return list(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
+                return _Reading([await _scan_hypervisor(self._hypervisors[0])])
+            return _Reading(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
         finally:
             self._scan_task, self._scan_started = None, False
 
     async def _find(self, target: str) -> _LocatedVm | Result:
         asked_at = asyncio.get_running_loop().time()
-        scans = await self._read()
-        inventory = _merge(scans)
-        machine = find(inventory, target)
-        if isinstance(machine, Result):
-            is_absent = machine.outcome is Outcome.UNKNOWN
-            return (self._find_vanished(target) if is_absent else None) or machine
-        copies = [
-            (scan, listed)
-            for scan in scans
-            for listed in scan.machines
-            if listed.identity == machine.identity
-        ]
-        owners = tuple(scan.hypervisor for scan, _ in copies)
-        running = [scan for scan, listed in copies if listed.is_on]
-        if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
-            text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
-            return Result(Outcome.FAILED, text)
-        last = self._powered_off.get(machine.identity)
-        if running and last is not None and last.time <= asked_at:
-            del self._powered_off[machine.identity]
-        return _LocatedVm(
-            machine,
-            tuple(dict.fromkeys(owners)),
-            tuple(dict.fromkeys(scan.hypervisor for scan in running)),
-            inventory.errors,
-            has_process=any(machine.uuid not in scan.saved for scan in running),
-        )
+        vm = (await self._read()).locate(target)
+        if isinstance(vm, Result):
+            return (self._find_vanished(target) if vm.outcome is Outcome.UNKNOWN else None) or vm
+        last = self._powered_off.get(vm.machine.identity)
+        if vm.machine.is_on and last is not None and last.time <= asked_at:
+            del self._powered_off[vm.machine.identity]
+        return vm
 
     def _find_vanished(self, target: str) -> _LocatedVm | None:
         """Return a transient VM that disappeared when this backend powered it off."""
