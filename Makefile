@@ -64,7 +64,7 @@ format: dev
 	$(BIN)/ruff check --fix .
 
 test: dev
-	@echo 'under a minute on two idle cores'
+	@echo 'about a minute on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup

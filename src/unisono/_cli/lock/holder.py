@@ -37,7 +37,7 @@ _MAJORITY_HINT: Final = (
 
 
 def hold(options: argparse.Namespace) -> int:
-    """Do what the options ask, and return the exit status."""
+    """Run the command while holding the lock, and return the exit status of `unisono lock`."""
     guardian.become_subreaper()
     lease_host.set(AnonymousHost())
     holder = _Holder(options)

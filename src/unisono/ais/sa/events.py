@@ -84,22 +84,23 @@ def get_attributes(handle: int) -> tuple[Any, ...]:
     )  # fmt: skip
 
 
+def _find_received(handle: int) -> evt.Event:
+    received = find(handle, Event).received
+    if received is None:
+        raise ClusterError(CsError.BAD_HANDLE)
+    return received
+
+
 @standard_function("saEvtEventDataGet", "data")
 def get_data(handle: int) -> bytes:
     """Return the data of a received event."""
-    event_object = find(handle, Event)
-    if event_object.received is None:
-        raise ClusterError(CsError.BAD_HANDLE)
-    return event_object.received.data
+    return _find_received(handle).data
 
 
 @standard_function("saEvtEventSenderGet", "sender")
 def get_sender(handle: int) -> Any:
     """Return the publisher's kernel-verified credentials. This is an extension to the standard."""
-    event_object = find(handle, Event)
-    if event_object.received is None:
-        raise ClusterError(CsError.BAD_HANDLE)
-    return event_object.received.sender
+    return _find_received(handle).sender
 
 
 @standard_function("saEvtEventPublish", "number")
