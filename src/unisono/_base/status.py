@@ -30,6 +30,12 @@ class LinkStatus(TypedDict):
     """Path MTU in bytes. The socket layer adds it, because it depends on the address family."""
     losses: int
     """Number of unanswered pings."""
+    loss_percent: int
+    """Share of the recent pings (up to 100, within a minute) that went unanswered."""
+    is_active: bool
+    """Whether the link carries the traffic to the peer."""
+    degraded: bool
+    """Whether the link is up but avoided if possible, because of loss or latency."""
     changes: int
     """Number of times the link has gone up or down."""
 

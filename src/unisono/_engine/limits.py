@@ -125,6 +125,8 @@ SECURE_PAYLOAD_BYTES_FLOOR: Final = 512
 """Lower bound on the payload size, whatever the interface reports. Handshakes need this much."""
 PINGS_OUTSTANDING_MAX: Final = 64
 """Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
+HEARTBEATS_OUTSTANDING_MAX: Final = 1_024
+"""Maximum number of heartbeats per link that can still be answered: over 10 s of rapid pings."""
 QUEUED_PROBES_MAX: Final = 128
 """Maximum number of pings queued for sending: enough to probe a suspect on all eight links."""
 LINK_CHANGES_MAX: Final = 64

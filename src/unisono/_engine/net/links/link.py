@@ -5,11 +5,12 @@ while this process was running and had a ping outstanding. The settings correspo
 interval, ping timeout and pong count.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
+from unisono._engine.net.links.heartbeats import Heartbeats
 from unisono._engine.net.links.path_mtu import PathMtu
 
 if TYPE_CHECKING:
@@ -27,6 +28,14 @@ _SMOOTHING: Final = 8
 """The divisor of the round-trip time's moving average, as in RFC 6298."""
 
 
+class Answer(NamedTuple):
+    """The outcome of a pong that matched a ping."""
+
+    sent: Nanos
+    is_heartbeat: bool
+    came_up: bool = False
+
+
 class Link:
     """One link to one peer. It sends pings only between `start` and `stop`."""
 
@@ -34,7 +43,7 @@ class Link:
         "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
         "_outstanding", "_ping_at", "_pings_second", "_pong_streak", "_pongs_needed",
         "_silent_since", "_up_since", "answered_at", "changes", "config", "interval_ns", "is_idle",
-        "is_one_way", "is_up", "latency_ns", "losses", "path",
+        "is_one_way", "is_up", "latency_ns", "losses", "path", "heartbeats",
     )  # fmt: skip
 
     def __init__(
@@ -55,6 +64,7 @@ class Link:
         self.path = PathMtu(
             mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, wait_ns=self.interval_ns
         )
+        self.heartbeats = Heartbeats()
         self.is_up = False
         self.is_one_way = False
         """Whether the peer's packets arrive although the link is down."""
@@ -134,6 +144,7 @@ class Link:
         was_up = self.is_up
         self._is_running = False
         self._outstanding.clear()
+        self.heartbeats.clear()
         if was_up:
             self._set_down()
         return was_up
@@ -224,28 +235,30 @@ class Link:
         if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
             self._forget(next(iter(self._outstanding)))
         self._outstanding[time_ns] = now, size
+        if not size:
+            self.heartbeats.sent(time_ns, now)
 
     # -- pongs -------------------------------------------------------------------------------------
 
-    def on_pong(self, time_ns: int, now: Nanos) -> tuple[Nanos, bool] | None:
-        """Process a pong, and return when its ping was sent and whether the link came up.
-
-        Return None if the pong matches no outstanding ping.
-        """
-        ping = self._outstanding.pop(time_ns, None)
-        if ping is None:
+    def on_pong(self, time_ns: int, now: Nanos) -> Answer | None:
+        """Process a pong, or return None if it matches no ping."""
+        scheduled = self._outstanding.pop(time_ns, None)
+        if scheduled is not None and scheduled[1]:
+            self.answered_at = max(self.answered_at, now)
+            self.path.answered(scheduled[1], now)
+            self._postpone_ping(scheduled[0])
+            return Answer(scheduled[0], is_heartbeat=False)
+        sent = self.heartbeats.answered(time_ns, self.config.ping_timeout_ns)
+        if sent is None:
             return None
-        sent, size = ping
         self.answered_at = max(self.answered_at, now)
-        if size:
-            self.path.answered(size, now)
-            self._postpone_ping(sent)
-            return sent, False
-        self._expire_older_pings(time_ns)
         self._measure(max(0, now - sent))
         self.path.on_heartbeat_answered(sent, now)
+        if scheduled is None:
+            return Answer(sent, is_heartbeat=True)
+        self._expire_older_pings(time_ns)
         self._postpone_ping(sent)
-        return sent, self._count_pong(now)
+        return Answer(sent, is_heartbeat=True, came_up=self._count_pong(now))
 
     def _postpone_ping(self, sent: Nanos) -> None:
         """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
@@ -286,7 +299,7 @@ class Link:
         else:
             self.latency_ns += (round_trip - self.latency_ns) // _SMOOTHING
 
-    def status(self) -> "LinkStatus":
+    def status(self, *, is_active: bool) -> "LinkStatus":
         """Return the link's state and statistics for `unisono status`."""
         return {
             "link": self.config.number,
@@ -295,5 +308,8 @@ class Link:
             "latency_us": self.latency_ns // 1_000,
             "max_payload": self.path.max_payload,
             "losses": self.losses,
+            "loss_percent": self.heartbeats.loss_percent,
+            "is_active": is_active and self.is_up,
+            "degraded": self.is_up and self.heartbeats.loss_percent >= 10,
             "changes": self.changes,
         }

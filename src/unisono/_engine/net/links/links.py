@@ -6,7 +6,7 @@ unanswered, never because of an ICMP or TCP hint alone.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -75,6 +75,8 @@ class Links:
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
         """The number of frames sent to the peer, maintained by the transport."""
+        self.on_answer: Callable[[int, Nanos, Nanos], None] = lambda _link, _sent, _now: None
+        """Called with the link, the send time and the current time for each answered heartbeat."""
         self._mode = mode
         self._by_priority = _by_priority(configs)
         self._choice: tuple[int, ...] = self._by_priority[:1]
@@ -195,13 +197,15 @@ class Links:
         if answer is None:
             self.unsolicited_pongs += 1
             return
-        sent, came_up = answer
+        sent, is_heartbeat, came_up = answer
         self.on_received(link, now)
         if self._suspected_at is not None and sent >= self._suspected_at:
             self._clear_suspicion()
         if came_up:
             self._on_link_changed(link)
         self._ping_due(now)
+        if is_heartbeat:
+            self.on_answer(link, sent, now)
 
     def piggyback_ping(self, link: int, now: Nanos) -> Probe | None:
         """Return a ping to send along with our pong on `link`, if one is nearly due.
@@ -222,9 +226,15 @@ class Links:
             self._links[link].ping_soon(now)
 
     def ping_all(self, now: Nanos) -> None:
-        """Queue a heartbeat on every link."""
-        for link in self._links.values():
-            self._ping(link, 0, now)
+        """Queue an extra heartbeat on every link.
+
+        Extra heartbeats are measured like scheduled ones and keep a link up, but they do not count
+        towards bringing it up and do not affect the schedule.
+        """
+        for number, link in self._links.items():
+            time_ns = self._next_timestamp(now)
+            link.heartbeats.sent(time_ns, now)
+            self._probes.append(Probe(number, time_ns, 0))
 
     def restart_mtu_discovery(self, now: Nanos) -> None:
         """Restart path MTU discovery on all links that are up."""
@@ -288,10 +298,14 @@ class Links:
         self._probes.append(self._make_probe(link, size, now))
 
     def _make_probe(self, link: Link, size: int, now: Nanos) -> Probe:
+        time_ns = self._next_timestamp(now)
+        link.sent(time_ns, size, now)
+        return Probe(link.config.number, time_ns, size)
+
+    def _next_timestamp(self, now: Nanos) -> int:
         # The timestamp is all that a pong echoes, so it must be unique.
         self._last_ping = max(now, self._last_ping + 1)
-        link.sent(self._last_ping, size, now)
-        return Probe(link.config.number, self._last_ping, size)
+        return self._last_ping
 
     # -- probing a suspected peer ------------------------------------------------------------------
 
@@ -340,7 +354,9 @@ class Links:
 
     def status(self) -> "list[LinkStatus]":
         """Return the status of each link, ordered by link number."""
-        return [self._links[number].status() for number in self.numbers]
+        return [
+            self._links[number].status(is_active=number in self._choice) for number in self.numbers
+        ]
 
 
 def _by_priority(configs: Sequence[LinkSettings]) -> tuple[int, ...]:
