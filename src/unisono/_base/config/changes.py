@@ -70,7 +70,7 @@ def fingerprint(settings: Settings) -> int:
     compare this value with each other, and the field names are part of it.
     """
     shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
-    for part in (settings.ring, settings.quorum):
+    for part in (settings.ring, settings.failover, settings.quorum):
         shared += [
             (field.name, value)
             for field in fields(part)
@@ -118,6 +118,8 @@ class _Comparison:
                 changed["links"] = self._merge_links(old, new)
             elif is_dataclass(old) and is_dataclass(new):
                 changed[field.name] = self._merge(old, new)
+            elif field.metadata.get("is_derived"):
+                changed[field.name] = new
             elif directive is not None:
                 formatted = _format_value(field.name, old), _format_value(field.name, new)
                 if self._record(directive, *formatted, instance, is_fixed=directive == fixed):

@@ -12,6 +12,7 @@ from typing import Final
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import U32_MAX
 from unisono._base.config.environment import PathSetting, ResolvedPath, resolve_path
+from unisono._base.config.failover import failover_settings
 from unisono._base.config.grammar import parse, printable
 from unisono._base.config.hosts import LocalHost, Resolver
 from unisono._base.config.key_map import (
@@ -138,6 +139,13 @@ def _build_settings(
     quorum = quorum_settings(keys, node_list)
     device_ns = quorum.device_sync_timeout_ns if quorum.device_model else 0
     ring = replace(ring, device_sync_timeout_ns=device_ns)
+    failover = failover_settings(
+        keys,
+        kind,
+        token_ns=ring.token_timeout_ns,
+        has_device=bool(quorum.device_model),
+        as_corosync=as_corosync,
+    )
     if node_list is None:
         return None
     is_socket = keys.section("system").text("qb_ipc_type") == "socket"
@@ -147,6 +155,7 @@ def _build_settings(
         nodes=node_list.nodes,
         transport=transport,
         ring=ring,
+        failover=failover,
         quorum=quorum,
         access=access,
         logging=logging,

@@ -131,6 +131,14 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         keyword("block_unlisted_ips", "yes", "yes no",
             "Drop datagrams from addresses that are not in the node list (udpu)."),
         timer("token", 3000, "Time without receiving the token after which it is considered lost."),
+        number("failover_timeout", None,
+            "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
+            "timeout, or 0 to wait for token plus consensus as Corosync does. The default is 400 "
+            "ms plus 25 ms for each node beyond five. It is 0 with any transport but ust, if token "
+            "is set, with a quorum device, if the daemon was started as corosync, and while "
+            "Pacemaker, sbd, dlm_controld or pmxcfs uses the cluster. An explicit value applies "
+            "in those cases too, so that a pause of this length gets a node fenced.",
+            unit="ms", derived_default="400 or 0", reload=True),
         number("token_coefficient", 650, "Extra token timeout for each node beyond the first two.",
             unit="ms", reload=True),
         number("token_warning", 75,

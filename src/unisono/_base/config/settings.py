@@ -2,10 +2,11 @@
 
 Durations are in nanoseconds and sizes in bytes. Apart from `Settings.texts`, no field needs further
 parsing. A field names the directive that sets it and takes its default from the schema. Fields
-without a directive are derived from others and keep their value until the daemon restarts.
+without a directive are derived from others and keep their value until the daemon restarts, unless
+they are marked `is_derived`.
 
-The field names of `RingSettings` and `QuorumSettings` are part of `changes.fingerprint`, which
-nodes compare with each other, so they must not be renamed.
+The field names of `RingSettings`, `Failover` and `QuorumSettings` are part of
+`changes.fingerprint`, which nodes compare with each other, so they must not be renamed.
 """
 
 from collections.abc import Mapping
@@ -77,6 +78,18 @@ class RingSettings:
     """The delay before the first join message. Other nodes are ignored until then."""
     forming_retransmit_ns: int = 0
     """The token retransmit timeout during ring formation and sync, or 0 to use the normal one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failover:
+    """The failover timeout and its origin."""
+
+    timeout_ns: int = _set_by("totem.failover_timeout", 0)
+    """The silence after which a member is excluded, or 0 to leave that to Totem's timers."""
+    reason: str = field(default="", metadata={"is_derived": True})
+    """A human-readable explanation of why the timeout has this value."""
+    is_explicit: bool = field(default=False, metadata={"is_derived": True})
+    """Whether the administrator chose the timeout, so that it also applies under Pacemaker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,6 +315,7 @@ class Settings:
     cluster_name: str = _set_by("totem.cluster_name")
     config_version: int = _set_by("totem.config_version")
     ring: RingSettings = field(default_factory=RingSettings)
+    failover: Failover = field(default_factory=Failover)
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
     access: AccessSettings = field(default_factory=AccessSettings)
     logging: LoggingSettings = field(default_factory=LoggingSettings)

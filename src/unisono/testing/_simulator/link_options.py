@@ -30,6 +30,8 @@ class LinkOptions:
     """If non-zero, every n-th node has an address on link 0 only."""
     hints: float = 1.0
     """The fraction of packets to a closed port that trigger a port-unreachable error."""
+    failover_ns: int = 0
+    """The value of `totem.failover_timeout`; 0 leaves failure detection to Totem's timers."""
 
     def links_of(self, position: int) -> int:
         """Return the number of links of the node at this position in the nodelist."""
@@ -61,6 +63,7 @@ class LinkOptions:
             0,
             self.mtu_interval_ns,
             silence_ns=silence_ns,
+            failover_ns=self.failover_ns,
         )
 
 

@@ -18,6 +18,7 @@ from unisono._engine.core.node_core import Services
 from unisono._engine.net.links.events import (
     ALL_NODES,
     Begin,
+    ControlReceived,
     FramesReceived,
     Path,
     PathLimit,
@@ -88,6 +89,7 @@ class LinkedNode(SimulatedNode):
         self._handlers |= {
             Transmit: self._transmit,
             FramesReceived: self._arrived,
+            ControlReceived: lambda _: None,
             PeerGone: self._peer_gone,
             **self._extra_handlers(),
         }

@@ -11,7 +11,14 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
-from unisono._engine.net.links.events import Begin, FramesReceived, PathLimit, PeerGone, Transmit
+from unisono._engine.net.links.events import (
+    Begin,
+    ControlReceived,
+    FramesReceived,
+    PathLimit,
+    PeerGone,
+    Transmit,
+)
 from unisono._engine.net.links.link_config import LinkConfig
 
 
@@ -122,5 +129,5 @@ class LinkedNetwork(Harness[M]):
             case Log():
                 self.log_events[number].append(effect)
             case _:
-                assert isinstance(effect, (PeerGone, *self.own_effects)), effect
+                assert isinstance(effect, (PeerGone, ControlReceived, *self.own_effects)), effect
                 self.events[number].append(effect)

@@ -17,6 +17,7 @@ from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.compression import decompress
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX
+from unisono._engine.net.knet.control import ControlChannel
 from unisono._engine.net.knet.message_window import MessageWindow
 from unisono._engine.net.knet.statistics import LinkStatistics
 from unisono._engine.net.knet.wire.fragments import count_consecutive
@@ -49,12 +50,13 @@ class Host:
     """One knet peer."""
 
     __slots__ = (
-        "_assembly", "_has_sent", "_mtu_probes", "_window", "compressed", "counters", "links",
-        "node", "statistics",
+        "_assembly", "_has_sent", "_mtu_probes", "_window", "compressed", "control", "counters",
+        "links", "node", "statistics",
     )  # fmt: skip
 
-    def __init__(self, node: NodeId, config: LinkConfig, now: Nanos) -> None:
+    def __init__(self, node: NodeId, config: LinkConfig, now: Nanos, nonce: bytes) -> None:
         self.node = node
+        self.control = ControlChannel(nonce)
         self.links = Links(
             to_knet_settings(config.links[node]),
             config.link_mode,
@@ -74,6 +76,11 @@ class Host:
         """Whether we have sent a message to this host."""
         self._mtu_probes: dict[tuple[int, int], int] = {}
         """The timestamp of the last MTU probe for each link and IP packet size."""
+
+    @property
+    def is_unisono(self) -> bool:
+        """Whether the host's latest ping came from Unisono rather than from Corosync."""
+        return self.control.is_unisono
 
     def _update_statistics(self, config: LinkConfig) -> None:
         """Create or discard link statistics to match the configured links."""
@@ -176,6 +183,7 @@ class Host:
             self.statistics[packet.link].record_received("pmtu", MTU_BYTES + packet.fill)
             return MtuReply(me, packet.link, packet.size, packet.max_version)
         self.statistics[packet.link].record_received("ping", PING_BYTES)
+        self.control.on_ping(packet.clock)
         if not packet.seq:
             self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
@@ -202,7 +210,7 @@ class Host:
 
     def make_ping(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
         """Build a ping. `seq` is the sequence number of our last message to any host."""
-        clock = encode_clock(probe.time_ns)
+        clock = encode_clock(probe.time_ns, self.control.nonce)
         return Ping(me, probe.link, clock, seq if self._has_sent else 0, is_timed)
 
     def make_mtu_probe(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:

@@ -29,6 +29,8 @@ from unisono._engine.net.knet.message_sealer import MessageSealer, Recipients, d
 from unisono._engine.net.knet.statistics import HANDLE_KEYS, RX_COMPRESSED_KEYS
 from unisono._engine.net.knet.wire.packets import (
     HOST_MAX,
+    NONCE_BYTES,
+    Control,
     Data,
     MtuProbe,
     MtuReply,
@@ -38,13 +40,18 @@ from unisono._engine.net.knet.wire.packets import (
 )
 from unisono._engine.net.links.events import (
     ALL_NODES,
+    CONTROL_BYTES_MAX,
+    TOPICS,
     Begin,
+    ControlReceived,
     FramesReceived,
     PathLimit,
     Paused,
     PeerGone,
     Reconfigure,
+    SendControl,
     Shutdown,
+    Topic,
     Transmit,
     Unreachable,
 )
@@ -95,7 +102,7 @@ class KnetTransport:
         self._sealer = MessageSealer(context.me, self._slots, config.compression)
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
-        self._hosts = {node: Host(node, config, now) for node in config.links}
+        self._hosts = {node: self._make_host(node, config, now) for node in config.links}
         self._mode = config.link_mode
         self._rejected = RejectedPackets()
         self._next_reload_at = now
@@ -122,6 +129,9 @@ class KnetTransport:
                 return
             case SendTo():
                 self._send([request.datagram], request.target, now)
+                return
+            case SendControl():
+                self._send_control(request.node, request.topic, request.payload, now)
                 return
             case Begin():
                 self._is_started = True
@@ -260,6 +270,16 @@ class KnetTransport:
         if small:
             self._effects.append(Transmit(recipients.paths, small))
 
+    def _send_control(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+        assert len(payload) <= CONTROL_BYTES_MAX
+        host = self._hosts.get(node)
+        if host is None or not self._is_started:
+            return
+        if (packet := host.control.make(self._context.me, topic, payload)) is not None:
+            for link in host.links.for_control():
+                sealed = self._slots.seal.seal(encode_packet(packet._replace(link=link)))
+                self._effects.append(Transmit(((node, link),), [sealed]))
+
     def _announce_seq(self, now: Nanos) -> None:
         """Ping all hosts with our sequence number, so that rarely addressed ones keep up."""
         for host in self._hosts.values():
@@ -352,13 +372,19 @@ class KnetTransport:
             self._deadline = due  # no other timer has changed
 
     def _on_control_packet(
-        self, packet: Ping | MtuProbe | MtuReply, host: Host, now: Nanos
+        self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, now: Nanos
     ) -> None:
-        """Handle a ping, a pong, an MTU probe or an MTU reply."""
-        if isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
+        """Handle any packet other than data."""
+        if isinstance(packet, Control):
+            if host.control.accept(packet) and packet.topic in TOPICS:
+                self._on_control_message(host.node, TOPICS[packet.topic], packet.payload, now)
+        elif isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
         else:
-            self._send_control(host, host.on_probe(packet, self._context.me, now))
+            self._send_packet(host, host.on_probe(packet, self._context.me, now))
+
+    def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+        self._effects.append(ControlReceived(node, topic, payload))
 
     def _log_rejection(
         self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos
@@ -368,6 +394,9 @@ class KnetTransport:
             self._effects.append(Log(LogEvent.INVALID_DIGEST, node, link, line))
 
     # -- hosts and links ---------------------------------------------------------------------------
+
+    def _make_host(self, node: NodeId, config: LinkConfig, now: Nanos) -> Host:
+        return Host(node, config, now, self._context.entropy(NONCE_BYTES))
 
     def _start_host(self, host: Host, now: Nanos) -> None:
         host.links.resume(now)
@@ -384,6 +413,7 @@ class KnetTransport:
         if host.links.gone:
             self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
             host.links.stop(now)
+            host.control.on_exit()
             self._start_host(host, now)
 
     def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
@@ -397,10 +427,10 @@ class KnetTransport:
                 packet = host.make_ping(
                     probe, self._context.me, self._sealer.seq, is_timed=is_timed
                 )
-            self._send_control(host, packet)
+            self._send_packet(host, packet)
 
-    def _send_control(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
-        """Send a control packet over the link that it names."""
+    def _send_packet(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
+        """Send a ping, an MTU probe or a reply over the link that it names."""
         sealed = self._slots.seal.seal(encode_packet(packet))
         packet_type = (
             "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
@@ -413,7 +443,7 @@ class KnetTransport:
         self._mode = config.link_mode
         self._sealer.compression = config.compression
         for node in config.links:
-            host = self._hosts[node] = previous.get(node) or Host(node, config, now)
+            host = self._hosts[node] = previous.get(node) or self._make_host(node, config, now)
             if node in previous:
                 host.reconfigure(config, now)
             for link, payload in self._limits.items():

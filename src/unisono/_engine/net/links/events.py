@@ -4,6 +4,7 @@ The machines identify a destination by node and link number; the driver maps the
 """
 
 from collections.abc import Sequence
+from enum import IntEnum
 from typing import Final, TypeAlias
 
 from unisono._base.event import event
@@ -16,6 +17,21 @@ Path: TypeAlias = tuple[NodeId, int]
 
 ALL_NODES: Final = NodeId(0)
 """The target that stands for all other nodes."""
+
+CONTROL_BYTES_MAX: Final = 400
+"""The largest payload of a control message, which therefore fits into one packet on any path."""
+
+
+class Topic(IntEnum):
+    """The component that a control message is for. The values are part of the wire format."""
+
+    HEALTH = 1
+    DIAGNOSIS = 2
+    CONFIGURATION = 3
+
+
+TOPICS: Final = {int(topic): topic for topic in Topic}
+"""The topics by number. Messages with other numbers come from a later version and are ignored."""
 
 # -- requests -----------------------------------------------------------------------------------
 
@@ -58,8 +74,30 @@ class Reconfigure:
     config: LinkConfig
 
 
+@event
+class SendControl:
+    """Request to send an unreliable datagram to a Unisono peer, whether or not it is in the ring.
+
+    It is sent over every link that is up, or over all links if none is, and arrives at most once.
+    It is dropped if the peer runs Corosync or has not been heard from yet.
+    """
+
+    node: NodeId
+    topic: Topic
+    payload: bytes
+    """At most `CONTROL_BYTES_MAX` bytes."""
+
+
 CommonRequest: TypeAlias = (
-    SendTo | SendAll | Begin | Shutdown | Unreachable | PathLimit | Paused | Reconfigure
+    SendTo
+    | SendAll
+    | SendControl
+    | Begin
+    | Shutdown
+    | Unreachable
+    | PathLimit
+    | Paused
+    | Reconfigure
 )
 
 # -- effects ------------------------------------------------------------------------------------
@@ -89,4 +127,13 @@ class PeerGone:
     node: NodeId
 
 
-CommonEffect: TypeAlias = Transmit | FramesReceived | PeerGone | Log
+@event
+class ControlReceived:
+    """A control message from a peer, authenticated if the transport uses keys."""
+
+    node: NodeId
+    topic: Topic
+    payload: bytes
+
+
+CommonEffect: TypeAlias = Transmit | FramesReceived | ControlReceived | PeerGone | Log

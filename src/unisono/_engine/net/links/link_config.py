@@ -40,6 +40,8 @@ class LinkConfig:
     silence_ns: int = SECOND
     """The token timeout, after which a silent peer is considered absent."""
     compression: Compression = field(default=Compression())
+    failover_ns: int = 0
+    """The silence after which a member is excluded, or 0 to leave that to Totem's timers."""
 
     def links_to(self, node: NodeId) -> tuple[LinkSettings, ...]:
         """Return the links to `node`, with ping intervals capped well below the silence timeout."""
@@ -75,6 +77,7 @@ def make_link_config(settings: Settings) -> LinkConfig:
         next(node.votes for node in settings.nodes if node.node_id == settings.node_id),
         settings.ring.token_timeout_ns,
         _compression(knet) if knet is not None else Compression(),
+        settings.failover.timeout_ns,
     )
 
 

@@ -132,6 +132,10 @@ class Links:
         self._next_index = (self._next_index + 1) % len(choice)
         return choice[self._next_index : self._next_index + 1]
 
+    def for_control(self) -> tuple[int, ...]:
+        """Return the links for a control message: those that are up, or all if none is."""
+        return tuple(filter(self.is_up, self.numbers)) or self.numbers
+
     def max_payload(self, links: Sequence[int]) -> int:
         """Return the largest UDP payload that all of `links` are known to carry."""
         payloads = [self._links[link].path.max_payload for link in links if link in self._links]

@@ -21,6 +21,7 @@ from unisono._engine.limits import ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES
 from unisono._engine.net.links.events import (
     ALL_NODES,
     Begin,
+    ControlReceived,
     FramesReceived,
     Path,
     PathLimit,
@@ -130,6 +131,7 @@ class LinkedTransport:
         self._handlers: dict[type, Callable[[Any], None]] = {
             Transmit: self._on_transmit,
             FramesReceived: self._on_frames,
+            ControlReceived: _ignore,
             PeerGone: self._on_peer_gone,
             Log: self._on_log,
         }
@@ -475,6 +477,10 @@ class LinkedTransport:
         """Notify the machine that the process was paused, as an overdue timer shows."""
         self._armed_ns = now
         self._machine.submit(Paused(), now)
+
+
+def _ignore(effect: object) -> None:
+    """Discard an effect for which no component has registered."""
 
 
 def _call_both(first: Callable[[Any], None], second: Callable[[Any], None], effect: Any) -> None:

@@ -11,7 +11,7 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
-from unisono._engine.net.links.events import PeerGone, Transmit
+from unisono._engine.net.links.events import TOPICS, PeerGone, Topic, Transmit
 from unisono._engine.net.links.links import Links
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.events import Effect, KeyReceived, PeersReceived, SessionEstablished
@@ -22,6 +22,7 @@ from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.net.ust.session import Session
 from unisono._engine.net.ust.wire.records import (
     Bye,
+    Control,
     Corrupted,
     NeedKey,
     Peers,
@@ -62,6 +63,8 @@ class Channel:
         """Whether the cached deadline must be recomputed."""
         self.has_started = False
         """Whether the peer has started or restarted since the last `take_started`."""
+        self.controls: list[tuple[Topic, bytes]] = []
+        """The control messages received; drained by the transport."""
         self._reachability = reachability
         self._created_at = now
         self._due: Nanos | None = None
@@ -89,6 +92,12 @@ class Channel:
         if packet is not None:
             links = self.links.chosen() if link is None else (link,)
             self._transmit(links, packet)
+
+    def send_control(self, topic: Topic, payload: bytes) -> None:
+        """Send a control message. The session's replay window drops the duplicates."""
+        packet = None if self.is_gone else self.peer.seal_current([Control(topic, payload)])
+        if packet is not None:
+            self._transmit(self.links.for_control(), packet)
 
     def send_reachability(self, now: Nanos) -> None:
         """Send reachability reports to the peer now instead of with the next heartbeat."""
@@ -172,6 +181,8 @@ class Channel:
                 self.corrupted += record.frames
             case ReachabilityReport():
                 self._reachability.on_report(record, self.node, now)
+            case Control() if session.peer.boot == self.peer.boot and record.topic in TOPICS:
+                self.controls.append((TOPICS[record.topic], record.payload))
             case Rotate() if session is self.peer.current:
                 self._effects.append(KeyReceived(self.node, record))
             case Peers() if session is self.peer.current and self._context.accepts_unlisted:

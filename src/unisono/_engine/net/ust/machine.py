@@ -15,13 +15,17 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
 from unisono._engine.net.links.events import (
     ALL_NODES,
+    CONTROL_BYTES_MAX,
     Begin,
+    ControlReceived,
     FramesReceived,
     Path,
     PathLimit,
     Paused,
     Reconfigure,
+    SendControl,
     Shutdown,
+    Topic,
     Transmit,
     Unreachable,
 )
@@ -98,6 +102,9 @@ class SecureTransport:
                 return
             case SendTo():
                 self._send([request.datagram], request.target, now)
+                return
+            case SendControl():
+                self._send_control(request.node, request.topic, request.payload, now)
                 return
             case Begin():
                 self._is_started = True
@@ -366,6 +373,13 @@ class SecureTransport:
         if small:
             yield small
 
+    def _send_control(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+        assert len(payload) <= CONTROL_BYTES_MAX
+        channel = self._channels.get(node)
+        if channel is not None and self._is_started:
+            channel.send_control(topic, payload)
+            self._effects += channel.take_effects()
+
     def _announce_shutdown(self) -> None:
         for channel in self._channels.values():
             channel.announce_shutdown()
@@ -466,8 +480,13 @@ class SecureTransport:
             self._invalidate_caches()
             self._collect_effects(channel, now)
             self._try_switch_key(now)
+            while channel.controls:
+                self._on_control_message(channel.node, *channel.controls.pop(0), now)
             if channel.has_started or self._reachability.is_stale:
                 self._update_reachability(now)
+
+    def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+        self._effects.append(ControlReceived(node, topic, payload))
 
     def _collect_input_effects(self) -> None:
         self._effects += self._packet_input.effects

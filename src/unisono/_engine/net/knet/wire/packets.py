@@ -12,6 +12,7 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.limits import LINKS_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 VERSION: Final = 1
 HOST_MAX: Final = 0xFFFF
@@ -29,6 +30,8 @@ class PacketType(IntEnum):
     PONG = 0x82
     MTU_PROBE = 0x83
     MTU_REPLY = 0x84
+    CONTROL = 0xD5
+    """Unisono's extension, which is never sent to libknet."""
 
 
 _TYPES: Final = frozenset(PacketType)
@@ -49,6 +52,14 @@ _MTU: Final = Struct("<BB2sBxBH")
 MTU_BYTES: Final = 9
 assert _MTU.size == MTU_BYTES
 _CLOCK: Final = Struct("<QQ")
+_MARKED_CLOCK: Final = Struct("<I4sI4s")
+"""Seconds, nonce, nanoseconds and marker: a timespec whose unused high halves are filled."""
+assert _MARKED_CLOCK.size == _CLOCK.size
+_MARKER: Final = b"Unis"
+"""No valid timespec ends with these bytes, in either byte order."""
+NONCE_BYTES: Final = 4
+_CONTROL: Final = Struct(">BBHBxB16s4sQB")
+"""The common header, then link, echo, nonce, counter and topic."""
 
 
 class Data(NamedTuple):
@@ -100,7 +111,22 @@ class MtuReply(NamedTuple):
     max_version: int = 0
 
 
-Packet: TypeAlias = Data | Ping | MtuProbe | MtuReply
+class Control(NamedTuple):
+    """A control message between Unisono daemons; see `knet.control`."""
+
+    host: NodeId
+    link: int
+    echo: bytes
+    """The clock in the recipient's latest ping."""
+    nonce: bytes
+    """The nonce in the sender's pings."""
+    counter: int
+    topic: int
+    payload: bytes
+    max_version: int = 0
+
+
+Packet: TypeAlias = Data | Ping | MtuProbe | MtuReply | Control
 
 
 def is_packet(packet: Buffer) -> bool:
@@ -118,14 +144,25 @@ def is_clear(packet: Buffer) -> bool:
     return is_known and max_version <= VERSION and not packet[_HEAD.size - 1]
 
 
-def encode_clock(time_ns: int) -> bytes:
-    """Encode a monotonic time as seconds and nanoseconds, as libknet does."""
-    return _CLOCK.pack(*divmod(time_ns, 1_000_000_000))
+def encode_clock(time_ns: int, nonce: bytes | None = None) -> bytes:
+    """Encode a monotonic time as libknet does or, given a nonce, marked as Unisono's."""
+    seconds, nanoseconds = divmod(time_ns, 1_000_000_000)
+    if nonce is None:
+        return _CLOCK.pack(seconds, nanoseconds)
+    return _MARKED_CLOCK.pack(seconds, nonce, nanoseconds, _MARKER)
+
+
+def nonce_of(clock: bytes) -> bytes | None:
+    """Return the nonce in a ping's clock, or None if the ping is not from Unisono."""
+    return clock[4 : 4 + NONCE_BYTES] if clock.endswith(_MARKER) else None
 
 
 def decode_clock(clock: bytes) -> int:
     """Decode a ping's timestamp into nanoseconds on the pinging host's clock."""
-    seconds, nanoseconds = _CLOCK.unpack(clock)
+    if clock.endswith(_MARKER):
+        seconds, _nonce, nanoseconds, _marker = _MARKED_CLOCK.unpack(clock)
+    else:
+        seconds, nanoseconds = _CLOCK.unpack(clock)
     return int(seconds) * 1_000_000_000 + int(nanoseconds)
 
 
@@ -163,6 +200,9 @@ def encode_packet(packet: Packet) -> bytes:
             return _MTU.pack(VERSION, PacketType.MTU_PROBE, name, max_version, link, size) + bytes(
                 fill
             )
+        case Control(host, link, echo, nonce, counter, topic, payload, max_version):
+            fields = (link, echo, nonce, counter, topic)
+            return _CONTROL.pack(VERSION, PacketType.CONTROL, host, max_version, *fields) + payload
         case MtuReply(host, link, size, max_version):
             name = host.to_bytes(2, "big")
             return _MTU.pack(VERSION, PacketType.MTU_REPLY, name, max_version, link, size)
@@ -178,6 +218,8 @@ def _check(packet: Packet) -> None:
         is_valid &= 0 <= packet.link < LINKS_MAX
         if isinstance(packet, Ping):
             is_valid &= 0 <= packet.seq <= SEQ_MAX and len(packet.clock) == _CLOCK.size
+        elif isinstance(packet, Control):
+            is_valid &= len(packet.payload) <= CONTROL_BYTES_MAX
         else:
             is_valid &= 0 <= packet.size <= 0xFFFF
     if not is_valid:
@@ -203,6 +245,8 @@ def decode_packet(packet: Buffer) -> Packet:
             return _decode_ping(packet)
         case PacketType.MTU_PROBE | PacketType.MTU_REPLY:
             return _decode_mtu(packet, NodeId(host), max_version)
+        case PacketType.CONTROL:
+            return _decode_control(packet)
         case _:
             raise WireError(f"unknown knet packet type {packet_type:#x}")
 
@@ -249,6 +293,21 @@ def _decode_ping(packet: Buffer) -> Ping:
         )
     is_answer = packet_type == PacketType.PONG
     return Ping(NodeId(host), link, clock, seq, bool(timed), is_answer, max_version)
+
+
+def _decode_control(packet: Buffer) -> Control:
+    if not 0 <= len(packet) - _CONTROL.size <= CONTROL_BYTES_MAX:
+        raise WireError(
+            f"invalid control packet size {len(packet)}: expected {_CONTROL.size} to "
+            f"{_CONTROL.size + CONTROL_BYTES_MAX} bytes"
+        )
+    _version, _type, host, max_version, link, echo, nonce, counter, topic = _CONTROL.unpack_from(
+        packet
+    )
+    if link >= LINKS_MAX:
+        raise WireError(f"invalid link {link} in control packet (maximum {LINKS_MAX - 1})")
+    payload = bytes(packet[_CONTROL.size :])
+    return Control(NodeId(host), link, echo, nonce, counter, topic, payload, max_version)
 
 
 def _decode_mtu(packet: Buffer, host: NodeId, max_version: int) -> MtuProbe | MtuReply:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 from unisono._base.errors import WireError
 from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import UNREACHABLE_NODES_MAX
+from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 _HEAD: Final = Struct(">BBH")
 assert _HEAD.size == 4
@@ -33,6 +34,7 @@ class RecordType(IntEnum):
     SPOILED = 8
     UNHEARD = 9
     PEERS = 10
+    CONTROL = 11
 
 
 class Pad(NamedTuple):
@@ -119,6 +121,13 @@ class Peers(NamedTuple):
     addresses: tuple[tuple[bytes, int], ...]
 
 
+class Control(NamedTuple):
+    """A control message; see `SendControl`."""
+
+    topic: int
+    payload: bytes
+
+
 Record: TypeAlias = (
     Pad
     | Key
@@ -131,6 +140,7 @@ Record: TypeAlias = (
     | Corrupted
     | ReachabilityReport
     | Peers
+    | Control
 )
 _LAYOUTS: Final[dict[RecordType, Struct]] = {
     RecordType.KEY: Struct(">I32sQI"),
@@ -180,6 +190,8 @@ def _encode(record: Record) -> bytes:
     elif isinstance(record, ReachabilityReport):
         nodes = b"".join(node.to_bytes(_NODE_BYTES, "big") for node in record.nodes)
         record_type, body = RecordType.UNHEARD, _UNHEARD.pack(*record[:-1]) + nodes
+    elif isinstance(record, Control):
+        record_type, body = RecordType.CONTROL, bytes([record.topic]) + record.payload
     elif isinstance(record, Peers):
         addresses = (
             _ADDRESS_HEADER.pack(len(address), port) + address for address, port in record.addresses
@@ -224,12 +236,22 @@ def _decode(record_type: RecordType, body: bytes) -> Record:
         return _decode_reachability(body)
     if record_type is RecordType.PEERS:
         return _decode_peers(body)
+    if record_type is RecordType.CONTROL:
+        return _decode_control(body)
     layout = _LAYOUTS[record_type]
     if len(body) != layout.size:
         raise WireError(
             f"invalid {record_type.name} record size {len(body)}: expected {layout.size} bytes"
         )
     return _CLASSES[record_type](*layout.unpack(body))
+
+
+def _decode_control(body: bytes) -> Control:
+    if not 0 < len(body) <= 1 + CONTROL_BYTES_MAX:
+        raise WireError(
+            f"invalid CONTROL record size {len(body)}: expected 1 to {1 + CONTROL_BYTES_MAX} bytes"
+        )
+    return Control(body[0], body[1:])
 
 
 def _decode_rotate(body: bytes) -> Rotate:

@@ -1,0 +1,64 @@
+"""Control messages between two Unisono daemons on knet, and their replay protection.
+
+libknet echoes the clock in a ping without reading it, so Unisono puts a marker and a random nonce
+into the clock's unused bits. A control packet is sent only to a host whose latest ping had the
+marker, and echoes that ping's nonce and time. The nonce binds the packet to one incarnation of the
+recipient, the time orders the sender's incarnations, and a counter rejects duplicates.
+"""
+
+from typing import Final
+
+from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.ids import NodeId
+from unisono._engine.net.knet.wire.packets import Control, decode_clock, nonce_of
+
+WINDOW: Final = 256
+"""The number of control messages by which one may be overtaken and still be accepted."""
+
+
+class ControlChannel:
+    """The state for exchanging control messages with one host."""
+
+    __slots__ = (
+        "_counter", "_echo", "_newest_echo_ns", "_peer_nonce", "_window", "is_unisono", "nonce",
+    )  # fmt: skip
+
+    def __init__(self, nonce: bytes) -> None:
+        self.nonce = nonce
+        """The random value in our pings to the host."""
+        self.is_unisono = False
+        """Whether the host's latest ping came from Unisono."""
+        self._echo: bytes | None = None
+        self._counter = 0
+        self._peer_nonce = b""
+        self._newest_echo_ns = -1
+        self._window = ReplayWindow(WINDOW)
+
+    def on_ping(self, clock: bytes) -> None:
+        """Learn from a ping which implementation the host is running now."""
+        self.is_unisono = nonce_of(clock) is not None
+        self._echo = clock if self.is_unisono else None
+
+    def on_exit(self) -> None:
+        """Stop sending until the next ping, because the host may restart as Corosync."""
+        self._echo = None
+
+    def make(self, me: NodeId, topic: int, payload: bytes) -> Control | None:
+        """Build the next packet, for link 0, or return None if the host may not be Unisono."""
+        if self._echo is None:
+            return None
+        self._counter += 1
+        return Control(me, 0, self._echo, self.nonce, self._counter, topic, payload)
+
+    def accept(self, packet: Control) -> bool:
+        """Record `packet`, and return False if it is a duplicate or a replay."""
+        if nonce_of(packet.echo) != self.nonce:
+            return False
+        echo_ns = decode_clock(packet.echo)
+        if packet.nonce != self._peer_nonce:
+            if echo_ns <= self._newest_echo_ns:
+                return False
+            self._peer_nonce = packet.nonce
+            self._window = ReplayWindow(WINDOW)
+        self._newest_echo_ns = max(self._newest_echo_ns, echo_ns)
+        return self._window.accept(packet.counter)
