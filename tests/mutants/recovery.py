@@ -142,10 +142,10 @@ RECOVERY: Final = (
     ),
     Mutant(
         "ring-seq-not-stored",
-        "The ring sequence number is not persisted before use.",
+        "The ring sequence number reservation is never extended.",
         Ring,
         "_enter_commit",
-        "self._effects.append(StoreRingSeq(commit.ring.seq))",
+        "self._effects.append(StoreRingSeq(reserved))",
         "pass",
     ),
     Mutant(

@@ -140,7 +140,7 @@ class SendAll:
 
 @event
 class StoreRingSeq:
-    """A request to persist the ring sequence before executing any subsequent effect."""
+    """A request to persist a ring sequence reservation in the background, and then confirm it."""
 
     seq: int
 

@@ -137,6 +137,18 @@ class RecorderStatus(TypedDict):
     """Process ID of the crash dump helper, or 0 if it is not running."""
 
 
+class DiskWriteStatus(TypedDict):
+    """The state of a file that the node writes in the background."""
+
+    path: str
+    pending_ms: int
+    """How long the write in flight has taken so far, or 0 if there is none."""
+    last_ms: int
+    """The duration of the last completed write."""
+    error: str
+    """The error of the last write, or "" if it succeeded."""
+
+
 class DaemonStatus(TypedDict, total=False):
     """The state of the process that runs the node. An embedded node reports a subset."""
 
@@ -166,6 +178,7 @@ class DaemonStatus(TypedDict, total=False):
     recorder: RecorderStatus
     ring_seq_trouble: str
     """The error that prevents the ring sequence number from being stored, if any."""
+    disk_writes: list[DiskWriteStatus]
     log_lines_lost: dict[str, int]
     log_events: dict[str, int]
 

@@ -154,7 +154,7 @@ def test_termination_signal_shuts_down_cleanly(host, number):
     assert status == 0
     assert "Node was shut down by a signal" in output
     assert sorted(os.listdir(host.instance)) == ["ringid_1"]
-    assert struct.unpack("=Q", (host.instance / "ringid_1").read_bytes()) == (5,)
+    assert struct.unpack("=Q", (host.instance / "ringid_1").read_bytes()) == (0x4001,)
 
 
 def test_other_signals_do_not_kill_the_daemon(host):

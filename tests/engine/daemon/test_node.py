@@ -16,6 +16,7 @@ from unisono._base.ipc_interface import Credentials, Service, ShutDown
 from unisono._base.log_events import LogEvent
 from unisono._engine.daemon import ring_id_file
 from unisono._engine.daemon.ring_id_file import RingIdFile
+from unisono._runtime import disk_writer
 from unisono._runtime.logs.daemon_log import failure_text
 
 SECONDS_MAX = 60
@@ -33,7 +34,7 @@ async def test_single_node_forms_a_ring(ring):
         "1.5",
         [1],
     )
-    assert RingIdFile(str(ring.path(1)), 1).load() == 5
+    assert RingIdFile(str(ring.path(1)), 1).load() == 0x4001
 
 
 async def test_restart_never_reuses_a_ring_id(ring):
@@ -42,7 +43,7 @@ async def test_restart_never_reuses_a_ring_id(ring):
     ring.nodes[1].close()
     ring.start(1)
     await ring.until_agreed(1)
-    assert ring.nodes[1].status_report()["ring"] == "1.a"
+    assert ring.nodes[1].status_report()["ring"] == "1.4006"
 
 
 async def test_clients_on_all_nodes_see_the_same_message_order(ring):
@@ -141,23 +142,25 @@ async def test_start_fails_if_ipc_socket_is_in_use(ring):
 
 
 async def test_failed_ring_sequence_write_is_logged_once_and_retried(ring, monkeypatch):
-    monkeypatch.setattr(ring_id_file, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(disk_writer, "RETRY_SECONDS", 0.01)
+    ring.make(2).close()  # a restart puts node 2 far ahead of node 1
     node, other = ring.make(1), ring.make(2)
     with monkeypatch.context() as patch:
 
-        def refuse(_store: RingIdFile, seq: int) -> None:
-            raise ring_id_file.RingIdFileError(f"cannot store {seq}")
+        def refuse(_store: RingIdFile, _seq: int) -> None:
+            raise ring_id_file.RingIdFileError("disk is full")
 
         patch.setattr(RingIdFile, "store", refuse)
         node.start()
         await ring.until_agreed(1)
         other.start()
         await ring.until_agreed(1, 2)
-        assert node.texts(LogEvent.RING_SEQ_NOT_STORED) == ["cannot store 5"]
-        assert node.status_report()["ring_seq_trouble"] == f"cannot store {node._totem.ring.seq}"
+        await node.until(lambda: node.texts(LogEvent.RING_SEQ_NOT_STORED) != [])
+        assert node.status_report()["ring_seq_trouble"] == "disk is full"
     await node.until(lambda: node.texts(LogEvent.RING_SEQ_STORED_AGAIN) != [])
     assert node.status_report()["ring_seq_trouble"] == ""
-    assert RingIdFile(str(ring.path(1)), 1).load() == node._totem.ring.seq
+    assert RingIdFile(str(ring.path(1)), 1).load() > node._totem.ring.seq
+    assert node.texts(LogEvent.RING_SEQ_NOT_STORED) == ["disk is full"]
 
 
 async def test_exception_without_message_is_logged_with_a_reason(ring):

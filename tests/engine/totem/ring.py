@@ -23,6 +23,7 @@ from unisono._base.ring_interface import (
     SyncFinished,
 )
 from unisono._engine.totem import Start, Totem
+from unisono._engine.totem.ring_sequence import next_incarnation
 from unisono._engine.totem.wire.srp import RingMessage, decode
 
 SETTINGS = RingSettings(
@@ -57,8 +58,10 @@ class Ring(Harness[Totem]):
 
     def start(self, number: int, *, settings: RingSettings = SETTINGS) -> None:
         """Start or restart a node from its stored ring sequence number."""
-        self.stored[number] = self.stored.get(number, 0)
-        self.machines[number] = Totem(settings, NodeId(number), self.stored[number] + 1)
+        ring_seq, self.stored[number] = next_incarnation(self.stored.get(number, 0))
+        self.machines[number] = Totem(
+            settings, NodeId(number), ring_seq, reserved=self.stored[number]
+        )
         for records in (self.deliveries, self.views, self.events, self.effects, self.log_events):
             records[number] = []
         self.machines[number].submit(Start(), self.now)
@@ -84,6 +87,7 @@ class Ring(Harness[Totem]):
                         self.transmit(number, other, bytes(datagram))
             case StoreRingSeq(seq):
                 self.stored[number] = seq
+                self.machines[number].confirm_reservation(seq)
             case Delivered():
                 message = (effect.origin, bytes(effect.payload))
                 self.deliveries[number].append(message)

@@ -26,7 +26,6 @@ from unisono._base.ring_interface import (
     RingLost,
     SendAll,
     SendTo,
-    StoreRingSeq,
     SubmitResult,
     SyncFinished,
     Throttle,
@@ -338,26 +337,6 @@ def test_late_joiner_receives_only_complete_messages(
         regular = ring.views[1][-1]
         after = ring.events[1][ring.events[1].index(regular) + 1 :]
         assert joined == [event for event in after if isinstance(event, tuple)]
-
-
-def test_ring_seq_is_stored_before_use() -> None:
-    ring = Ring(3)
-    ring.form()
-    ring.kill(3)
-    ring.form()
-    for number in ring.machines:
-        stored = 0
-        for effect in ring.effects[number]:
-            if isinstance(effect, StoreRingSeq):
-                stored = effect.seq
-            datagrams = (
-                [effect.datagram] if isinstance(effect, SendTo)
-                else effect.datagrams if isinstance(effect, SendAll) else []
-            )  # fmt: skip
-            for datagram in datagrams:
-                message = decode(datagram)
-                if isinstance(message, srp.CommitToken | Token | Mcast):
-                    assert message.ring.seq <= stored
 
 
 def test_quick_restart_does_not_reuse_ring_id() -> None:

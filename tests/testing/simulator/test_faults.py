@@ -223,7 +223,7 @@ def churned() -> Cluster:
 def test_old_store_yields_earlier_ring_sequence() -> None:
     cluster = churned()
     booted = records(cluster, trace.Booted)
-    last = cluster.nodes[ONE].stored_ring_seq
+    last = cluster.nodes[ONE].disk.ring_seq
     assert last is not None
     cluster.start(ONE, stores_back=2)
     assert not booted[0].kept

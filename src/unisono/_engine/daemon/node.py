@@ -1,6 +1,6 @@
 """The daemon's node: ring, services, IPC servers and transport, without the command line.
 
-The stored ring sequence is incremented and synced to disk before this incarnation sends anything.
+A range of ring sequences is reserved on disk before this incarnation sends anything.
 Access decisions are delegated to `services.access`. The counterpart in Corosync is exec/main.c.
 """
 
@@ -38,7 +38,7 @@ from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
-from unisono._engine.daemon.ring_id_file import RingIdFile, RingSeqWriter
+from unisono._engine.daemon.ring_id_file import RingSeqWriter
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.config_reloader import Load, no_config_file
 from unisono._engine.limits import LEAVE_SECONDS_MAX
@@ -92,7 +92,7 @@ class Node:
         clock: Callable[[], int] = time.monotonic_ns,
         listener: Callable[[Log], None] | None = None,
     ) -> None:
-        """Create the node in the running loop and increment the stored ring sequence.
+        """Create the node in the running loop and reserve its first ring sequences.
 
         Args:
             settings: The initial settings.
@@ -134,15 +134,17 @@ class Node:
         """Resolves to the exit status when the node has stopped."""
         self.formed: asyncio.Future[str] = self._loop.create_future()
         """Resolves to a description of the members when the first configuration is agreed."""
-        store = RingIdFile(instance.state_dir(settings), settings.node_id)
-        self._ring_seq = RingSeqWriter(store, self._on_log, self._loop)
-        ring_seq = self._next_ring_seq(store)
+        self._ring_seq = RingSeqWriter(
+            instance.state_dir(settings), settings.node_id, self._on_reserved, self._on_log
+        )
+        incarnation = self._ring_seq.begin_incarnation()
         tracks_votes = settings.quorum.expected_votes_tracking
         votes_file = ExpectedVotesFile(instance.state_dir(settings), self._on_log)
         components = build_node(
             lambda: self._settings,
             self._ipc,
-            ring_seq=ring_seq,
+            ring_seq=incarnation.ring_seq,
+            reserved=incarnation.reserved,
             get_status=self.status_report,
             on_log=self.on_log,
             on_failure=self._on_failure,
@@ -173,7 +175,7 @@ class Node:
         self.submit = self._driver.submit_client_event
         self.end_batch = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
-        self._driver.register_handler(lambda effect: self._ring_seq.store(effect.seq), StoreRingSeq)
+        self._driver.register_handler(self._ring_seq.store, StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
         self._driver.register_handler(self.blackbox.request_dump, DumpRequested)
         self._absent_nodes = AbsentNodes(
@@ -239,14 +241,8 @@ class Node:
         if not (formed.cancelled() or self.stopped.done()):
             self._host.joined()
 
-    def _next_ring_seq(self, store: RingIdFile) -> int:
-        """Increment, store and return the ring sequence, so that no restart reuses a ring ID."""
-        if store.is_corrupt:
-            text = f"{store.path} is corrupt; starting with ring sequence 0"
-            self.on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
-        seq = store.load() + 1
-        store.store(seq)
-        return seq
+    def _on_reserved(self, reserved: int) -> None:
+        self._totem.confirm_reservation(reserved)
 
     def _on_end(self, effect: Left | ShutDown) -> None:
         match effect:
@@ -353,7 +349,8 @@ class Node:
                 **self._network.status(),
             },
             "recorder": self.blackbox.status(),
-            "ring_seq_trouble": self._ring_seq.last_error,
+            "ring_seq_trouble": self._ring_seq.writer.error,
+            "disk_writes": [self._ring_seq.writer.status()],
             "log_lines_lost": self._log.lost_lines(),
             "log_events": self.counters.snapshot(),
         }

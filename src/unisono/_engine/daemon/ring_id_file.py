@@ -1,4 +1,4 @@
-"""Persistent storage of the ring sequence.
+"""Persistent storage of the ring sequence reservation; see `totem.ring_sequence`.
 
 The file `ringid_<nodeid>` has mode 0600 and holds 8 bytes in host byte order. It is created
 atomically and then overwritten in place, within a single sector, so it always holds either the old
@@ -8,8 +8,6 @@ the process has no others left.
 See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exec/main.c.
 """
 
-import asyncio
-import contextlib
 import errno
 import os
 import struct
@@ -20,16 +18,16 @@ from typing import Final
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.ring_interface import Log, StoreRingSeq
 from unisono._engine.limits import RING_SEQ_STORED_MAX
+from unisono._engine.totem.ring_sequence import Incarnation, next_incarnation
 from unisono._linux.atomic_file import write_atomically
+from unisono._runtime.disk_writer import DiskWriter
 from unisono._runtime.errno_hints import errno_hint
 
 RING_SEQ_LAYOUT: Final = struct.Struct("=Q")
 assert RING_SEQ_LAYOUT.size == 8
 FILE_MODE: Final = 0o600
-RETRY_SECONDS: Final = 1.0
-"""Delay before a failed write is retried."""
 
 
 class RingIdFileError(UnisonoError):
@@ -113,59 +111,67 @@ class RingIdFile:
 
 
 class RingSeqWriter:
-    """A writer that stores a running node's ring sequence and retries until it succeeds.
+    """The writer of a node's ring sequence reservations.
 
-    Like Corosync, a node keeps running when it cannot store the sequence; otherwise full disks
-    could take down the whole cluster. The risk is that a later incarnation reuses a ring ID while
-    another node is still on that ring. This does not happen, for the following reasons.
+    Only the first reservation must be on disk before the node starts. After that, ring IDs stay
+    unique even if the disk is slow, hung, full or read-only.
 
-    While this process lives, it uses the sequence in memory. Its successor refuses to start while
-    the file cannot be written. If the disk is repaired while this process lives, the next retry
-    stores the sequence. If this process dies first, the repair takes longer than the other nodes
-    need to abandon a ring that has lost a member, and their join messages then carry higher
-    sequences, which every node adopts.
+    Args:
+        directory: The state directory.
+        node_id: The ID of this node.
+        on_stored: Called with each reservation passed to `store`, once it is durable.
+        on_log: Called with each log event.
     """
 
-    __slots__ = ("_loop", "_on_log", "_seq", "_store", "_timer", "last_error")
+    __slots__ = ("_file", "_has_failed", "_on_log", "_on_stored", "writer")
 
     def __init__(
-        self, store: RingIdFile, on_log: Callable[[Log], None], loop: asyncio.AbstractEventLoop
+        self,
+        directory: str,
+        node_id: NodeId,
+        on_stored: Callable[[int], None],
+        on_log: Callable[[Log], None],
     ) -> None:
-        self._store = store
+        self._file = RingIdFile(directory, node_id)
+        self._on_stored = on_stored
         self._on_log = on_log
-        self._loop = loop
-        self._seq = 0
-        self._timer: asyncio.TimerHandle | None = None
-        self.last_error = ""
-        """The error that prevents the current sequence from being stored, or "" if it is stored."""
+        self._has_failed = False
+        self.writer = DiskWriter[int](
+            self._file.path, self._write, self._on_result, node_id=node_id, on_log=on_log
+        )
 
-    def store(self, seq: int) -> None:
-        """Store the sequence of the ring being formed. Repeated failures are logged only once."""
-        self._seq = seq
-        try:
-            self._store.store(seq)
-        except RingIdFileError as error:
-            if not self.last_error:
-                self._on_log(Log(LogEvent.RING_SEQ_NOT_STORED, seq, text=str(error)))
-            self.last_error = str(error)
-            if self._timer is None:
-                self._timer = self._loop.call_later(RETRY_SECONDS, self._retry)
-            return
-        self._on_log(Log(LogEvent.RING_SEQ_STORED, seq))
-        if self.last_error:
-            self.last_error = ""
-            self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._store.path)))
+    def begin_incarnation(self) -> Incarnation:
+        """Store this incarnation's first reservation, blocking until it is durable.
+
+        Raises:
+            RingIdFileError: If the file cannot be read or written.
+        """
+        if self._file.is_corrupt:
+            text = f"{self._file.path} is corrupt; starting with ring sequence 0"
+            self._on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
+        incarnation = next_incarnation(self._file.load())
+        if error := self.writer.write_blocking(incarnation.reserved):
+            raise RingIdFileError(error)
+        return incarnation
+
+    def store(self, effect: StoreRingSeq) -> None:
+        """Store a reservation in the background."""
+        self.writer.submit(effect.seq)
 
     def close(self) -> None:
-        """Retry a failed write one last time and close the file. This is idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-            with contextlib.suppress(RingIdFileError):
-                self._store.store(self._seq)
-        self._store.close()
+        """Wait briefly for the latest reservation and close the file. This is idempotent."""
+        if self.writer.flush():  # otherwise the writer thread is still using the file
+            self._file.close()
 
-    def _retry(self) -> None:
-        self._timer = None
-        if self.last_error:
-            self.store(self._seq)
+    def _write(self, seq: int) -> None:
+        self._file.store(seq)
+
+    def _on_result(self, seq: int, error: str) -> None:
+        if error:
+            self._on_log(Log(LogEvent.RING_SEQ_NOT_STORED, seq, text=error))
+        else:
+            self._on_stored(seq)
+            self._on_log(Log(LogEvent.RING_SEQ_STORED, seq))
+            if self._has_failed:
+                self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._file.path)))
+        self._has_failed = bool(error)

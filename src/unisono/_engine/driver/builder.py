@@ -49,6 +49,7 @@ def build_node(
     on_log: Callable[[Log], None],
     on_failure: Callable[[Exception], None],
     clock: Callable[[], int],
+    reserved: int | None = None,
     highest_expected_votes: int = 0,
     has_external_clients: bool = True,
     config_file: Path = Path(),
@@ -64,6 +65,7 @@ def build_node(
         on_log: Called with each log event.
         on_failure: Called with an unexpected exception, after which the member must be closed.
         clock: Returns the monotonic time in nanoseconds.
+        reserved: The ring sequence reservation on disk, or None if the member stores none.
         highest_expected_votes: The value stored by `expected_votes_tracking`, or 0.
         has_external_clients: Whether the clients run in other processes.
         config_file: The file that the settings came from, which may contain a key.
@@ -77,6 +79,7 @@ def build_node(
         settings.ring,
         settings.node_id,
         ring_seq,
+        reserved=reserved,
         known=None if is_dynamic else [node.node_id for node in settings.nodes],
         jitter=random.random(),
     )

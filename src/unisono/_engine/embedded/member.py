@@ -23,7 +23,7 @@ from unisono._base.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
+from unisono._base.ring_interface import Leave, Left, Log, NodeDown
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
@@ -96,7 +96,6 @@ class Member:
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(
             self._ignore_effect,
-            StoreRingSeq,
             StoreExpectedVotes,
             DumpRequested,
             ReopenLogs,

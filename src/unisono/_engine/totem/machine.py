@@ -74,7 +74,8 @@ class Totem:
     Args:
         settings: The ring's timeouts and limits.
         node_id: The ID of this node.
-        ring_seq: The stored ring sequence number plus one.
+        ring_seq: The initial ring sequence number; see `next_incarnation`.
+        reserved: The ring sequence reservation on disk, or None if the node stores none.
         known: The nodes that may join, or None to allow any.
         jitter: The fraction (0 to 1) of send_join by which this node delays its joins.
     """
@@ -96,6 +97,7 @@ class Totem:
         node_id: NodeId,
         ring_seq: int,
         *,
+        reserved: int | None = None,
         known: Collection[NodeId] | None = None,
         jitter: float = 0.0,
     ) -> None:
@@ -106,7 +108,15 @@ class Totem:
         self._ordering = self._visit.ordering
         self._hold = self._visit.hold
         known = None if known is None else frozenset(known)
-        self._ring = Ring(context, self._visit, self._delivery, store, known=known, jitter=jitter)
+        self._ring = Ring(
+            context,
+            self._visit,
+            self._delivery,
+            store,
+            known=known,
+            jitter=jitter,
+            reserved=reserved,
+        )
         # Bind the fast paths directly to save a call per message.
         fast_path = TotemFastPath(
             context, self._ordering, self._delivery, self._hold, self._visit.sender
@@ -164,6 +174,10 @@ class Totem:
         if self._context.to_self:
             self._run_to_self(now)
         return SubmitResult.ACCEPTED
+
+    def confirm_reservation(self, reserved: int) -> None:
+        """Record that the value of a `StoreRingSeq` effect is on disk. This causes no effects."""
+        self._ring.sequence.confirm(reserved)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due at `now`."""

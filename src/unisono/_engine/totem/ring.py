@@ -26,6 +26,7 @@ from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.join_backoff import JoinBackoff
 from unisono._engine.totem.pause import PauseDetector
 from unisono._engine.totem.recovery import Recovery
+from unisono._engine.totem.ring_sequence import RingSequence
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.states import Input, State
 from unisono._engine.totem.timers import NEVER, Timer
@@ -56,7 +57,7 @@ class Ring:
         "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_failed",
         "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members", "_ordering",
         "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known",
-        "members", "pause", "state",
+        "members", "pause", "sequence", "state",
     )  # fmt: skip
 
     def __init__(
@@ -68,6 +69,7 @@ class Ring:
         *,
         known: frozenset[NodeId] | None,
         jitter: float,
+        reserved: int | None,
     ) -> None:
         self._context = context
         self._counters = context.counters
@@ -80,6 +82,7 @@ class Ring:
         self.pause = PauseDetector(context)
         self.state = State.STARTING
         self.id = store.ring
+        self.sequence = RingSequence(reserved)
         self.members: tuple[NodeId, ...] = ()
         """The members of the last regular configuration."""
         self._regular = store
@@ -486,12 +489,14 @@ class Ring:
             commit.ring == self.id
             and commit.memb_index == len(commit.addr)
             and tuple(commit.addr) == self._new_members
+            # An earlier incarnation may have committed to this ring without storing its sequence.
+            and commit.entries[commit.addr.index(self._me)].ring == self._regular.ring
         )
 
     def _new_commit_token(self) -> CommitToken:
         """Create the commit token for a ring that this node represents."""
         members = self._candidates()
-        ring = RingId(self._me, RingSeq(self._token_ring_seq + 4))
+        ring = RingId(self._me, RingSeq(self.sequence.allocate(self._token_ring_seq)))
         entries = [CommitEntry(NO_RING, 0, 0, 0) for _ in members]
         return CommitToken(self._me, 0, ring, 0, 0, members, entries)
 
@@ -505,9 +510,8 @@ class Ring:
         self._token_ring_seq = commit.ring.seq
         self._new_members = tuple(commit.addr)
         self._ordering.store = None
-        # Persist the sequence number before the ring can form, so that it is never reused after a
-        # restart.
-        self._effects.append(StoreRingSeq(commit.ring.seq))
+        if (reserved := self.sequence.extend(commit.ring.seq)) is not None:
+            self._effects.append(StoreRingSeq(reserved))
         self._send_commit(commit, now)
 
     def _fill_entry(self, commit: CommitToken) -> None:

@@ -238,7 +238,11 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.CLIENT_AWAKE: LogMessage(_NOTICE, "MAIN", "Client {a} ({text}) has resumed reading"),
     LogEvent.RING_UNSLOWED: LogMessage(_DEBUG, "TOTEM", "Stopped throttling the ring"),
-    LogEvent.RING_SEQ_STORED: LogMessage(_DEBUG, "TOTEM", "Stored new ring sequence {a:x}"),
+    LogEvent.RING_SEQ_STORED: LogMessage(_DEBUG, "TOTEM", "Reserved ring sequences up to {a:x}"),
+    LogEvent.DISK_WRITE_PENDING: LogMessage(
+        _WARNING, "MAIN", "Slow disk: still writing {text} after {b} ms"
+    ),
+    LogEvent.DISK_WRITE_SLOW: LogMessage(_WARNING, "MAIN", "Slow disk: writing {text} took {b} ms"),
     LogEvent.RING_SEQ_NOT_STORED: LogMessage(
         _ERROR,
         "MAIN",

@@ -195,6 +195,11 @@ class Cluster:
         self._fault(f"slow {node} x{factor}")
         self.nodes[node].slow_down(DATAGRAM_COST_NS * factor if factor > 1 else 0)
 
+    def disk_latency(self, node: NodeId, latency_ns: int) -> None:
+        """Set how long each write to a node's disk takes. 0 restores full speed."""
+        self._fault(f"disk {node} latency {latency_ns // MS} ms")
+        self.nodes[node].disk.set_latency(latency_ns)
+
     def drift(self, node: NodeId, parts_per_million: int) -> None:
         """Make a node's clock run fast by the given rate, or slow if negative."""
         self._fault(f"drift {node} {parts_per_million:+} ppm")
@@ -397,7 +402,7 @@ class Cluster:
         twin = self._create_node(
             node, original.settings, TWIN_INCARNATION_OFFSET * self._twin_count
         )
-        twin.stored_ring_seq = original.stored_ring_seq
+        twin.disk.ring_seq = original.disk.ring_seq
         self.twins[node] = twin
         self._attach(original, twin)
         twin.start()
@@ -479,6 +484,7 @@ class Cluster:
             self.configure(node, 0, ())
             host.drift(0)
             host.slow_down(0)
+            host.disk.set_latency(0)
             host.resume()
             host.pace(False)
             self.start(node)

@@ -151,6 +151,15 @@ def slow(env: ScenarioEnv, args: list[str]) -> None:
         env.cluster.slow(host.node, int(args[1]))
 
 
+def disk(env: ScenarioEnv, args: list[str]) -> None:
+    """Make each write to a node's disk take MS milliseconds. A crash loses the pending writes.
+
+    Usage: `disk N[,N] MS`
+    """
+    for host in env.hosts(args[0]):
+        env.cluster.disk_latency(host.node, int(args[1]) * MS)
+
+
 def clock(env: ScenarioEnv, args: list[str]) -> None:
     """Make a node's clock drift by a percentage, or jump forward by milliseconds.
 
@@ -350,6 +359,7 @@ COMMANDS: Final[dict[str, Callable[[ScenarioEnv, list[str]], list[str] | None]]]
     "twin": twin,
     "untwin": untwin,
     "slow": slow,
+    "disk": disk,
     "clock": clock,
     "pause": pause,
     "resume": resume,

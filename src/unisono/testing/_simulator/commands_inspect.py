@@ -33,9 +33,7 @@ def stored(env: ScenarioEnv, args: list[str]) -> list[str]:
 
     Usage: `stored N`
     """
-    return [
-        f"{node}: stored={env.cluster.nodes[NodeId(int(node))].stored_ring_seq}" for node in args
-    ]
+    return [f"{node}: stored={env.cluster.nodes[NodeId(int(node))].disk.ring_seq}" for node in args]
 
 
 def hide(env: ScenarioEnv, args: list[str]) -> None:

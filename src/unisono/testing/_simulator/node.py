@@ -58,6 +58,7 @@ from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue
 from unisono._engine.totem import Reconfigure, Start, State, Totem
+from unisono._engine.totem.ring_sequence import next_incarnation
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.clock import NodeClock
 from unisono.testing._simulator.files import READING_NS, ConfigurationFile
@@ -65,14 +66,13 @@ from unisono.testing._simulator.messages import key_of
 from unisono.testing._simulator.network import Inlet, Network
 from unisono.testing._simulator.packet_observer import TAPPED_GROUPS, PacketObserver
 from unisono.testing._simulator.scheduler import Livelock, Scheduler
+from unisono.testing._simulator.state_disk import StateDisk
 
 INBOX_BYTES_MAX: Final = 2_179_072
 """The size of the socket's receive buffer, equal to Corosync's SO_RCVBUF."""
 READ_PER_WAKE_MAX: Final = 64
 """The number of datagrams that a driver reads before checking its timers (decision D1)."""
 EFFECTS_PER_CALL_MAX: Final = 100_000
-STORES_KEPT: Final = 64
-"""The number of previously stored ring sequences to which a disk can be rolled back."""
 SYNC: Final = "sync"
 """The pseudo-state for the part of `State.OPERATIONAL` in which the services synchronise."""
 BUFFERED_MULTICASTS_MAX: Final = 512
@@ -175,8 +175,7 @@ class SimulatedNode:
         """The nodelist for the next start."""
         self.active_config = (settings, world.members)
         """The ring settings and nodelist that were used at the last start."""
-        self.stored_ring_seq: int | None = None
-        self.stored_before: deque[int] = deque(maxlen=STORES_KEPT)
+        self.disk = StateDisk(world.scheduler)
         self.process = trace.Process(node, previous_incarnations)
         self.totem: Totem | None = None
         self.services: Services = create_services(node, settings)
@@ -290,22 +289,29 @@ class SimulatedNode:
         finds the value from that many writes ago, as after restoring a snapshot.
         """
         assert self.totem is None, f"the daemon on node {self.node} is already running"
-        kept = keep_store and not (stores_back and self.stored_before)
-        if not kept and self.stored_ring_seq is not None:
-            before = self.stored_before
-            self.stored_ring_seq = before[max(0, len(before) - stores_back)] if keep_store else None
+        disk, before = self.disk, self.disk.earlier
+        kept = keep_store and not (stores_back and before)
+        if not kept and disk.ring_seq is not None:
+            disk.ring_seq = before[max(0, len(before) - stores_back)] if keep_store else None
             self.world.epochs[self.node] = self.world.epochs.get(self.node, 0) + 1
             self.world.expected_votes.pop(self.node, None)
             before.clear()
         self.process = trace.Process(self.node, self.process.incarnation + 1)
-        ring_seq = (self.stored_ring_seq or 0) + 1
+        was_behind = disk.is_behind
+        ring_seq, reserved = next_incarnation(disk.ring_seq or 0)
+        disk.write_now(reserved)  # a daemon is invisible to its peers until this write completes
         self._observer.begin(self.process)
         self._add(
             trace.Booted(
-                self._now, self.process, ring_seq, kept, _summarise_settings(self.settings)
+                self._now,
+                self.process,
+                ring_seq,
+                kept,
+                _summarise_settings(self.settings),
+                was_behind,
             )
         )
-        self.totem = Totem(self.settings, self.node, ring_seq, known=self.known)
+        self.totem = Totem(self.settings, self.node, ring_seq, reserved=reserved, known=self.known)
         self.active_config = (self.settings, self.known)
         self.services = self._create_services(self.node, self.settings)
         self._effects.clear()
@@ -333,6 +339,7 @@ class SimulatedNode:
         if self.totem is None:
             return
         self.totem = self.core = None
+        self.disk.lose_pending_writes()
         self.crash_after = self.crash_in_send = self.trap = None
         self.paused = False
         self._clock.run()
@@ -649,9 +656,8 @@ class SimulatedNode:
         self.crash()
 
     def _store(self, effect: StoreRingSeq) -> None:
-        if self.stored_ring_seq is not None:
-            self.stored_before.append(self.stored_ring_seq)
-        self.stored_ring_seq = effect.seq
+        assert self.totem is not None
+        self.disk.write(effect.seq, self.totem.confirm_reservation)
 
     def _store_expected_votes(self, effect: StoreExpectedVotes) -> None:
         self.world.expected_votes[self.node] = effect.votes

@@ -70,6 +70,8 @@ class Booted:
     kept: bool
     settings: str = ""
     """A summary of the ring settings, in the same format as in `Reconfigured`."""
+    lost_write: bool = False
+    """Whether the previous incarnation died before its last reservation was durable."""
 
     def __str__(self) -> str:
         return f"{self.process}: boot ring_seq={self.ring_seq}" + (

@@ -21,7 +21,8 @@ from unisono.testing._simulator.trace import (
 class UniqueViews(Checker):
     """Detects a ring ID that names two different memberships or fails to increase.
 
-    A node that lost its storage may reuse an ID; `Ring.epoch` distinguishes the two uses. See
+    A node that lost its storage may reuse an ID; `Ring.epoch` distinguishes the two uses. A node
+    that only lost a write in flight may restart with a lower ID, but must not reuse one. See
     extended virtual synchrony, specification 2 (configuration changes).
     """
 
@@ -35,7 +36,7 @@ class UniqueViews(Checker):
     def on_booted(self, record: Booted) -> None:
         """Check that the stored ring sequence exceeds that of every ring the node has installed."""
         node = record.process.node
-        if not record.kept:
+        if not record.kept or record.lost_write:
             self._highest.pop(node, None)
         elif record.ring_seq <= self._highest.get(node, -1):
             raise self.fail(
