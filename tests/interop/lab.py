@@ -66,6 +66,8 @@ class Lab:
         self.nodes = tuple(self.kinds)
         self.clients: dict[int, CpgClient] = {}
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
+        self.environment: dict[str, str] = {}
+        """Additional environment variables for daemons that are started from now on."""
         self._group = group
         self._transport = transport
         self.configuration = corosync_conf(
@@ -110,9 +112,10 @@ class Lab:
         """Start the daemons on these hosts (default: all), and optionally a client on each."""
         for n in nodes or self.nodes:
             argv = self.network.host(n).command(*DAEMONS[self.kinds[n]])
+            environment = os.environ | self.environment
             with self.log(n).open("ab") as log:
                 self.daemons[n] = subprocess.Popen(
-                    argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
+                    argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=environment
                 )
         if client:
             for n in nodes or self.nodes:
