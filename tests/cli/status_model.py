@@ -1,7 +1,7 @@
 """A run-time check of a decoded JSON status against the types in `unisono._base.status`."""
 
 from types import UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from unisono._base.status import Status
 
@@ -17,6 +17,8 @@ def assert_matches_model(value: Any, expected: Any = Status, path: str = "status
     elif origin in (Union, UnionType):  # always `X | None`
         if value is not None:
             assert_matches_model(value, arguments[0], path)
+    elif origin is Literal:
+        assert value in arguments, path
     elif origin is dict:
         for key, member in value.items():
             assert_matches_model(member, arguments[1], f"{path}.{key}")

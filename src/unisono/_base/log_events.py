@@ -48,6 +48,8 @@ class LogEvent(IntEnum):
     MEMBER_SILENT = 216
     NODE_REFUSES = 217
     GATHER_ORDERED = 218
+    NODE_LEAVING = 240
+    TIMER_LATE = 241
 
     # Services
     SYNC_STARTED = 300

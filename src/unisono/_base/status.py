@@ -10,7 +10,7 @@ keys that are a stable interface.
 """
 
 from collections.abc import Sequence
-from typing import NotRequired, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from unisono._base.ids import NodeId
 
@@ -24,6 +24,16 @@ class LinkStatus(TypedDict):
     """Whether packets arrive from the peer while outgoing packets go unanswered."""
     latency_us: int
     """Smoothed round-trip time, or 0 until it has been measured."""
+    last_latency_us: int
+    """The most recent round-trip time."""
+    answers: int
+    """Number of answered pings."""
+    lost_pings: int
+    """Number of pings that have counted towards `loss_percent`."""
+    recent_losses: int
+    """Number of those that `loss_percent` still includes."""
+    is_narrow: bool
+    """Whether the path MTU is below the interface's, although `knet_mtu` does not limit it."""
     max_payload: int
     """Largest UDP payload that fits the path, in bytes."""
     mtu: NotRequired[int]
@@ -220,6 +230,105 @@ class MessageCounts(TypedDict):
     batches: int
 
 
+class RingChangeStatus(TypedDict):
+    """The members of a new ring, and how they differ from those of the previous one."""
+
+    members: list[int]
+    joined: list[int]
+    left: list[int]
+    stopped: list[int]
+    """The nodes in `left` that announced their departure. The others failed or were excluded."""
+
+
+class IncidentStatus(TypedDict):
+    """One or more occurrences of a condition. Times are Unix times on the local node's clock."""
+
+    kind: str
+    """A value of `incidents.Kind`, or another one from a peer that runs a later version."""
+    severity: Literal["info", "warning"]
+    reporter: int
+    """The node that observed it."""
+    node: int | None
+    """The node that it is about; for a link, the far end."""
+    link: int | None
+    start: float
+    last: float
+    """When the latest occurrence began."""
+    end: float | None
+    """When the latest occurrence ended, or None while it lasts."""
+    count: int
+    value: int
+    """The worst measurement, in a unit that depends on `kind`."""
+    detail: str
+    """A phrase that can follow the node's name and a colon. It may come from a peer."""
+    ring: NotRequired[RingChangeStatus]
+
+
+class MatrixCell(TypedDict):
+    """A node's measurements of its link to `node`."""
+
+    node: int
+    link: int
+    state: Literal["up", "one_way", "down"]
+    active: bool
+    """Whether the link carries the traffic."""
+    latency_us: int
+    loss_percent: int
+    mtu: int
+
+
+class MatrixRow(TypedDict):
+    """What one node reports about itself and its links."""
+
+    node: int
+    age_ms: int
+    """The time since the row arrived; 0 for the local node."""
+    uptime_seconds: int
+    config_version: int
+    paused_ms: int
+    """The sum of the process's pauses during the last minute."""
+    longest_pause_ms: int
+    links: list[MatrixCell]
+
+
+class LinkSeries(TypedDict):
+    """The measurements of one local link, with None wherever it was down."""
+
+    node: int
+    link: int
+    latency_us: list[int | None]
+    loss_percent: list[int | None]
+
+
+class TimeSeries(TypedDict):
+    """The local node's last ten minutes, as columns of equal length, oldest first."""
+
+    time: list[float]
+    messages_per_second: list[float]
+    paused_ms: list[int]
+    """The time for which the process was paused since the previous point."""
+    members: list[int]
+    links: list[LinkSeries]
+
+
+class Diagnosis(TypedDict):
+    """The incident history, the link matrix and the time series."""
+
+    time: float
+    """The Unix time of this report."""
+    incidents: list[IncidentStatus]
+    """What this node has observed and what its peers report about themselves, oldest first."""
+    observations: list[IncidentStatus]
+    """What the peers report about other nodes and their links to them, oldest first."""
+    matrix: list[MatrixRow]
+    """A row for each node that has answered. Corosync nodes never do."""
+    series: TimeSeries
+    malformed: int
+    """Number of invalid reports from peers."""
+    is_truncated: bool
+    """Whether entries were omitted to keep the response within its size limit."""
+
+
 class Status(TypedDict, total=False):
     """The complete status of a node. Each service contributes some of the keys."""
 
@@ -228,6 +337,8 @@ class Status(TypedDict, total=False):
     members: list[int]
     nodes: list[int]
     """IDs of the configured nodes."""
+    names: dict[str, str]
+    """Names of the configured nodes, by node ID."""
     failure_detection_ms: int
     """The token timeout plus the consensus timeout, after which a silent node is removed."""
     sync: SyncStatus
@@ -249,5 +360,7 @@ class Status(TypedDict, total=False):
     """Number of groups omitted from `groups` to keep the response within its size limit."""
     messages: MessageCounts
     daemon: DaemonStatus
+    diagnosis: Diagnosis
+    """Present only on request, because it is large and makes the node query its peers."""
     rates: dict[str, float]
     """Growth of the counters per second. Added by `unisono status`, not by the node."""

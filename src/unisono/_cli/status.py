@@ -62,12 +62,12 @@ def sample(instance: Path | None, seconds: float) -> Status:
         UnisonoError: If the daemon is unreachable or does not respond.
     """
     with blocking.connect(instance, protocol="stream") as node:
-        first = cast("Status", node.status())
+        first = cast("Status", node.status(diagnosis=True))
         if seconds <= 0:
             return first
         start = time.monotonic()
         time.sleep(seconds)
-        second = cast("Status", node.status())
+        second = cast("Status", node.status(diagnosis=True))
     return {**second, "rates": rates(first, second, time.monotonic() - start)}
 
 

@@ -211,7 +211,7 @@ class Core(ABC):
         """Queue messages from index `start` until the buffer is full, and return the next index."""
 
     @abstractmethod
-    def request_status(self) -> int:
+    def request_status(self, *, diagnosis: bool = False) -> int:
         """Queue a query for the daemon's status and return its request ID."""
 
     @abstractmethod

@@ -152,7 +152,7 @@ class CpgCore(Core):
             previous.commits.sent -= 1
         previous.output.clear()
 
-    def request_status(self) -> int:
+    def request_status(self, *, diagnosis: bool = False) -> int:
         """Raise ClusterError, because the CPG service has no status query."""
         raise ClusterError(
             CsError.NOT_SUPPORTED,

@@ -237,11 +237,12 @@ class StreamCore(Core):
                 self.commits.sent += count_batch(sent.batch)
                 previous.commits.sent -= count_batch(sent.batch)
 
-    def request_status(self) -> int:
+    def request_status(self, *, diagnosis: bool = False) -> int:
         """Queue a status query, whose response is JSON, and return its request ID."""
         request_id = self._new_request_id()
+        argument = stream_protocol.WITH_DIAGNOSIS if diagnosis else b""
         self._queue_frame(
-            stream_protocol.encode_query(request_id, stream_protocol.QueryType.STATUS)
+            stream_protocol.encode_query(request_id, stream_protocol.QueryType.STATUS, argument)
         )
         return request_id
 

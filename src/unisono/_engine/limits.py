@@ -125,6 +125,8 @@ SECURE_PAYLOAD_BYTES_FLOOR: Final = 512
 """Lower bound on the payload size, whatever the interface reports. Handshakes need this much."""
 PINGS_OUTSTANDING_MAX: Final = 64
 """Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
+PAUSE_NS_MIN: Final = 100_000_000
+"""Minimum lateness of a timer that counts as a pause of the process."""
 HEARTBEATS_OUTSTANDING_MAX: Final = 1_024
 """Maximum number of heartbeats per link that can still be answered: over 10 s of rapid pings."""
 QUEUED_PROBES_MAX: Final = 128

@@ -48,6 +48,10 @@ class Kind(IntEnum):
     PROGRESS = 70
 
 
+WITH_DIAGNOSIS: Final = b"diagnosis"
+"""The argument of a STATUS query that requests the diagnosis too. Older daemons ignore it."""
+
+
 class QueryType(IntEnum):
     """The subject of a QUERY frame."""
 
@@ -106,7 +110,7 @@ class Send:
 
 @event
 class Query:
-    """A query. `argument` is the group name for `QueryType.MEMBERS` and empty otherwise."""
+    """A query. `argument` is the group name for MEMBERS, and may be `WITH_DIAGNOSIS` for STATUS."""
 
     request: int
     what: int

@@ -144,8 +144,13 @@ class Node:
         connection, response = self._query(lambda core: core.request_members(name))
         return connection.core.decode_members(response.body)
 
-    def status(self) -> dict[str, Any]:
+    def status(self, *, diagnosis: bool = False) -> dict[str, Any]:
         """Return the daemon's status, in the format of `unisono status --json`.
+
+        Args:
+            diagnosis: Whether to include the incident history, the link matrix and the time series
+                under the key "diagnosis". The daemon then also asks its peers for their latest
+                reports, which a later call returns.
 
         Raises:
             ClusterError: With code NOT_SUPPORTED, if the node uses libqb.
@@ -153,7 +158,7 @@ class Node:
             ConnectionLost: If the daemon is lost and cannot be reached again.
             UsageError: If the node is not open.
         """
-        _, response = self._query(lambda core: core.request_status())
+        _, response = self._query(lambda core: core.request_status(diagnosis=diagnosis))
         try:
             status = json.loads(response.body)
         except ValueError as reason:

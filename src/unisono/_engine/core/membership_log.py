@@ -17,6 +17,13 @@ def format_membership(event: ConfigurationChanged, left: Iterable[int]) -> str:
     )
 
 
+def parse_membership(text: str) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the nodes that joined and those that left, given a line from `format_membership`."""
+    head, _, left = text.partition(" left:")
+    joined = head.partition(" joined:")[2]
+    return tuple(map(int, joined.split())), tuple(map(int, left.split()))
+
+
 def format_members(event: ConfigurationChanged) -> str:
     """Format a line such as `Members[3]: 1 2 3`."""
     return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"

@@ -41,6 +41,7 @@ from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.config_reloader import Load, no_config_file
+from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
@@ -77,8 +78,9 @@ class Node:
 
     __slots__ = (
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
-        "_loop", "_network", "_pauses", "_reloader", "_ring_seq", "_services", "_settings",
-        "_totem", "blackbox", "counters", "end_batch", "formed", "on_log", "stopped", "submit",
+        "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
+        "_settings", "_totem", "blackbox", "counters", "end_batch", "formed", "on_log", "stopped",
+        "submit",
     )  # fmt: skip
 
     def __init__(
@@ -126,6 +128,8 @@ class Node:
         handler = self.blackbox.fast_listener(
             self.counters.counts, log.enabled_events, self._record_and_log
         )
+        self._observer = ObserverDriver(settings.node_id, clock)
+        handler = self._observer.tap(handler)
         self.on_log = handler if listener is None else _with_listener(listener, handler)
         """The handler that counts, records and logs each log event."""
         log.listener = self.blackbox.listener
@@ -143,6 +147,7 @@ class Node:
         components = build_node(
             lambda: self._settings,
             self._ipc,
+            observer=self._observer,
             ring_seq=incarnation.ring_seq,
             reserved=incarnation.reserved,
             get_status=self.status_report,
@@ -198,6 +203,7 @@ class Node:
             self.close()
             raise
         self._absent_nodes.start()
+        self._observer.start()
         self._host.start()
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
@@ -221,6 +227,7 @@ class Node:
         self._host.close(clean=self._exit_status != EXIT_FATAL_ERROR)
         self._reloader.close()
         self._absent_nodes.close()
+        self._observer.close()
         self._ipc.close()
         self._network.close()
         self._ring_seq.close()

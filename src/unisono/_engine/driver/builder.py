@@ -17,11 +17,13 @@ from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.core import NodeCore
+from unisono._engine.diagnosis import Reading
 from unisono._engine.driver.config_reloader import ConfigReloader, Load, no_config_file
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.member_services import MemberServices
 from unisono._engine.driver.network import Network
+from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.totem import Totem
 
 if TYPE_CHECKING:
@@ -44,6 +46,7 @@ def build_node(
     get_settings: Callable[[], Settings],
     clients: LocalClients,
     *,
+    observer: ObserverDriver,
     ring_seq: int,
     get_status: "Callable[[], DaemonStatus]",
     on_log: Callable[[Log], None],
@@ -60,6 +63,7 @@ def build_node(
     Args:
         get_settings: Returns the settings currently in effect.
         clients: The member's local clients.
+        observer: The recorder of incidents. `on_log` must include its `tap`.
         ring_seq: The initial ring sequence, which must exceed that of all earlier incarnations.
         get_status: Returns the host process's section of the status report.
         on_log: Called with each log event.
@@ -84,7 +88,7 @@ def build_node(
         jitter=random.random(),
     )
     service_settings = _with_placeholder_nodes(settings) if is_dynamic else settings
-    services = MemberServices(service_settings, get_status, highest_expected_votes)
+    services = MemberServices(service_settings, get_settings, get_status, highest_expected_votes)
     core = NodeCore(totem, services, queues=clients.clients.connections.values)
     driver = NodeDriver(
         core,
@@ -105,6 +109,10 @@ def build_node(
         clock=clock,
         loop=loop,
     )
+    network.on_control.append(observer.on_control)
+    observer.send = network.send_control
+    observer.read = lambda: _take_reading(get_settings(), totem, network)
+    services.provide_diagnosis(observer.status)
     services.cfg.link_states = network.link_states
     reloader = ConfigReloader(
         load,
@@ -116,6 +124,15 @@ def build_node(
     )
     driver.register_handler(reloader.read, ReadConfiguration)
     return NodeComponents(totem, services, core, driver, network, reloader)
+
+
+def _take_reading(settings: Settings, totem: Totem, network: Network) -> Reading:
+    return Reading(
+        [node.node_id for node in settings.nodes],
+        network.status(),
+        totem.counters["messages_sent"] + totem.counters["messages_received"],
+        settings.config_version,
+    )
 
 
 def _with_placeholder_nodes(settings: Settings) -> Settings:

@@ -14,18 +14,25 @@ if TYPE_CHECKING:
 class MemberServices(ServiceManager):
     """A service manager whose status report includes a section about the host process."""
 
-    __slots__ = ("_get_status",)
+    __slots__ = ("_get_settings", "_get_status")
 
     def __init__(
         self,
         settings: Settings,
+        get_settings: Callable[[], Settings],
         get_status: "Callable[[], DaemonStatus]",
         highest_expected: int = 0,
     ) -> None:
-        """Create the services. `get_status` returns the "daemon" section of the status report."""
+        """Create the services.
+
+        `get_settings` returns the current settings with the real node list, and `get_status` the
+        "daemon" section of the status report.
+        """
         super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
+        self._get_settings = get_settings
         self._get_status = get_status
 
     def status(self) -> "Status":
         """Return the JSON-serialisable report that `unisono status` displays."""
-        return {**super().status(), "daemon": self._get_status()}
+        names = {str(node.node_id): node.name for node in self._get_settings().nodes}
+        return {**super().status(), "names": names, "daemon": self._get_status()}

@@ -17,6 +17,7 @@ from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.peer_resolver import PeerResolver
+from unisono._engine.net.links.events import ControlReceived, SendControl
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap.statistics import Source
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
     from unisono._engine.driver.knet_network import KnetNetwork
     from unisono._engine.driver.secure_network import SecureNetwork
+    from unisono._engine.net.sockets.linked import LinkedTransport
 
 
 class Network:
@@ -37,11 +39,13 @@ class Network:
         "_driver",
         "_ipc",
         "_knet",
+        "_linked",
         "_load",
         "_loop",
         "_on_failure",
         "_on_log",
         "_secure",
+        "on_control",
         "transport",
     )  # fmt: skip
 
@@ -80,12 +84,23 @@ class Network:
         self._secure: SecureNetwork | None = None
         self._knet: KnetNetwork | None = None
         self._resolver: PeerResolver | None = None
+        self._linked: LinkedTransport | None = None
         self.transport: Transport | None = None
+        self.on_control: list[Callable[[ControlReceived], None]] = []
+        """The handlers of control messages, which must be added before `open` is called."""
 
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
+        if self._linked is not None:
+            for handler in self.on_control:
+                self._linked.register_handler(handler, ControlReceived)
         self._restart_resolver(settings, self.transport)
+
+    def send_control(self, message: SendControl) -> None:
+        """Send a control message, if the transport has them."""
+        if self._linked is not None:
+            self._linked.submit(message)
 
     def _open_transport(self, settings: Settings) -> Transport:
         if settings.transport.linked is None:
@@ -110,7 +125,8 @@ class Network:
             clock=self._clock,
             loop=self._loop,
         )
-        return self._secure.open(settings)
+        self._linked = self._secure.open(settings)
+        return self._linked
 
     def _open_knet(self, settings: Settings, knet: KnetSettings) -> Transport:
         from unisono._engine.driver.knet_network import KnetNetwork
@@ -125,7 +141,8 @@ class Network:
             clock=self._clock,
             loop=self._loop,
         )
-        return self._knet.transport
+        self._linked = self._knet.transport
+        return self._linked
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply changed nodes, addresses, link priorities and timeouts."""

@@ -26,6 +26,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, NodeDown
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
+from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
@@ -66,6 +67,8 @@ class Member:
         log.peers = {node.node_id: node.name for node in settings.nodes}
         self._loop = loop = asyncio.get_running_loop()
         self._created_at = time.monotonic()
+        self._observer = ObserverDriver(settings.node_id, clock)
+        self._on_log = self._observer.tap(self._write_log)
         self.clients = Clients()
         self._server = InProcessServer(self, self.clients, log_events=self._on_log)
         self.formed: asyncio.Future[None] = loop.create_future()
@@ -78,6 +81,7 @@ class Member:
         components = build_node(
             lambda: self._settings,
             self,
+            observer=self._observer,
             ring_seq=first_ring_seq(),
             get_status=self._status_report,
             on_log=self._on_log,
@@ -112,6 +116,7 @@ class Member:
         except ConfigError:
             self.close("start-up failed")
             raise
+        self._observer.start()
         forks.watch(self)
         watch_loop(self.hang_seconds_max)
         self._is_watched = True
@@ -136,6 +141,7 @@ class Member:
             self._is_watched = False
             unwatch_loop()
         self._driver.stop()
+        self._observer.close()
         self._reloader.close()
         self._server.close()
         self._network.close()
@@ -145,6 +151,7 @@ class Member:
     def disown(self) -> None:
         """Stop the member in a forked child, without affecting the parent."""
         self._driver.stop()
+        self._observer.close()
         self._network.disown()
         if not self.stopped.done():
             self.stopped.set_result("the member belongs to the parent of this forked process")
@@ -235,7 +242,7 @@ class Member:
     def _ignore_effect(self, _effect: object) -> None:
         """Ignore an effect that applies only to a daemon."""
 
-    def _on_log(self, entry: Log) -> None:
+    def _write_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(None)
         self._log.on_log(entry)

@@ -46,7 +46,7 @@ from unisono._engine.services.sync import Sync
 from unisono._engine.services.votequorum import Votequorum
 
 if TYPE_CHECKING:
-    from unisono._base.status import Status
+    from unisono._base.status import Diagnosis, Status
 
 SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum, Stream)
 """All service classes, each listed after its dependencies."""
@@ -264,6 +264,10 @@ class ServiceManager:
         """Return a description of a local client, for log messages."""
         connection = self._connections.get(client)
         return "gone" if connection is None else connection.describe()
+
+    def provide_diagnosis(self, source: "Callable[[], Diagnosis]") -> None:
+        """Set the source of the status's "diagnosis" section."""
+        self._context.diagnosis = source
 
     def status(self) -> "Status":
         """Return the services' part of `unisono status`, as JSON-compatible values."""

@@ -48,7 +48,7 @@ from unisono._engine.agreement import Agreement
 from unisono._engine.services.access import Role, is_allowed
 
 if TYPE_CHECKING:
-    from unisono._base.status import Status
+    from unisono._base.status import Diagnosis, Status
 
 Effect: TypeAlias = (
     Multicast
@@ -102,6 +102,7 @@ class ServiceContext:
         "all_unisono",
         "all_unisono_ring",
         "counters",
+        "diagnosis",
         "effects",
         "end_phase",
         "has_keyring",
@@ -146,6 +147,8 @@ class ServiceContext:
         """A function that tells CMAP that the keys with a given prefix may have changed."""
         self.status: Callable[[], Status] = lambda: {}  # noqa: PIE807  # `dict` is not a Status
         """A function that returns the status of the whole daemon."""
+        self.diagnosis: Callable[[], Diagnosis] | None = None
+        """A function that returns the incident history and the link matrix, if there are any."""
         self.end_phase: Callable[[], None] = _noop
         """A function that ends a synchronisation phase that was kept open with `holds_phase`."""
         self.now = Nanos(0)

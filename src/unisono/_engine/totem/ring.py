@@ -234,6 +234,8 @@ class Ring:
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
         elif self._is_fresh(join):
             self._log(LogEvent.JOIN_HEARD, join.system_from, join.ring_seq)
+            if join.leave:
+                self._log(LogEvent.NODE_LEAVING, join.system_from)
             self.backoff.proposers.add(join.system_from)
             if join.system_from in self.members:
                 self.backoff.end_delay(join.proc, now)

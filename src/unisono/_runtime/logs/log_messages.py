@@ -110,6 +110,8 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         "TOTEM",
         "Process pause detected for {a} ms, flushing membership messages",
     ),
+    LogEvent.NODE_LEAVING: LogMessage(_DEBUG, "TOTEM", "Node {a} is leaving the ring"),
+    LogEvent.TIMER_LATE: LogMessage(_DEBUG, "MAIN", "The process did not run for {a} ms"),
     LogEvent.RECOVERY_STARTED: LogMessage(
         _DEBUG, "TOTEM", "Started recovering messages from the old ring"
     ),

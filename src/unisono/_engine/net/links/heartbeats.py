@@ -23,7 +23,7 @@ class Heartbeats:
     loss, and neither does an outage, which the link's state reports instead.
     """
 
-    __slots__ = ("_lost", "_pending", "_sampled_at", "_samples", "_unanswered")
+    __slots__ = ("_lost", "_pending", "_sampled_at", "_samples", "_unanswered", "total_lost")
 
     def __init__(self) -> None:
         self._unanswered: dict[int, Nanos] = {}
@@ -35,6 +35,8 @@ class Heartbeats:
         self._lost: set[int] = set()
         """The samples that went unanswered."""
         self._sampled_at = Nanos(-SAMPLE_INTERVAL_NS)
+        self.total_lost = 0
+        """The number of samples that were ever counted as lost."""
 
     @property
     def samples(self) -> int:
@@ -78,6 +80,7 @@ class Heartbeats:
             elif not is_outage:
                 self._samples.append(sample)
                 self._lost.add(sample)
+                self.total_lost += 1
         self._discard_old(time_ns)
         return sent
 

@@ -43,7 +43,8 @@ class Link:
         "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
         "_outstanding", "_ping_at", "_pings_second", "_pong_streak", "_pongs_needed",
         "_silent_since", "_up_since", "answered_at", "changes", "config", "interval_ns", "is_idle",
-        "is_one_way", "is_up", "latency_ns", "losses", "path", "heartbeats",
+        "is_one_way", "is_up", "latency_ns", "losses", "path", "heartbeats", "_answers",
+        "_last_latency_ns",
     )  # fmt: skip
 
     def __init__(
@@ -70,6 +71,8 @@ class Link:
         """Whether the peer's packets arrive although the link is down."""
         self.latency_ns = 0
         """The smoothed round-trip time, or 0 before the first measurement."""
+        self._last_latency_ns = 0
+        self._answers = 0
         self.losses = 0
         """The number of heartbeats that went unanswered."""
         self.changes = 0
@@ -294,6 +297,8 @@ class Link:
             self._pong_streak = 0
 
     def _measure(self, round_trip: int) -> None:
+        self._answers += 1
+        self._last_latency_ns = round_trip
         if not self.latency_ns:
             self.latency_ns = round_trip
         else:
@@ -306,6 +311,11 @@ class Link:
             "up": self.is_up,
             "one_way": self.is_one_way,
             "latency_us": self.latency_ns // 1_000,
+            "last_latency_us": self._last_latency_ns // 1_000,
+            "answers": self._answers,
+            "lost_pings": self.heartbeats.total_lost,
+            "recent_losses": self.heartbeats.lost,
+            "is_narrow": self.path.is_narrow,
             "max_payload": self.path.max_payload,
             "losses": self.losses,
             "loss_percent": self.heartbeats.loss_percent,

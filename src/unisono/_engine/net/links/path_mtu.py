@@ -82,6 +82,11 @@ class PathMtu:
         return self._next_at
 
     @property
+    def is_narrow(self) -> bool:
+        """Whether packets of the interface's size are wanted, but not known to arrive."""
+        return not self._fixed and self.max_payload < self._limit
+
+    @property
     def is_unconfirmed(self) -> bool:
         """Whether the current size has succeeded only once, or its last check is unanswered."""
         return self._check_at is not None or self._lost > 0 or self._is_unverified

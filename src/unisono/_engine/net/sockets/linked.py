@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
-from unisono._engine.limits import ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
+from unisono._engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
 from unisono._engine.net.links.events import (
     ALL_NODES,
     Begin,
@@ -330,6 +330,7 @@ class LinkedTransport:
         try:
             now = Nanos(self._clock())
             if now - self._armed_ns > self._pause_ns:
+                self._report_lateness(now)
                 self._on_pause(now)
             machine = self._machine
             if len(reads) == 1 and not self._deferred:
@@ -467,11 +468,16 @@ class LinkedTransport:
         self._call_guarded(self._expire)
 
     def _expire(self, now: Nanos) -> None:
+        self._report_lateness(now)
         if now - self._armed_ns > self._pause_ns:
             self._on_pause(now)
         self._armed_ns = _NEVER
         self._machine.expire(now)
         self._drain(now)
+
+    def _report_lateness(self, now: Nanos) -> None:
+        if now - self._armed_ns >= PAUSE_NS_MIN:
+            self._on_log(Log(LogEvent.TIMER_LATE, (now - self._armed_ns) // MS))
 
     def _on_pause(self, now: Nanos) -> None:
         """Notify the machine that the process was paused, as an overdue timer shows."""

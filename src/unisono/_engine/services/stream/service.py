@@ -32,6 +32,7 @@ from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.service import Connection, FastSend, Handler, Service, ServiceContext
 from unisono._engine.services.stream.client import StreamClient
+from unisono._engine.services.stream.diagnosis_size import limit_size
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
@@ -283,9 +284,11 @@ class Stream(Service):
         body = handle(client, query)
         return None if body is None else stream.encode_answer(query.request, body)
 
-    def _on_status(self, _client: StreamClient, _query: stream.Query) -> bytes:
-        """Return the status as JSON, omitting groups until it fits in one response."""
+    def _on_status(self, _client: StreamClient, query: stream.Query) -> bytes:
+        """Return the status as JSON, omitting entries until it fits in one response."""
         status = self.context.status()
+        if query.argument == stream.WITH_DIAGNOSIS and self.context.diagnosis is not None:
+            status["diagnosis"] = limit_size(self.context.diagnosis())
         body, groups = _encode(status), status["groups"]
         shown = len(groups)
         while len(body) > stream.ANSWER_BYTES_MAX and shown:

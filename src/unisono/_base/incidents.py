@@ -1,0 +1,43 @@
+"""The kinds of incident that a node records. docs/reference/status.md describes them."""
+
+from enum import StrEnum
+from typing import Final
+
+
+class Kind(StrEnum):
+    """The kind of an incident. The values appear in the status and in control messages."""
+
+    # A node observes these about itself.
+    STARTED = "started"
+    PAUSED = "paused"
+    SHORT_PAUSE = "short_pause"
+    STUTTERING = "stuttering"
+    SLOW_DISK = "slow_disk"
+    DISK_ERROR = "disk_error"
+    CLIENT_BACKLOG = "client_backlog"
+    INTERFACE_MISSING = "interface_missing"
+    NO_QUORUM = "no_quorum"
+    RELOAD_FAILED = "reload_failed"
+
+    # These are about any node.
+    STOPPED = "stopped"
+    EXITED = "exited"
+    EXCLUDED = "excluded"
+    CONFIG_MISMATCH = "config_mismatch"
+    KEY_MISMATCH = "key_mismatch"
+
+    # These are about a link to a peer.
+    NO_CONTACT = "no_contact"
+    LINK_DOWN = "link_down"
+    ONE_WAY = "one_way"
+    LATENCY = "latency"
+    LOSS = "loss"
+    MTU = "mtu"
+
+    # These are about the cluster.
+    RING = "ring"
+    TOKEN_LOST = "token_lost"
+
+
+ROUTINE_KINDS: Final = frozenset((Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, Kind.NO_CONTACT))
+"""The kinds that also occur in a healthy cluster, as do ring changes in which no node fails."""

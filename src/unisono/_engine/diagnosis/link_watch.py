@@ -1,0 +1,133 @@
+"""Detection of link incidents in periodic readings of the transport's status."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.incidents import Kind
+from unisono._engine.diagnosis.history import History, Subject
+
+if TYPE_CHECKING:
+    from unisono._base.status import LinkStatus, RejectionStatus, TransportStatus
+
+LATENCY_US_MIN: Final = 100_000
+"""The round-trip time from which a link is slow. Every message waits for it at least once."""
+LOSS_PERCENT_MIN: Final = 8
+"""The round-trip loss from which a link is lossy."""
+LOST_PINGS_MIN: Final = 3
+LOSS_QUIET_NS: Final = 12 * SECOND
+"""The time without a lost ping after which a link is no longer lossy."""
+REJECTION_QUIET_SECONDS: Final = 10
+_READINGS_MIN: Final = {Kind.NO_CONTACT: 2, Kind.ONE_WAY: 2, Kind.LATENCY: 3, Kind.MTU: 3}
+"""How many consecutive readings must show a condition, because each can also be transient."""
+_KEY_REASONS: Final = ("key-differs", "retired-key", "crypto-differs", "corrupt-or-forged")
+_LINK_KINDS: Final = (*_READINGS_MIN, Kind.LOSS, Kind.LINK_DOWN)
+
+
+@dataclass(slots=True)
+class _Previous:
+    """A link's counters at the previous reading."""
+
+    answers: int = 0
+    lost: int = 0
+    lost_at: int = 0
+
+
+class LinkWatch:
+    """Begins and ends the incidents that no log event announces."""
+
+    __slots__ = ("_history", "_links", "_rejections", "_streaks")
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        self._links: dict[tuple[int, int], _Previous] = {}
+        self._streaks: dict[Subject, tuple[int, Nanos]] = {}
+        """For each condition that holds, the number of readings and the time of the first."""
+        self._rejections: set[Subject] = set()
+
+    def update(self, transport: "TransportStatus", now: Nanos) -> None:
+        """Process one reading."""
+        previous, self._links = self._links, {}
+        for peer in transport.get("peers", ()):
+            for link in peer["links"]:
+                path = peer["node"], link["link"]
+                before = self._links[path] = previous.pop(path, _Previous())
+                self._check_link(peer["node"], link, before, now)
+                self._check_loss(peer["node"], link, before, now)
+        for node, number in previous:  # removed from the configuration
+            for kind in _LINK_KINDS:
+                self._track(Subject(kind, node, number), "", now)
+        self._check_rejections(transport, now)
+
+    def _check_link(self, node: int, link: "LinkStatus", before: _Previous, now: Nanos) -> None:
+        number = link["link"]
+
+        def track(kind: Kind, holds: bool, detail: str, value: int = 0) -> None:
+            if holds or self._streaks:
+                text = f"link {number} {detail.format(value)}" if holds else ""
+                self._track(Subject(kind, node, number), text, now, value)
+
+        has_answer = link["answers"] != before.answers
+        before.answers = link["answers"]
+        track(Kind.NO_CONTACT, not link["changes"], "has not come up yet")
+        track(Kind.ONE_WAY, link["one_way"] and not has_answer, "receives, but gets no replies")
+        if has_answer or not link["up"]:
+            latency_us = link["last_latency_us"]
+            is_slow = has_answer and latency_us >= LATENCY_US_MIN
+            track(Kind.LATENCY, is_slow, "has a round-trip time of {} ms", latency_us // 1_000)
+        if link["up"]:
+            track(Kind.MTU, link["is_narrow"], "has a path MTU of {} bytes", link.get("mtu", 0))
+
+    def _check_loss(self, node: int, link: "LinkStatus", before: _Previous, now: Nanos) -> None:
+        """Follow the loss, which stays in the link's window for a while after it has stopped."""
+        percent, lost = link["loss_percent"], link["recent_losses"]
+        if not (lost or before.lost):
+            return
+        subject = Subject(Kind.LOSS, node, link["link"])
+        has_grown = link["lost_pings"] > before.lost
+        before.lost = link["lost_pings"]
+        if has_grown:
+            before.lost_at = now
+        if has_grown and percent >= LOSS_PERCENT_MIN and lost >= LOST_PINGS_MIN:
+            detail = f"link {link['link']} loses {percent}% of the pings"
+            self._history.begin(subject, now, detail, percent)
+        elif now - before.lost_at >= LOSS_QUIET_NS or percent < LOSS_PERCENT_MIN // 2:
+            self._history.end(subject, before.lost_at)
+
+    def _track(self, subject: Subject, detail: str, now: Nanos, value: int = 0) -> None:
+        """Account for one reading of a condition, which holds unless `detail` is empty."""
+        if not detail:
+            self._streaks.pop(subject, None)
+            self._history.end(subject, now)
+            return
+        readings, since = self._streaks.get(subject, (0, now))
+        self._streaks[subject] = readings + 1, since
+        if readings + 1 >= _READINGS_MIN[Kind(subject.kind)]:
+            self._history.begin(subject, since, detail, value)
+
+    def _check_rejections(self, transport: "TransportStatus", now: Nanos) -> None:
+        """Record peers that cannot be authenticated.
+
+        Anyone can send such packets, so only those that claim a silent, configured peer count.
+        """
+        silent = {
+            peer["node"]
+            for peer in transport.get("peers", ())
+            if not any(link["up"] for link in peer["links"])
+        }
+        current = set()
+        for rejection in transport.get("complaints", ()):
+            node = rejection["node"]
+            if node in silent and rejection["seconds_ago"] < REJECTION_QUIET_SECONDS:
+                is_key = rejection["reason"] in _KEY_REASONS
+                subject = Subject(Kind.KEY_MISMATCH if is_key else Kind.CONFIG_MISMATCH, node or 0)
+                if subject not in current:
+                    self._history.begin(subject, now, _describe_rejection(rejection))
+                current.add(subject)
+        for subject in self._rejections - current:
+            self._history.end(subject, now)
+        self._rejections = current
+
+
+def _describe_rejection(rejection: "RejectionStatus") -> str:
+    return f"its packets are rejected ({rejection['reason']}): {rejection['help']}"

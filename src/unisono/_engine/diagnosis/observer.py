@@ -1,0 +1,224 @@
+"""The state machine that records a node's incidents and shares them with its peers."""
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from unisono._base.ids import MS, SECOND, Nanos, NodeId, RingId, RingSeq
+from unisono._base.incidents import Kind
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.core.membership_log import parse_membership
+from unisono._engine.diagnosis.exchange import Exchange
+from unisono._engine.diagnosis.history import History, Incident, RingChange, Subject
+from unisono._engine.diagnosis.link_watch import LinkWatch
+from unisono._engine.diagnosis.log_rules import RULES, Action
+from unisono._engine.diagnosis.pauses import Pauses
+from unisono._engine.diagnosis.report import cells_of, incident_status, row_status
+from unisono._engine.diagnosis.series import Series
+from unisono._engine.diagnosis.wire import Cell, Summary
+from unisono._engine.net.links.events import SendControl
+
+if TYPE_CHECKING:
+    from unisono._base.status import Diagnosis, IncidentStatus, TransportStatus
+
+READING_INTERVAL_NS: Final = 2 * SECOND
+"""The time between readings. Its multiples coincide with the pings of idle links."""
+
+
+class Reading(NamedTuple):
+    """The state of the local node, as far as no log event reports it."""
+
+    nodes: Sequence[NodeId]
+    """The configured nodes."""
+    transport: "TransportStatus"
+    messages: int = 0
+    """The number of messages that this node has sent and received on the ring."""
+    config_version: int = 0
+
+
+class Observer:
+    """The incident history, link matrix and time series of one node."""
+
+    __slots__ = (
+        "_changed", "_due", "_exchange", "_history", "_leaving", "_link_watch", "_me", "_members",
+        "_pauses", "_read", "_reading_at", "_series", "_started_at", "_was_quorate",
+    )  # fmt: skip
+
+    EVENTS: Final = frozenset(
+        (
+            *RULES,
+            LogEvent.CONFIG_VERSION_MISMATCH,
+            LogEvent.PAUSE_DETECTED,
+            LogEvent.QUORUM_CHANGED,
+            LogEvent.TIMER_LATE,
+            LogEvent.VIEW_INSTALLED,
+        )
+    )
+    """The log events that `on_log` must be called with."""
+
+    def __init__(
+        self, me: NodeId, incarnation: int, read: Callable[[], Reading], now: Nanos
+    ) -> None:
+        """Create the observer. `incarnation` is a random 32-bit number."""
+        self._me = me
+        self._read = read
+        self._started_at = now
+        self._changed: dict[int, Incident] = {}
+        """The incidents about this node that have changed since they were last pushed."""
+        self._history = History(self._on_change)
+        self._pauses = Pauses(me, self._history)
+        self._link_watch = LinkWatch(self._history)
+        self._series = Series(now)
+        self._exchange = Exchange(incarnation, self._history, self._read_row)
+        self._members: frozenset[int] = frozenset()
+        self._leaving: set[int] = set()
+        """The members that have announced their departure."""
+        self._was_quorate = False
+        self._reading_at = now
+        self._due: Nanos | None = None
+        self._history.record(Subject(Kind.STARTED, me), now, "started")
+
+    # -- driver interface --------------------------------------------------------------------------
+
+    def on_log(self, entry: Log, now: Nanos) -> None:
+        """Process one of `EVENTS`."""
+        if entry.event in RULES:
+            self._apply_rule(entry, now)
+        match entry.event:
+            case LogEvent.TIMER_LATE | LogEvent.PAUSE_DETECTED:
+                self._on_late(entry.a * MS, now)
+            case LogEvent.VIEW_INSTALLED:
+                self._on_ring(entry, now)
+            case LogEvent.QUORUM_CHANGED:
+                self._on_quorum(bool(entry.a), now)
+            case LogEvent.NODE_LEAVING if entry.a in self._members:
+                self._leaving.add(entry.a)
+            case LogEvent.CONFIG_VERSION_MISMATCH if entry.a < entry.b:
+                detail = f"its config_version {entry.a} is older than the cluster's {entry.b}"
+                self._history.record(Subject(Kind.CONFIG_MISMATCH, self._me), now, detail)
+            case LogEvent.STOPPING:
+                self._push_changes(now)
+            case _:
+                pass
+
+    def receive(self, node: NodeId, message: bytes, now: Nanos) -> None:
+        """Process a control message with the topic DIAGNOSIS."""
+        self._exchange.receive(node, message, now)
+
+    def deadline(self) -> Nanos:
+        """Return when `expire` must be called next."""
+        return self._reading_at if self._due is None else self._due
+
+    def expire(self, now: Nanos) -> None:
+        """Handle the timer."""
+        if self._due is not None:
+            self._pauses.on_late(now - self._due, now)
+        if now >= self._reading_at:
+            self._reading_at = Nanos(now - now % READING_INTERVAL_NS + READING_INTERVAL_NS)
+            self._take_reading(now)
+        self._due = min(self._reading_at, self._pauses.next_tick(now) or self._reading_at)
+
+    def drain(self) -> list[SendControl]:
+        """Remove and return the messages to send."""
+        return self._exchange.drain()
+
+    def status(self, now: Nanos, wall_ns: int) -> "Diagnosis":
+        """Return what is known now, and ask the peers for news, which a later call will return."""
+        self._exchange.request(now)
+
+        def wall(at: int) -> float:
+            return (wall_ns - (now - at)) // MS / 1_000
+
+        incidents = [incident_status(incident, self._me, wall) for incident in self._history]
+        observations: list[IncidentStatus] = []
+        matrix = [row_status(self._me, *self._read_row(now), 0)]
+        for node, peer in self._exchange.peers.items():
+            if peer.summary is not None:
+                matrix.append(row_status(node, peer.summary, peer.cells, now - peer.received_at))
+            for incident in peer.incidents:
+                is_own = incident.subject.node == node
+                (incidents if is_own else observations).append(
+                    incident_status(incident, node, wall)
+                )
+        return {
+            "time": wall(now),
+            "incidents": sorted(incidents, key=lambda incident: incident["start"]),
+            "observations": sorted(observations, key=lambda incident: incident["start"]),
+            "matrix": sorted(matrix, key=lambda row: row["node"]),
+            "series": self._series.status(wall),
+            "malformed": self._exchange.malformed,
+            "is_truncated": False,
+        }
+
+    # -- log events --------------------------------------------------------------------------------
+
+    def _apply_rule(self, entry: Log, now: Nanos) -> None:
+        rule = RULES[entry.event]
+        subject = rule.subject(entry, self._me)
+        if subject.node not in (0, self._me) and subject.node not in self._exchange.peers:
+            return  # an unconfigured sender must not be able to fill the history
+        if rule.action is Action.ENDS:
+            self._history.end(subject, now)
+            return
+        detail = rule.detail.format(a=entry.a, b=entry.b, text=entry.text)
+        value = getattr(entry, rule.value) if rule.value else 0
+        if rule.action is Action.BEGINS or self._history.ongoing(subject):
+            self._history.begin(subject, now, detail, value)
+        else:
+            self._history.record(subject, now, detail, value)
+
+    def _on_late(self, late_ns: int, now: Nanos) -> None:
+        # The observer's own timer may be overdue by more, but has not had its turn yet.
+        self._pauses.on_late(max(late_ns, now - self.deadline()), now)
+        self._due = min(self.deadline(), self._pauses.next_tick(now) or self.deadline())
+
+    def _on_ring(self, entry: Log, now: Nanos) -> None:
+        joined, left = parse_membership(entry.text)
+        self._members = self._members.difference(left).union(joined, [self._me])
+        stopped = tuple(node for node in left if node in self._leaving)
+        self._leaving.clear()
+        detail = f"ring {RingId(NodeId(entry.a), RingSeq(entry.b))}"
+        incident = self._history.record(Subject(Kind.RING), now, detail)
+        incident.ring = RingChange(tuple(sorted(self._members)), joined, left, stopped)
+
+    def _on_quorum(self, is_quorate: bool, now: Nanos) -> None:
+        subject = Subject(Kind.NO_QUORUM, self._me)
+        if is_quorate:
+            self._was_quorate = True
+            self._history.end(subject, now)
+        elif self._was_quorate:
+            self._history.begin(subject, now, "lost quorum")
+
+    # -- readings ----------------------------------------------------------------------------------
+
+    def _take_reading(self, now: Nanos) -> None:
+        reading = self._read()
+        self._exchange.set_peers(node for node in reading.nodes if node != self._me)
+        self._link_watch.update(reading.transport, now)
+        self._pauses.check_stuttering(now)
+        for link in reading.transport.get("device_bytes", ()):
+            self._history.end(Subject(Kind.INTERFACE_MISSING, self._me, int(link)), now)
+        self._series.update(
+            reading.transport, reading.messages, self._pauses.total_ns, len(self._members), now
+        )
+        self._push_changes(now)
+
+    def _read_row(self, now: Nanos) -> tuple[Summary, list[Cell]]:
+        reading, pauses = self._read(), self._pauses.lengths(now)
+        summary = Summary(
+            (now - self._started_at) // SECOND,
+            sum(pauses) // MS,
+            max(pauses, default=0) // MS,
+            reading.config_version,
+        )
+        return summary, cells_of(reading.transport)
+
+    def _on_change(self, incident: Incident) -> None:
+        kind, node, _ = incident.subject
+        if node == self._me and kind not in (Kind.SHORT_PAUSE, Kind.STARTED):
+            self._changed[incident.number] = incident
+
+    def _push_changes(self, now: Nanos) -> None:
+        if self._changed:
+            self._exchange.push(self._exchange.peers, list(self._changed.values()), now)
+            self._changed.clear()

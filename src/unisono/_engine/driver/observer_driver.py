@@ -1,0 +1,84 @@
+"""The event-loop driver of a node's `Observer`."""
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ring_interface import Log
+from unisono._engine.diagnosis import Observer, Reading
+from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
+from unisono._linux.wall_clock import wall_time
+
+if TYPE_CHECKING:
+    from unisono._base.status import Diagnosis
+
+
+class ObserverDriver:
+    """Feeds an `Observer`. It exists before the other components, so that it sees their log."""
+
+    __slots__ = ("_armed_ns", "_clock", "_loop", "_observer", "_timer", "read", "send")
+
+    def __init__(self, node: NodeId, clock: Callable[[], int]) -> None:
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self.read: Callable[[], Reading] = lambda: Reading((), {})
+        self.send: Callable[[SendControl], None] = lambda _: None
+        incarnation = int.from_bytes(os.urandom(4), "big")
+        self._observer = Observer(node, incarnation, self._read, Nanos(clock()))
+        self._timer: asyncio.TimerHandle | None = None
+        self._armed_ns = 0
+
+    def tap(self, handler: Callable[[Log], None]) -> Callable[[Log], None]:
+        """Return a log handler that calls `handler` and also informs the observer."""
+        events = Observer.EVENTS
+
+        def on_log(entry: Log) -> None:
+            handler(entry)
+            if entry.event in events:
+                self._observer.on_log(entry, Nanos(self._clock()))
+                self._flush()
+
+        return on_log
+
+    def start(self) -> None:
+        """Start taking readings."""
+        self._on_timer()
+
+    def close(self) -> None:
+        """Stop taking readings. This is idempotent."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def on_control(self, message: ControlReceived) -> None:
+        """Process a control message of any topic."""
+        if message.topic is Topic.DIAGNOSIS:
+            self._observer.receive(message.node, message.payload, Nanos(self._clock()))
+            self._flush()
+
+    def status(self) -> "Diagnosis":
+        """Return the diagnosis section of the status."""
+        status = self._observer.status(Nanos(self._clock()), wall_time())
+        self._flush()
+        return status
+
+    def _read(self) -> Reading:
+        return self.read()
+
+    def _on_timer(self) -> None:
+        self._observer.expire(Nanos(self._clock()))
+        self._arm()
+        self._flush()
+
+    def _arm(self) -> None:
+        self.close()
+        self._armed_ns = self._observer.deadline()
+        self._timer = self._loop.call_at(self._armed_ns / SECOND, self._on_timer)
+
+    def _flush(self) -> None:
+        for message in self._observer.drain():
+            self.send(message)
+        if self._timer is not None and self._observer.deadline() < self._armed_ns:
+            self._arm()
