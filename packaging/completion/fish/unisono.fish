@@ -67,6 +67,7 @@ complete -c unisono -n '_shtab_unisono_using demo' -l plain -d 'disable the live
 complete -c unisono -n '_shtab_unisono_using demo; and test $_shtab_unisono_npos -eq 0' -ka "fence ais sam blackbox" -d 'fence: power off a hung VM, and refuse to vouch for one that is out of reach; ais: keep a checkpoint through a node failure and a crash of the whole cluster; sam: restart a program that crashes or hangs, and stop it when quorum is in doubt; blackbox: crash a daemon and print its last records'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a run -d 'start a local cluster for experiments and tests'
 complete -c unisono -n '_shtab_unisono_using run' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using run' -l tolerant -d 'exclude a silent node only after the token and consensus timeouts instead of the default failover timeout, for example on an overloaded host'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a send -d 'send messages to a group'
 complete -c unisono -n '_shtab_unisono_using send' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using send' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'

@@ -340,7 +340,11 @@ class Status(TypedDict, total=False):
     names: dict[str, str]
     """Names of the configured nodes, by node ID."""
     failure_detection_ms: int
-    """The token timeout plus the consensus timeout, after which a silent node is removed."""
+    """The token timeout plus the consensus timeout: the upper bound for removing a silent node."""
+    failover_timeout_ms: int
+    """The silence after which a node is excluded, or 0 if only `failure_detection_ms` applies."""
+    failover_reason: str
+    """Why the failover timeout has this value."""
     sync: SyncStatus
     all_unisono: bool
     quorate: bool

@@ -59,8 +59,9 @@ def make_key(directory: Path, name: str = "authkey") -> Path:
     return path
 
 
-def configuration(count: int, network: str, key_file: Path) -> str:
+def configuration(count: int, network: str, key_file: Path, failover_ms: int = 0) -> str:
     """Return a corosync.conf for `count` nodes that uses the default transport."""
+    failover = f"    failover_timeout: {failover_ms}\n" if failover_ms else ""
     nodes = "".join(
         f"    node {{\n        ring0_addr: {network}{index + 1}\n"
         f"        name: node{index + 1}\n        nodeid: {index + 1}\n    }}\n"
@@ -68,7 +69,7 @@ def configuration(count: int, network: str, key_file: Path) -> str:
     )
     return (
         "totem {\n    version: 2\n    cluster_name: demo\n"
-        f"    keyfile: {key_file}\n    token: {TOKEN_MILLISECONDS}\n"
+        f"    keyfile: {key_file}\n    token: {TOKEN_MILLISECONDS}\n{failover}"
         f"    interface {{\n        linknumber: 0\n        mcastport: {PORT}\n    }}\n}}\n"
         f"nodelist {{\n{nodes}}}\n"
         "quorum {\n    provider: corosync_votequorum\n}\n" + _LOGGING
@@ -115,9 +116,9 @@ class AisDaemon(ChildProcess):
             return False
 
 
-def make_daemons(directory: Path, count: int) -> list[Daemon]:
+def make_daemons(directory: Path, count: int, failover_ms: int = 0) -> list[Daemon]:
     """Configure `count` daemons below `directory` and return them without starting them."""
-    text = configuration(count, free_network(count), make_key(directory))
+    text = configuration(count, free_network(count), make_key(directory), failover_ms)
     return [Daemon(directory / f"node{index + 1}", index, text) for index in range(count)]
 
 

@@ -92,6 +92,9 @@ def describe(status: Status) -> Iterator[str]:
         yield line("votes", f"{votes['total']} of {votes['expected']}, quorum {votes['quorum']}")
     if device := status.get("quorum_device"):
         yield line("qdevice", device)
+    if reason := status.get("failover_reason"):
+        timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
+        yield line("failover", f"after {timeout_ms} ms of silence ({reason})")
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if daemon.get("ring_slowed"):
         yield line("slowed", "yes: local clients are not keeping up with incoming messages")

@@ -62,7 +62,7 @@ FIELDS_WITHOUT_DIRECTIVE = {
 )  # fmt: skip
 def test_every_settings_field_names_its_directive(settings_class: type) -> None:
     plain = {field.name for field in fields(settings_class) if "directive" not in field.metadata}
-    parts = {"ring", "quorum", "access", "logging", "watchdog"}
+    parts = {"ring", "failover", "quorum", "access", "logging", "watchdog"}
     assert plain <= FIELDS_WITHOUT_DIRECTIVE | parts
 
 

@@ -8,6 +8,7 @@ import pytest
 from unisono._base.config.settings import Settings
 from unisono._base.ids import MS, SECOND
 from unisono._engine.embedded import membership, running_member
+from unisono._engine.embedded import settings as embedded_settings
 from unisono._engine.embedded.settings import make_settings
 from unisono._engine.net.links import link
 from unisono._engine.net.ust import peer
@@ -29,6 +30,7 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
         return replace(settings, ring=ring)
 
     monkeypatch.setattr(running_member, "make_settings", make_test_settings)
+    monkeypatch.setattr(embedded_settings, "default_timeout_ns", lambda _count: 0)
     monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)

@@ -152,6 +152,19 @@ async def test_port_in_use_raises_config_error(tmp_path: Path) -> None:
             await unisono.embedded("test", listen=address).__aenter__()
 
 
+@pytest.mark.parametrize("seconds", [-1, 0.1, 400, float("nan")])
+def test_failover_timeout_out_of_range_is_rejected(seconds: float) -> None:
+    with pytest.raises(UsageError, match=r"must be 0, or between 0\.2 and 3 seconds"):
+        unisono.embedded("test", listen="127.0.0.1:1", failover_timeout=seconds)
+
+
+async def test_failover_timeout_holds_whatever_the_groups_are_called() -> None:
+    (address,) = unique_addresses(1)
+    async with unisono.embedded("test", listen=address, failover_timeout=0.75) as node:
+        async with node.group("crmd"):
+            assert (await node.status())["failover_timeout_ms"] == 750
+
+
 async def test_closed_node_can_be_reopened() -> None:
     (address,) = unique_addresses(1)
     node = unisono.embedded("test", listen=address)

@@ -10,7 +10,7 @@ from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2
-"""The warning is logged after a tenth of this time."""
+"""The warning is logged after half of this time."""
 
 
 def compute_until(caplog: pytest.LogCaptureFixture, words: str, blocked: threading.Event) -> None:

@@ -52,6 +52,13 @@ class SettingsChanged:
     changes: Changes
 
 
+@event
+class FailoverSuspended:
+    """An effect that makes the transport ignore the failover timeout, or apply it again."""
+
+    is_suspended: bool
+
+
 class CryptoStep(IntEnum):
     """A cluster-wide step in changing the key or cipher of knet after a reload."""
 

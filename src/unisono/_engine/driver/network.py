@@ -8,8 +8,9 @@ totemconfig.c.
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
+from unisono._base.config.reload_interface import FailoverSuspended
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import Log
@@ -155,6 +156,13 @@ class Network:
             self._knet.reconfigure(settings, knet)
         self.transport.reconfigure(settings)
         self._restart_resolver(settings, self.transport)
+
+    def on_failover_suspended(self, effect: FailoverSuspended) -> None:
+        """Make the transport ignore the failover timeout, or apply it again."""
+        if self._secure is not None:  # only ust has a failover timeout by default
+            cast("LinkedTransport", self.transport).suspend_failover(
+                is_suspended=effect.is_suspended
+            )
 
     def announce_shutdown(self) -> None:
         """Tell the peers at transport level that this node is shutting down."""

@@ -30,6 +30,7 @@ def embedded(
     key_file: str | os.PathLike[str] | None = None,
     data_dir: str | os.PathLike[str] | None = None,
     namespace: str = DEFAULT_NAMESPACE,
+    failover_timeout: float | None = None,
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
@@ -53,6 +54,10 @@ def embedded(
         data_dir: The directory in which this process stores all replicated objects and locks. It
             is created if necessary. With None, the cluster keeps them in memory only.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
+        failover_timeout: How long a member may be silent before the others continue without it,
+            in seconds, from 0.2 to 3. It rejoins as soon as it responds again. None selects 0.4,
+            plus 0.025 for each member beyond five. 0 tolerates pauses of up to 6.6 seconds, and
+            stalls the cluster for as long. If the members differ, the most tolerant value applies.
         reconnect: Ignored; accepted for compatibility with `connect`.
         timeout: Maximum time for starting the member, and for joining, leaving and queries, in
             seconds.
@@ -61,7 +66,7 @@ def embedded(
         A node that is not yet open.
 
     Raises:
-        UsageError: If an address or `size` is invalid, or a required argument is missing.
+        UsageError: If an argument is invalid, or a required one is missing.
 
     Example:
         >>> with blocking.embedded("shop", listen="127.0.0.1:17402") as member:
@@ -78,6 +83,7 @@ def embedded(
         key_file=key_file,
         data_dir=data_dir,
         namespace=namespace,
+        failover_timeout=failover_timeout,
         reconnect=reconnect,
         timeout=timeout,
     )

@@ -18,9 +18,13 @@ from typing import Final
 
 from unisono._engine.embedded.member_log import LOGGER
 
-HEARTBEATS_PER_WARNING: Final = 4
-WARNING_FRACTION: Final = 0.1
-"""Fraction of the failure detection timeout after which a stall is reported."""
+HEARTBEATS_PER_TIMEOUT: Final = 4
+HEARTBEAT_SECONDS_MAX: Final = 0.25
+LATE_HEARTBEATS: Final = 2
+"""By how many intervals a heartbeat must be late to be reported.
+
+A stall is noticed up to two intervals after that, so the warning precedes the member's exclusion.
+"""
 LIBRARY_PATHS: Final = (
     sysconfig.get_path("stdlib"),
     sysconfig.get_path("purelib"),
@@ -45,7 +49,9 @@ class LoopMonitor:
         """
         self._loop = loop
         self._timeout_seconds = timeout_seconds
-        self._heartbeat_seconds = timeout_seconds * WARNING_FRACTION / HEARTBEATS_PER_WARNING
+        self._heartbeat_seconds = min(
+            timeout_seconds / HEARTBEATS_PER_TIMEOUT, HEARTBEAT_SECONDS_MAX
+        )
         self._heartbeat_at = time.monotonic()
         self._references = 0
         self._stop_event = threading.Event()
@@ -81,11 +87,9 @@ class LoopMonitor:
             if self._loop.is_closed():  # the member was never stopped
                 return
             heartbeat_at = self._heartbeat_at
-            stall_seconds = time.monotonic() - heartbeat_at
-            if (
-                heartbeat_at != warned_at
-                and stall_seconds > self._timeout_seconds * WARNING_FRACTION
-            ):
+            stall_seconds = time.monotonic() - heartbeat_at - self._heartbeat_seconds
+            is_late = stall_seconds > LATE_HEARTBEATS * self._heartbeat_seconds
+            if is_late and heartbeat_at != warned_at:
                 warned_at = heartbeat_at
                 self._warn(stall_seconds)
 

@@ -171,8 +171,8 @@ class Member:
     @property
     def hang_seconds_max(self) -> float:
         """The time after which the other members remove this one if it is unresponsive."""
-        ring = self._settings.ring
-        return (ring.token_timeout_ns + ring.consensus_ns) / SECOND
+        ring, failover_ns = self._settings.ring, self._settings.failover.timeout_ns
+        return (failover_ns or ring.token_timeout_ns + ring.consensus_ns) / SECOND
 
     @property
     def ring_size(self) -> int:

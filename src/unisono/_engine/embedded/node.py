@@ -29,6 +29,7 @@ from unisono._engine.embedded.running_member import (
     start_member,
     starter,
 )
+from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.embedded.thread_socket import open_thread_socket
 
 
@@ -41,6 +42,7 @@ def embedded(
     key_file: str | os.PathLike[str] | None = None,
     data_dir: str | os.PathLike[str] | None = None,
     namespace: str = DEFAULT_NAMESPACE,
+    failover_timeout: float | None = None,
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
@@ -70,6 +72,10 @@ def embedded(
         data_dir: The directory in which this process stores all replicated objects and locks. It
             is created if necessary. With None, the cluster keeps them in memory only.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
+        failover_timeout: How long a member may be silent before the others continue without it,
+            in seconds, from 0.2 to 3. It rejoins as soon as it responds again. None selects 0.4,
+            plus 0.025 for each member beyond five. 0 tolerates pauses of up to 6.6 seconds, and
+            stalls the cluster for as long. If the members differ, the most tolerant value applies.
         reconnect: Ignored; accepted for compatibility with `connect`. A member rejoins its peers
             automatically, and one that has failed is not restarted.
         timeout: Maximum time for starting the member, and for joining, leaving and queries, in
@@ -79,7 +85,7 @@ def embedded(
         A node that is not yet open.
 
     Raises:
-        UsageError: If an address or `size` is invalid, or a required argument is missing.
+        UsageError: If an argument is invalid, or a required one is missing.
 
     Example:
         >>> async with unisono.embedded("shop", listen="127.0.0.1:17401") as member:
@@ -107,7 +113,7 @@ def embedded(
     members = PeerTable(parsed_peers, local, size)
     hosts = frozenset((*parsed_peers, local) if local else parsed_peers)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
-    spec = MemberSpec(name, members, hosts, file)
+    spec = MemberSpec(name, members, hosts, file, parse_failover(failover_timeout, members.count))
     node = EmbeddedNode(spec, timeout=timeout)
     options = parse_member_options(data_dir, namespace, None)
     node._member_options = options._replace(joins_on_open=True)

@@ -8,11 +8,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
-from unisono._base.config.settings import Settings
+from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, Peer
@@ -37,7 +37,8 @@ class MemberSpec:
     members: PeerTable
     hosts: frozenset[Peer]
     """All hosts that must be resolved: the peers and the listen address."""
-    key_file: Path = NO_KEY_FILE
+    key_file: Path
+    failover: Failover
 
 
 class RunningMember(Protocol):
@@ -125,7 +126,8 @@ class _MemberHandle:
         if spec.key_file != NO_KEY_FILE and ensure_key_file(spec.key_file):
             text = f"created a new key in {spec.key_file}: copy it to the members on other hosts"
             self._log.write(logging.INFO, text)
-        return make_settings(spec.name, str(spec.key_file), spec.members, addresses)
+        settings = make_settings(spec.name, str(spec.key_file), spec.members, addresses)
+        return replace(settings, failover=spec.failover)
 
     async def _await_ring(self, member: Member) -> None:
         waiting = (member.formed, member.stopped)

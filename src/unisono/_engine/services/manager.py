@@ -272,13 +272,15 @@ class ServiceManager:
     def status(self) -> "Status":
         """Return the services' part of `unisono status`, as JSON-compatible values."""
         context = self._context
-        ring = context.settings.ring
+        ring, failover = context.settings.ring, context.failover.effective
         status: Status = {
             "node_id": context.node_id,
             "ring": {"rep": context.ring.rep, "seq": context.ring.seq},
             "members": list(context.members),
             "nodes": [node.node_id for node in context.settings.nodes],
             "failure_detection_ms": (ring.token_timeout_ns + ring.consensus_ns) // MS,
+            "failover_timeout_ms": failover.timeout_ns // MS,
+            "failover_reason": failover.reason,
             "sync": self._sync.status(),
             "all_unisono": context.all_unisono,
             "quorate": context.is_quorate,

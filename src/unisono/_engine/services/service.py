@@ -12,7 +12,12 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from unisono._base.config.changes import fingerprint
-from unisono._base.config.reload_interface import CryptoStepDue, ReadConfiguration, SettingsChanged
+from unisono._base.config.reload_interface import (
+    CryptoStepDue,
+    FailoverSuspended,
+    ReadConfiguration,
+    SettingsChanged,
+)
 from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, ClientId, Nanos, NodeId, RingId
@@ -46,6 +51,7 @@ from unisono._base.wire.service.extension import Hello, SettingsFingerprints
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.agreement import Agreement
 from unisono._engine.services.access import Role, is_allowed
+from unisono._engine.services.failover import FailoverPolicy
 
 if TYPE_CHECKING:
     from unisono._base.status import Diagnosis, Status
@@ -70,6 +76,7 @@ Effect: TypeAlias = (
     | StoreExpectedVotes
     | ReadConfiguration
     | SettingsChanged
+    | FailoverSuspended
     | CryptoStepDue
 )
 EXIT_KILLED: Final = 255
@@ -105,6 +112,7 @@ class ServiceContext:
         "diagnosis",
         "effects",
         "end_phase",
+        "failover",
         "has_keyring",
         "hellos",
         "highest_expected",
@@ -175,6 +183,7 @@ class ServiceContext:
         """Whether this partition is quorate. Always True without a quorum provider."""
         self.effects: list[Effect] = []
         self.counters: dict[LogEvent, int] = {}
+        self.failover = FailoverPolicy(settings.failover, self._emit, self.on_log)
         self.has_keyring = settings.transport.secure is not None
         """Whether the transport uses authkeys, so that the daemon handles keyring effects."""
 
@@ -184,6 +193,9 @@ class ServiceContext:
         During construction, only services that precede the caller in `SERVICES` are available.
         """
         return next(service for service in self.services if isinstance(service, service_class))
+
+    def _emit(self, effect: Effect) -> None:
+        self.effects.append(effect)
 
     def on_log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
         """Count and emit a log event."""

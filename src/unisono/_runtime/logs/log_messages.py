@@ -210,6 +210,13 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _ERROR, "CFG", "Unable to reload the configuration: {text}", per_subject=True
     ),
     LogEvent.SETTING_CHANGED: LogMessage(_NOTICE, "CFG", "{text}", per_subject=True),
+    LogEvent.FAILOVER_SUSPENDED: LogMessage(
+        _NOTICE,
+        "CFG",
+        "Fast failover is off, because {text} depends on the token timeout; to override this, "
+        "set totem.failover_timeout",
+    ),
+    LogEvent.FAILOVER_RESUMED: LogMessage(_NOTICE, "CFG", "Fast failover is on again"),
     LogEvent.SETTING_KEPT: LogMessage(
         _WARNING, "CFG", "Change requires a restart: {text}", per_subject=True
     ),

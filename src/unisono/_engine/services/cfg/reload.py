@@ -345,6 +345,7 @@ class Reload:
         self._overrides = overrides or {}
         self._in_doubt = None
         self._update_fingerprints()
+        self._context.failover.reconfigure(changes.settings.failover)
         for service in self._context.services:
             service.reconfigure()
         self._context.effects.append(SettingsChanged(changes))

@@ -1,0 +1,63 @@
+"""The failover timeout: its defaults, its bounds and its reload."""
+
+from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
+from tests.support.cases import in_one_test
+from unisono._base.config import load
+from unisono._base.config.changes import compare, fingerprint
+from unisono._base.config.settings import Settings
+from unisono._base.ids import MS
+from unisono._engine.net.links.link_config import make_link_config
+
+NAME = "cluster_name: test\n"
+DEVICE = "quorum {\nprovider: corosync_votequorum\ndevice {\nmodel: net\nvotes: 1\n}\n}"
+
+
+def settings(totem: str = "", transport: str = "ust", count: int = 2, more: str = "") -> Settings:
+    nodes = "".join(node(f"192.0.2.{n}", n, f"name: n{n}") for n in range(1, count + 1))
+    return read(conf(NAME + totem, nodes, more, transport)).settings
+
+
+@in_one_test(
+    ("options", "expected_ms"),
+    [
+        ({}, 400),
+        ({"count": 5}, 400),
+        ({"count": 16}, 675),
+        ({"totem": "token: 3000"}, 0),
+        ({"totem": "failover_timeout: 0"}, 0),
+        ({"transport": "knet"}, 0),
+        ({"more": DEVICE}, 0),
+        ({"totem": "token: 5000\nfailover_timeout: 4000"}, 4000),
+        ({"transport": "knet", "totem": "failover_timeout: 200", "more": DEVICE}, 200),
+    ],
+)
+def test_timeout_reaches_the_transport(options: dict[str, object], expected_ms: int) -> None:
+    assert make_link_config(settings(**options)).failover_ns == expected_ms * MS
+
+
+def test_daemon_started_as_corosync_is_tolerant_on_ust() -> None:
+    loaded = load(conf(NAME, transport="ust"), "f", (), RESOLVER, HOST, as_corosync=True)
+    assert loaded.settings.failover.timeout_ns == 0
+
+
+@in_one_test(
+    ("transport", "value", "words"),
+    [
+        ("ust", 199, "allowed: 0, or at least 200 ms"),
+        ("ust", 3001, "exceeds the token timeout of 3000 ms"),
+        ("udpu", 400, "transport udpu has no heartbeats"),
+    ],
+)
+def test_unusable_timeout_is_rejected(transport: str, value: int, words: str) -> None:
+    (error,) = errors_of(conf(f"{NAME}failover_timeout: {value}", transport=transport))
+    assert words in error
+
+
+def test_reload_changes_the_timeout_and_the_fingerprint() -> None:
+    running, reloaded = settings(), settings("failover_timeout: 900")
+    changes = compare(running, reloaded)
+    assert [each.summary for each in changes.applied] == [
+        "totem.failover_timeout: 400 ms -> 900 ms"
+    ]
+    assert changes.settings.failover == reloaded.failover
+    assert fingerprint(running) != fingerprint(reloaded)
