@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from tests.testing.simulator import (
+    availability_traces,
     cut_traces,
     group_traces,
     ring_traces,
@@ -21,7 +22,7 @@ from unisono.testing._simulator.checkers import (
 )
 from unisono.testing._simulator.trace import Fact, Record
 
-TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces)
+TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces, availability_traces)
 VALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.VALID}
 INVALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.INVALID}
 

@@ -94,6 +94,9 @@ class SimulatedClient:
         self.is_stalled = False
         self.unread_bytes = 0
         self.read_bytes = 0
+        self.unaccepted = 0
+        """The number of requests that the daemon has not read yet."""
+        self._is_greedy = False
         self._server = server
         self._uncommitted: set[int] = set()
         """The keys of this client's safe messages that have not been delivered back to it."""
@@ -126,6 +129,12 @@ class SimulatedClient:
             for payload in payloads:
                 self._request(cpg.encode_mcast(payload, guarantee), [payload], safe)
 
+    def send_greedily(self, payloads: list[bytes]) -> None:
+        """Send a burst unless one is pending, and from now on read only after an accepted send."""
+        self.is_stalled = self._is_greedy = True
+        for payload in () if self.unaccepted else payloads:
+            self._request(cpg.encode_mcast(payload, cpg.GUARANTEE_AGREED), [payload])
+
     def stall(self, nanoseconds: int) -> None:
         """Stop reading for the given time, letting the daemon's output pile up in the socket."""
         if not self.is_stalled:
@@ -152,12 +161,19 @@ class SimulatedClient:
 
     def _request(self, message: bytes, payloads: Sequence[bytes] = (), safe: bool = False) -> None:
         def on_read() -> None:
+            self.unaccepted -= 1
+            if self._is_greedy:
+                # A delivery is slightly larger than the request that caused it.
+                taken = min(self.unread_bytes, len(message) + KIB // 4)
+                self.unread_bytes -= taken
+                self.read_bytes += taken
             for payload in payloads:
                 key = key_of(self.group, payload)
                 self._server.sent(self, key, safe)
                 if safe and self.is_stream:
                     self._uncommitted.add(key)
 
+        self.unaccepted += 1
         self._server.queue_request(ClientRequest(self.number, memoryview(message)), on_read)
 
     # -- from the daemon --------------------------------------------------------------------------

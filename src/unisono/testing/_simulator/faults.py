@@ -76,6 +76,8 @@ _VERBS: Final[dict[str, Callable[..., None]]] = {
     "force_start": lambda cluster, node, back: cluster.start(
         node, keep_store=bool(back), stores_back=back, force=True
     ),
+    "degrade": lambda cluster, *words: cluster.degrade(" ".join(words)),
+    "restore": lambda cluster, *words: cluster.restore(" ".join(words)),
     "partition": lambda cluster, *sides: cluster.partition(sides),
     "rejoin": lambda cluster, *sides: cluster.rejoin(sides),
     "flap": lambda cluster, period, *sides: cluster.flap(sides, period),

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
 
-from unisono._base.config.settings import RingSettings
+from unisono._base.config.settings import RingSettings, Settings
 from unisono._base.ids import MS, NodeId
 from unisono._base.ring_interface import Left, NodeDown, SendAll, SendTo
 from unisono._engine.core import run_effects
@@ -28,7 +28,7 @@ from unisono._engine.net.links.events import (
     Transmit,
     Unreachable,
 )
-from unisono._engine.net.links.link_config import LinkConfig
+from unisono._engine.net.links.link_config import LinkConfig, make_link_config
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.fabric import Fabric
 from unisono.testing._simulator.link_options import Addresses, LinkOptions
@@ -75,6 +75,8 @@ class LinkedNode(SimulatedNode):
         self._seed = seed
         self.transport: Any = None
         """The transport's state machine, or None while the daemon is down."""
+        self.loaded: Settings | None = None
+        """The complete settings for the next start, if they come from a configuration file."""
         self.frames_sent = 0
         """The number of frames that the ring passed to the transport, per destination."""
         self.on_closed_port: Callable[[NodeId, NodeId, int], None] = _ignore_closed_port
@@ -129,8 +131,15 @@ class LinkedNode(SimulatedNode):
             self.submit_to_transport(PathLimit(link, self.link_options.interface_bytes))
         self.submit_to_transport(Begin())
 
+    def load(self, settings: Settings) -> None:
+        """Use these settings, instead of the link options, from the next start on."""
+        self.loaded, self.settings = settings, settings.ring
+        self.known = tuple(entry.node_id for entry in settings.nodes)
+
     def _plan(self) -> LinkConfig:
         """Return the link configuration for the nodes in this node's nodelist."""
+        if self.loaded is not None:
+            return make_link_config(self.loaded)
         listed = {node: self.addresses.positions[node] for node in (*self.known, self.node)}
         return self.link_options.plan(self.node, listed, self.settings.token_timeout_ns)
 

@@ -78,12 +78,19 @@ class NetworkOptions:
     """The bandwidth of each link, in bytes per second. 0 means unlimited."""
     backlog_bytes: int = 64 * 1024
     """The queue size of a bandwidth-limited link. Any excess is dropped."""
+    datagram_bytes_max: int = 0
+    """The size above which datagrams are dropped silently. 0 means unlimited."""
 
     @property
     def needs_slow_path(self) -> bool:
         """Whether any fault other than loss, delay, reordering or duplication is enabled."""
         return bool(
-            self.tail_shape or self.replay or self.burst or self.corrupt or self.capacity_bytes_s
+            self.tail_shape
+            or self.replay
+            or self.burst
+            or self.corrupt
+            or self.capacity_bytes_s
+            or self.datagram_bytes_max
         )
 
 
@@ -413,6 +420,8 @@ class Network:
 
     def _is_lost(self, link: Link, datagram: bytes, options: NetworkOptions) -> bool:
         random = self._random
+        if 0 < options.datagram_bytes_max < len(datagram):
+            return True
         if options.loss and random.random() < options.loss:
             return True
         if self._loss_filters:

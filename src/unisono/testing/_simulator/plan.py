@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
-from unisono._base.config.settings import QuorumSettings, RingSettings
+from unisono._base.config.settings import UST, QuorumSettings, RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
 from unisono._engine.net.knet.wire.packets import HOST_MAX
@@ -22,6 +22,8 @@ from unisono.testing._simulator.fault_profiles import (
     load_fault_profiles,
 )
 from unisono.testing._simulator.faults import plan_faults
+from unisono.testing._simulator.gray.deployment import Deployment
+from unisono.testing._simulator.gray.generators import LINKS
 from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.quorum_options import draw_quorum
@@ -37,6 +39,8 @@ SECURE: Final = "secure"
 """The stack of services, ring and secure transport."""
 KNET: Final = "knet"
 """The stack of services, ring and knet. It is used only on request."""
+GRAY: Final = "gray"
+"""The stack of a real daemon, on the transport and with the settings of `Plan.deployment`."""
 CLEAR: Final = "clear"
 """A request for a random choice from `CLEAR_STACKS`."""
 STACKS: Final = (CLEAR, KNET, RING, SECURE, SERVICES)
@@ -46,6 +50,8 @@ SECURE_NODES_MAX: Final = 6
 PATHS_MAX: Final = 72
 """The limit on links times nodes squared, since heartbeats dominate the cost of these runs."""
 LATE_START_CHANCE: Final = 0.2
+FAILOVER_MS: Final = 400
+"""The value of `totem.failover_timeout` in gray runs with fast failover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,11 +95,15 @@ class Plan:
     """The transport options for the `KNET` stack."""
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
     """The votequorum options."""
+    deployment: Deployment = field(default_factory=Deployment)
+    """The configuration of the `GRAY` stack, which ignores all other settings."""
 
 
 def draw_plan(request: Request) -> Plan:
     """Generate the plan for a seed."""
     random = Random(f"{request.seed}/plan")
+    if request.profile == GRAY:
+        return _draw_gray_plan(random, request)
     requested = _requested_stack(request)
     is_linked = requested in (SECURE, KNET)
     profile = draw_fault_profile(random, request.profile, requested if is_linked else "")
@@ -148,6 +158,51 @@ def draw_plan(request: Request) -> Plan:
         secure_options=secure_options,
         knet_options=knet_options,
         quorum=draw_quorum(Random(f"{request.seed}/quorum"), nodes),
+    )
+
+
+def _draw_gray_plan(random: Random, request: Request) -> Plan:
+    """Generate a plan in which the probes are the workload and the daemons load their settings."""
+    profile = draw_fault_profile(random, request.profile)
+    transports = {"": (UST, KNET), SECURE: (UST,), KNET: (KNET,)}.get(request.stack)
+    if transports is None or 0 < request.nodes < profile.nodes[0]:
+        raise FaultProfileError(
+            f"profile {GRAY} requires stack {SECURE} or {KNET} and at least {profile.nodes[0]} "
+            f"nodes, got stack {request.stack!r} and {request.nodes} nodes"
+        )
+    count = random.randint(*profile.nodes)
+    nodes = tuple(NodeId(number) for number in range(1, (request.nodes or count) + 1))
+    token_ms = random.choice(profile.token_ms)
+    settings, quiet = ring_settings(token_ms), NetworkOptions()
+    length = random.randint(*profile.length_tokens) * settings.token_timeout_ns
+    # Most faults begin early, so that their long-term effects are seen.
+    window = FaultWindow(
+        nodes, length // 2, settings.token_timeout_ns, settings.consensus_ns, quiet
+    )
+    faults = tuple(fault for fault in plan_faults(random, window, profile) if fault.time < length)
+    names_link = any(word.startswith("link=") for fault in faults for word in fault.arguments)
+    deployment = Deployment(
+        transport=random.choice(transports),
+        failover_ms=random.choice((0, FAILOVER_MS, FAILOVER_MS)),
+        links=LINKS if names_link else 1,
+        link_mode=random.choice(("passive", "passive", "active", "rr")),
+        token_ms=token_ms,
+    )
+    return Plan(
+        seed=request.seed,
+        profile=profile.name,
+        nodes=nodes,
+        stack=GRAY,
+        is_stream=True,
+        votequorum=True,
+        settings=RingSettings(),
+        quiet=quiet,
+        length_ns=length,
+        starts=tuple((random.randrange(50 * MS), node) for node in nodes),
+        faults=faults,
+        messages=(),
+        actions=(),
+        deployment=deployment,
     )
 
 

@@ -13,6 +13,7 @@ from unisono._base.config.settings import QuorumSettings, RingSettings
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.fault import Fault
+from unisono.testing._simulator.gray.deployment import Deployment
 from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.messages import size_of
 from unisono.testing._simulator.network import NetworkOptions
@@ -31,8 +32,9 @@ _TABLES: Final = {
     "secure_options": SecureOptions,
     "knet_options": KnetOptions,
     "quorum": QuorumSettings,
+    "deployment": Deployment,
 }
-_OPTIONAL: Final = frozenset({"secure_options", "knet_options", "quorum"})
+_OPTIONAL: Final = frozenset({"secure_options", "knet_options", "quorum", "deployment"})
 """The tables that are omitted if all of their values are defaults."""
 
 

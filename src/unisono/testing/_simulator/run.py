@@ -32,10 +32,11 @@ from unisono.testing._simulator.fast_path import (
     choose_transport_fast_path,
 )
 from unisono.testing._simulator.faults import apply, is_byzantine
+from unisono.testing._simulator.gray.cluster import GrayCluster, gray_checkers, gray_cluster
 from unisono.testing._simulator.idle_check import check_idle
 from unisono.testing._simulator.knet_cluster import KnetCluster
 from unisono.testing._simulator.knet_faults import is_harmless_for_knet, writes_clear
-from unisono.testing._simulator.plan import KNET, RING, SECURE, Plan, Request, draw_plan
+from unisono.testing._simulator.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_plan
 from unisono.testing._simulator.quorum_options import with_options
 from unisono.testing._simulator.scheduler import Livelock
 from unisono.testing._simulator.secure_cluster import SecureCluster
@@ -116,6 +117,10 @@ def run_plan(
 
 
 def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
+    if plan.stack == GRAY:
+        return gray_cluster(
+            plan.nodes, plan.deployment, seed=plan.seed, options=plan.quiet, checkers=checkers
+        )
     expected_votes: dict[NodeId, int] = {}
     transports: dict[NodeId, TransportSettings] = {}
 
@@ -155,6 +160,8 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
 
 def _checkers(plan: Plan) -> list[Checker]:
     """Return the checkers that apply to the plan's stack and faults."""
+    if plan.stack == GRAY:
+        return gray_checkers(plan.nodes, plan.deployment)
     if _is_byzantine(plan):
         checkers = robustness_checkers()
     else:
@@ -211,6 +218,8 @@ def _recovery_phase(plan: Plan, cluster: Cluster) -> None:
     deadline = cluster.clear_faults(plan.quiet)
     if not cluster.run_until_converged(deadline):
         return
+    if isinstance(cluster, GrayCluster):
+        cluster.stop_probes()
     if _is_byzantine(plan):
         cluster.enable_self_delivery_check()
     for node in cluster.nodes:

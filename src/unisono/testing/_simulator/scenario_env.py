@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
-from unisono._base.config.settings import QuorumSettings, RingSettings
+from unisono._base.config.settings import LINKED, QuorumSettings, RingSettings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.service.header import GROUP_EXTENSION
@@ -18,6 +18,8 @@ from unisono.testing._simulator.checkers.resources import BoundedQueues
 from unisono.testing._simulator.clients import SimulatedClient, SimulatedIpc, engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.delivery_log import DeliveryLog
+from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
+from unisono.testing._simulator.gray.deployment import Deployment
 from unisono.testing._simulator.interceptor import Interceptor
 from unisono.testing._simulator.messages import key_of
 from unisono.testing._simulator.network import NetworkOptions
@@ -76,8 +78,15 @@ class ScenarioEnv:
     def interceptor(self) -> Interceptor:
         """The cluster's datagram interceptor. Raises ScriptError if there is no cluster yet."""
         if self._interceptor is None:
-            raise ScriptError("the first command must be `nodes`")
+            raise ScriptError("the first command must be `nodes`, without `ust` or `knet`")
         return self._interceptor
+
+    @property
+    def gray_cluster(self) -> GrayCluster:
+        """The cluster, if it supports gray faults. Raises ScriptError otherwise."""
+        if not isinstance(self._cluster, GrayCluster):
+            raise ScriptError("the first command must be `nodes`, with `ust` or `knet`")
+        return self._cluster
 
     def build(self, numbers: list[NodeId], args: list[str], options: dict[str, str]) -> None:
         """Create the cluster for a `nodes` command, after checking any earlier one."""
@@ -86,7 +95,19 @@ class ScenarioEnv:
         self.delivery_log = DeliveryLog(self.lines)
         self.clients.clear()
         self.log_events.clear()
-        cluster = self._cluster = Cluster(
+        self._interceptor = None
+        transport = next((word for word in args if word in LINKED), "")
+        if transport:
+            self._cluster = gray_cluster(numbers, _deployment(transport, options))
+        else:
+            self._cluster = self._clear_cluster(numbers, args, options)
+        self._cluster.trace.watch(self.lines.add_record)
+        self._cluster.trace.watch(self.delivery_log.add_record)
+
+    def _clear_cluster(
+        self, numbers: list[NodeId], args: list[str], options: dict[str, str]
+    ) -> Cluster:
+        cluster = Cluster(
             numbers,
             seed="script",
             settings=replace(
@@ -101,9 +122,8 @@ class ScenarioEnv:
         )
         if "services" in args:
             cluster.ipc = {node: SimulatedIpc(host) for node, host in cluster.nodes.items()}
-        cluster.trace.watch(self.lines.add_record)
-        cluster.trace.watch(self.delivery_log.add_record)
         self._interceptor = Interceptor(cluster.network, cluster.nodes)
+        return cluster
 
     def begin_block(self) -> None:
         """Mark the start of a block of commands."""
@@ -168,6 +188,16 @@ def grouped(facts: Iterable[tuple[str, str]]) -> list[str]:
     for subject, fact in facts:
         subjects.setdefault(fact, []).append(subject)
     return [f"{','.join(item)}: {fact}" for fact, item in subjects.items()]
+
+
+def _deployment(transport: str, options: dict[str, str]) -> Deployment:
+    return Deployment(
+        transport,
+        failover_ms=int(options["failover"]) if "failover" in options else None,
+        links=int(options.get("links", "1")),
+        link_mode=options.get("link_mode", "passive"),
+        token_ms=int(options.get("token", "0")),
+    )
 
 
 def _checkers(args: list[str]) -> list[Checker]:

@@ -8,7 +8,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator import commands_faults, commands_inspect, commands_messages
+from unisono.testing._simulator import (
+    commands_faults,
+    commands_gray,
+    commands_inspect,
+    commands_messages,
+)
+from unisono.testing._simulator.gray.cluster import GrayCluster
 from unisono.testing._simulator.plan_text import PLAN, PlanError, run_plan_text
 from unisono.testing._simulator.scenario_env import ScenarioEnv, ScriptError, parse_options
 
@@ -28,12 +34,17 @@ def nodes(env: ScenarioEnv, args: list[str]) -> None:
     * `services`: run the real services; `versions=7,7,6` sets each node's config_version.
     * `votequorum`: enable quorum, optionally with `votes=1,1,3`, `two_node`, `wait_for_all`,
       `last_man_standing`, `window=MS`, `auto_tie_breaker=lowest` or `allow_downscale`.
+    * `ust` or `knet`: run complete daemons on that transport, with a probe on each, for `degrade`
+      and `service`. They take only `failover=MS` (0 for Corosync's timers), `token=MS`, `links=N`
+      and `link_mode=MODE`; all other settings are the daemon's defaults.
 
     Usage: `nodes 1 2 3 [OPTION...]`
     """
     numbers = [NodeId(int(word)) for word in args if word.isdigit()]
     env.build(numbers, args, parse_options(args))
-    if "down" not in args:
+    if "down" not in args and isinstance(env.cluster, GrayCluster):
+        env.cluster.form()
+    elif "down" not in args:
         for node in numbers:
             env.cluster.start(node)
         env.settle()
@@ -64,6 +75,7 @@ COMMANDS: Final[dict[str, Handler]] = {
     "tick": tick,
     **commands_messages.COMMANDS,
     **commands_faults.COMMANDS,
+    **commands_gray.COMMANDS,
     **commands_inspect.COMMANDS,
 }
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
+from unisono._base.keyring_interface import KeyringView
 from unisono._engine.net.links.events import Paused
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.ust.context import Context, Keyring
@@ -64,6 +65,7 @@ class SecureNode(LinkedNode):
             PeerExcluded: self._peer_gone,
             SessionEstablished: self._ignore,
             KeyReceived: self._ignore,
+            KeyringView: self._ignore,
         }
 
     # -- lifecycle ---------------------------------------------------------------------------------

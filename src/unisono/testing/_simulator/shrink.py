@@ -183,6 +183,8 @@ class _Search:
         self._try(replace(self._best, secure_options=SecureOptions()))
         self._try(replace(self._best, knet_options=KnetOptions()))
         self._try(replace(self._best, is_stream=True))
+        deployment = self._best.deployment
+        self._try(replace(self._best, deployment=replace(deployment, link_mode="passive")))
         self._try(replace(self._best, starts=tuple((0, node) for _, node in self._best.starts)))
         for smaller in smaller_messages(self._best):
             self._try(smaller(self._best))

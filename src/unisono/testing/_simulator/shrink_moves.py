@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from unisono._base.ids import NodeId
 from unisono.testing._simulator.fault import Fault
+from unisono.testing._simulator.gray.fault import parse_fault
 from unisono.testing._simulator.plan import Plan
 
 _SIDES_FROM: Final = {"partition": 0, "rejoin": 0, "unflap": 0, "flap": 1}
@@ -63,6 +64,9 @@ def _fault_without(fault: Fault, node: NodeId) -> Fault | None:
         sides = [tuple(item for item in side if item != node) for side in arguments[first:]]
         kept = tuple(side for side in sides if side)
         return replace(fault, arguments=arguments[:first] + kept) if kept else None
+    if fault.verb in ("degrade", "restore"):
+        rest = parse_fault(" ".join(arguments)).without(node)
+        return replace(fault, arguments=tuple(str(rest).split())) if rest else None
     if fault.verb in _LINKS:
         links = tuple(link for link in arguments if node not in link)
         return replace(fault, arguments=links) if links else None

@@ -19,6 +19,9 @@ from unisono._base.ids import MS, NodeId
 LINES_HASHED_AT_ONCE: Final = 256
 LAST_RECORDS_KEPT: Final = 400
 """The number of recent records that are kept for failure reports."""
+PROBE_GROUP: Final = b"probe"
+BULK_GROUP: Final = b"bulk"
+"""The groups of the clients that measure availability, and of those that misbehave."""
 
 
 class Process(NamedTuple):
@@ -526,6 +529,19 @@ class RolledBack(NamedTuple):
     """Whether the process detected the rollback."""
 
 
+class HealthKnown(NamedTuple):
+    """The true state of the cluster, as it has been since the faults last changed."""
+
+    time: int
+    changed_at: int
+    healthy: frozenset[NodeId]
+    """The nodes that belong to every largest healthy, fully connected majority, if there is one."""
+    is_viable: bool
+    """Whether a majority could serve if it accepted degraded nodes and paths."""
+    tolerates_stalls: bool
+    """Whether a node keeps pausing, but the settings forbid excluding it for that."""
+
+
 Fact: TypeAlias = (
     TokenPassed
     | McastSent
@@ -545,6 +561,7 @@ Fact: TypeAlias = (
     | FrameSubmitted
     | FrameAccepted
     | RolledBack
+    | HealthKnown
 )
 """Events that are too frequent or too low-level to be hashed, counted or stored."""
 

@@ -29,6 +29,8 @@ class TraceText:
 
     def add_record(self, record: trace.Record) -> None:
         """Add the output line for `record`, if it has one."""
+        if getattr(record, "group", b"") in (trace.PROBE_GROUP, trace.BULK_GROUP):
+            return
         self._now = record.time
         match record:
             case trace.Delivered():

@@ -9,6 +9,16 @@ See Moser, Amir et al., "Extended Virtual Synchrony", ICDCS 1994, and TigerBeetl
 """
 
 from unisono._base.config.settings import QuorumSettings
+from unisono.testing._simulator.checkers.availability import (
+    BOUNDS,
+    BackOff,
+    BoundedOutage,
+    Bounds,
+    DegradedService,
+    NoFalseExclusion,
+    QuorumKept,
+    Readmission,
+)
 from unisono.testing._simulator.checkers.checker import Checker, Violation
 from unisono.testing._simulator.checkers.delivery import (
     DeliveryView,
@@ -129,6 +139,12 @@ def cut_checkers() -> list[Checker]:
     return [SingleQuorum(), StableMajority()]
 
 
+def availability_checkers(bounds: Bounds = BOUNDS) -> list[Checker]:
+    """Return new checkers for the service of a healthy majority under gray faults."""
+    kinds = (QuorumKept, NoFalseExclusion, BoundedOutage, BackOff, Readmission, DegradedService)
+    return [kind(bounds) for kind in kinds]
+
+
 def all_checkers() -> list[Checker]:
     """Return a new instance of every checker."""
     return [
@@ -137,6 +153,7 @@ def all_checkers() -> list[Checker]:
         *secure_checkers(),
         *attack_checkers(),
         *cut_checkers(),
+        *availability_checkers(),
     ]
 
 
@@ -153,6 +170,7 @@ __all__ = [
     "Violation",
     "all_checkers",
     "attack_checkers",
+    "availability_checkers",
     "group_checkers",
     "knet_checkers",
     "ring_checkers",

@@ -1,0 +1,67 @@
+"""Valid and invalid traces for the availability checkers, with a one-second token."""
+
+from collections.abc import Sequence
+
+from tests.testing.simulator.traces import R1, entering, p
+from unisono._base.ids import SECOND, NodeId
+from unisono.testing._simulator.checkers import Checker
+from unisono.testing._simulator.checkers.availability import (
+    BackOff,
+    BoundedOutage,
+    DegradedService,
+    NoFalseExclusion,
+    QuorumKept,
+    Readmission,
+)
+from unisono.testing._simulator.trace import (
+    PROBE_GROUP,
+    Fact,
+    GroupCommitted,
+    HealthKnown,
+    Member,
+    QuorumReported,
+    Record,
+)
+
+
+def healthy(nodes: Sequence[int], at: int, since: int = 0, *, viable: bool = True) -> HealthKnown:
+    return HealthKnown(at * SECOND, since * SECOND, frozenset(map(NodeId, nodes)), viable, False)
+
+
+def commit(node: int, at: int, doubt: str = "") -> GroupCommitted:
+    return GroupCommitted(at * SECOND, p(node), Member(NodeId(node), 1), PROBE_GROUP, 0, doubt)
+
+
+def ring(members: tuple[int, ...], at: int) -> Record:
+    return entering(1, R1, members, (), time=at * SECOND)
+
+
+ALL = (1, 2, 3)
+SERVING = [healthy(ALL, 0), *(commit(node, 0) for node in ALL)]
+THIRD_SICK = [*SERVING, healthy((1, 2), 1, 1)]
+RECOVERED = [*THIRD_SICK, healthy(ALL, 2, 2)]
+
+VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+    ("gap counts from the fault", BoundedOutage(), [*THIRD_SICK, commit(1, 6), commit(2, 6)]),
+    ("no healthy majority", BoundedOutage(), [*SERVING, healthy((), 1, 1), healthy((), 99, 1)]),
+    ("sick node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(3), False)]),
+    ("sick node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 2), 2)]),
+    ("recovered node is still out", NoFalseExclusion(), [*RECOVERED, ring((1, 2), 3)]),
+    ("doubling intervals", BackOff(), [*THIRD_SICK, *(ring((1, 2), 2**n) for n in range(1, 12))]),
+    ("node returns", Readmission(), [*RECOVERED, commit(3, 9), healthy(ALL, 99, 2)]),
+    ("no usable majority", DegradedService(), [healthy((), at, viable=False) for at in (0, 99)]),
+]
+INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+    ("gap is too long", BoundedOutage(), [*THIRD_SICK, commit(1, 7)]),
+    (
+        "uncertain commits do not count",
+        BoundedOutage(),
+        [*THIRD_SICK, commit(1, 4, "no quorum"), commit(2, 4), commit(2, 8)],
+    ),
+    ("healthy node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(2), False)]),
+    ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
+    ("a ring every second", BackOff(), [*THIRD_SICK, *(ring((1, 2), at) for at in range(2, 30))]),
+    ("a stall every second", BackOff(), [*THIRD_SICK, *(commit(1, at) for at in range(2, 30))]),
+    ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 99, 2)]),
+    ("usable majority is down", DegradedService(), [healthy((), 0), healthy((), 99)]),
+]
