@@ -61,7 +61,7 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("healthy node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(2), False)]),
     ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
     ("a ring every second", BackOff(), [*THIRD_SICK, *(ring((1, 2), at) for at in range(2, 30))]),
-    ("a stall every second", BackOff(), [*THIRD_SICK, *(commit(1, at) for at in range(2, 30))]),
+    ("a few long stalls", BackOff(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13))]),
     ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 99, 2)]),
     ("usable majority is down", DegradedService(), [healthy((), 0), healthy((), 99)]),
 ]

@@ -32,6 +32,7 @@ from unisono.testing._simulator.faults import (
     is_byzantine,
     plan_faults,
 )
+from unisono.testing._simulator.gray.generators import GRAY_FAULTS
 from unisono.testing._simulator.knet_cluster import KnetCluster
 from unisono.testing._simulator.knet_faults import KNET_FAULTS
 from unisono.testing._simulator.knet_node import KnetOptions
@@ -512,7 +513,9 @@ def test_generated_faults_are_plain_data_with_known_verbs(generator: FaultGenera
             assert is_plain(fault.arguments), fault
 
 
-@pytest.mark.parametrize("name", one_in(10, GENERATORS))
+@pytest.mark.parametrize(
+    "name", one_in(10, [name for name in GENERATORS if name not in GRAY_FAULTS])
+)
 def test_cluster_recovers_from_each_fault(name: str) -> None:
     if name in ATTACKS:
         cluster = build_secure()

@@ -80,6 +80,10 @@ class Bounds:
         doublings = (min(elapsed_ns, self.quarantine_max_ns) // QUARANTINE_MIN_NS).bit_length()
         return FREE_DISTURBANCES + 2 * (doublings + elapsed_ns // self.quarantine_max_ns)
 
+    def stalled_ns(self, elapsed_ns: int) -> int:
+        """Return the total length of the stalls that unchanged faults may cause."""
+        return self.outage_ns + elapsed_ns // 4
+
     def readmission_ns(self, exclusions: int) -> int:
         """Return the time within which a recovered node must commit again."""
         quarantine_ns = min(QUARANTINE_MIN_NS << exclusions, self.quarantine_max_ns)
@@ -181,11 +185,13 @@ class BackOff(_Availability):
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
         super().__init__(bounds)
         self._counts: dict[tuple[NodeId, str], int] = {}
+        self._stalled_ns: dict[NodeId, int] = {}
         self._seen: set[NodeId] = set()
 
     def on_health_known(self, fact: HealthKnown) -> None:
         if fact.changed_at != self._health.changed_at:
             self._counts.clear()
+            self._stalled_ns.clear()
         super().on_health_known(fact)
 
     def on_installed(self, record: Installed) -> None:
@@ -194,8 +200,19 @@ class BackOff(_Availability):
             self._count(record.process.node, "ring changes", record.time)
 
     def _on_commit(self, node: NodeId, time: int) -> None:
-        if time - self._established.get(node, time) > self._bounds.stall_ns:
-            self._count(node, "stalls", time)
+        health = self._health
+        gap_ns = time - max(self._established.get(node, time), health.changed_at)
+        if gap_ns <= self._bounds.stall_ns or health.tolerates_stalls:
+            return
+        self._count(node, "stalls", time)
+        stalled_ns = self._stalled_ns[node] = self._stalled_ns.get(node, 0) + gap_ns
+        elapsed_ns = time - health.changed_at
+        if stalled_ns > (limit_ns := self._bounds.stalled_ns(elapsed_ns)):
+            raise self.fail(
+                time,
+                f"healthy node {node} was stalled for {stalled_ns // MS} of {elapsed_ns // MS} ms "
+                f"(limit {limit_ns // MS} ms)",
+            )
 
     def _count(self, node: NodeId, what: str, time: int) -> None:
         health = self._health

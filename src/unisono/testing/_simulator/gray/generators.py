@@ -85,12 +85,13 @@ def _generate(
     describe: Callable[[Random, FaultWindow], str], random: Random, window: FaultWindow, begin: int
 ) -> list[Fault]:
     words = tuple(describe(random, window).split())
-    faults = [Fault(begin, "degrade", words)]
+    faults = []
     if random.random() < JOINING_CHANCE:
         node = words[1] if words[1].isdigit() else str(random.choice(window.nodes))
-        down_ns = int(log_uniform(random, 10 * MS, 3 * window.token_ns))
-        faults.insert(0, Fault(max(0, begin - down_ns), "degrade", ("stop", node)))
+        faults.append(Fault(begin, "degrade", ("stop", node)))
+        begin += int(log_uniform(random, 10 * MS, 3 * window.token_ns))
         faults.append(Fault(begin + MS, "restore", ("stop", node)))
+    faults.append(Fault(begin, "degrade", words))
     if random.random() >= PERMANENT_CHANCE:
         end = begin + int(log_uniform(random, window.token_ns, window.length_ns))
         faults.append(Fault(end, "restore", words))
