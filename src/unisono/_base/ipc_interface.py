@@ -174,8 +174,15 @@ class ReopenLogs:
 
 
 @event
+class ExpectedVotesStored:
+    """Notification that the write for a `StoreExpectedVotes` has completed or failed."""
+
+    votes: int
+
+
+@event
 class StoreExpectedVotes:
-    """A request to persist the highest expected votes so that the value survives a restart."""
+    """A request to persist the highest expected votes and then submit `ExpectedVotesStored`."""
 
     votes: int
 

@@ -35,15 +35,16 @@ class _Write(NamedTuple):
 
 
 class DiskWriter(Generic[_Value]):
-    """A writer that keeps one file up to date, and retries until the latest value is stored.
+    """A writer that keeps one file up to date from a background thread.
 
     Args:
         path: The file, for messages.
         write: Durably stores a value, or raises OSError or UnisonoError. It runs in another thread.
         on_result: Called in the event loop after each attempt, with the value and an error message,
-            which is empty on success. A repeated error is not reported again.
+            which is empty on success.
         node_id: The ID of this node, for log events.
         on_log: Called with each log event.
+        retries: Whether to retry a failed write. If so, a repeated error is reported only once.
     """
 
     def __init__(
@@ -54,8 +55,10 @@ class DiskWriter(Generic[_Value]):
         *,
         node_id: int,
         on_log: Callable[[Log], None],
+        retries: bool = True,
     ) -> None:
         self._path = path
+        self._retries = retries
         self._write = write
         self._on_result = on_result
         self._node_id = node_id
@@ -65,6 +68,7 @@ class DiskWriter(Generic[_Value]):
         self._in_flight: _Write | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._last_ms = 0
+        self._last_result: tuple[_Value, str] | None = None
         self._is_closed = False
         self.error = ""
         """The error of the last attempt, or "" if it succeeded."""
@@ -165,13 +169,14 @@ class DiskWriter(Generic[_Value]):
         self._cancel_timer()
         self._in_flight = None
         self._record_duration(write)
-        previous, self.error = self.error, write.error.result()
-        if self.error and self._queued is None:
+        self.error = write.error.result()
+        previous, self._last_result = self._last_result, (value, self.error)
+        if self.error and self._retries and self._queued is None:
             self._queued = value
             self._timer = self._loop.call_later(RETRY_SECONDS, self._start_next)
         else:
             self._start_next()
-        if not self.error or self.error != previous:
+        if not (self._retries and self.error and self._last_result == previous):
             self._on_result(value, self.error)
 
     def _report_pending(self, write: _Write) -> None:

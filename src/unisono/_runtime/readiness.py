@@ -11,9 +11,11 @@ from typing import Final
 
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
+from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX
 
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Time after which the invoking process is told that the daemon is running but not ready."""
+FLUSH_POLL_SECONDS: Final = 0.005
 STATUS_STOPPED: Final = 1
 
 
@@ -26,15 +28,15 @@ class Readiness:
         pipe: The pipe to the invoking process, or None in the foreground.
         notifier: The connection to the service manager.
         loop: The event loop for timers.
-        flush: Flushes the log. It is called before the invoking process is notified, because
-            standard error is shared with that process only until then.
+        flush: Waits up to the given seconds for the log to be written, and returns True if it is.
+            Standard error is shared with the invoking process only until that is notified.
     """
 
     __slots__ = (
         "_keepalive_timer",
         "_flush",
+        "_flush_timer",
         "_ready_state",
-        "_is_reported",
         "_loop",
         "_name",
         "_notifier",
@@ -50,7 +52,7 @@ class Readiness:
         notifier: Notifier,
         loop: asyncio.AbstractEventLoop,
         *,
-        flush: Callable[[], object],
+        flush: Callable[[float], bool],
     ) -> None:
         self._name = name
         self._ready_state = ready_state
@@ -58,8 +60,8 @@ class Readiness:
         self._flush = flush
         self._notifier = notifier
         self._loop = loop
-        self._is_reported = False
         self._timeout_timer: asyncio.TimerHandle | None = None
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._keepalive_timer: asyncio.TimerHandle | None = None
 
     def watch(self, is_ready: "asyncio.Future[str]") -> None:
@@ -74,25 +76,37 @@ class Readiness:
 
     def close(self, status: int) -> None:
         """Stop the timers. If the invoking process is still waiting, make it fail with `status`."""
-        for timer in (self._timeout_timer, self._keepalive_timer):
+        for timer in (self._timeout_timer, self._keepalive_timer, self._flush_timer):
             if timer is not None:
                 timer.cancel()
-        text = f"{self._name}: stopped before it was {self._ready_state}"
-        self._report(status or STATUS_STOPPED, text)
+        if self._pipe is not None:
+            self._flush(LOG_FLUSH_SECONDS_MAX)
+            text = f"{self._name}: stopped before it was {self._ready_state}"
+            self._pipe.report_status(status or STATUS_STOPPED, text)
 
     def _on_ready(self, is_ready: "asyncio.Future[str]") -> None:
         if not is_ready.cancelled():
             self._notifier.ready(is_ready.result())
-            self._report(0)
+            self._report_running("")
 
     def _on_timeout(self) -> None:
-        self._report(0, f"{self._name}: running, but not yet {self._ready_state}; see its log")
+        self._report_running(f"{self._name}: running, but not yet {self._ready_state}; see its log")
 
-    def _report(self, status: int, text: str = "") -> None:
-        if self._pipe is not None and not self._is_reported:
-            self._is_reported = True
-            self._flush()
-            self._pipe.report_status(status, text)
+    def _report_running(self, text: str) -> None:
+        if self._flush_timer is None:
+            self._report_once_flushed(text, self._loop.time() + LOG_FLUSH_SECONDS_MAX)
+
+    def _report_once_flushed(self, text: str, deadline: float) -> None:
+        """Release the invoking process. Poll the log, since the loop must not wait for a target."""
+        if self._pipe is None:
+            return
+        if self._flush(0) or self._loop.time() >= deadline:
+            pipe, self._pipe = self._pipe, None
+            pipe.report_status(0, text)
+        else:
+            self._flush_timer = self._loop.call_later(
+                FLUSH_POLL_SECONDS, self._report_once_flushed, text, deadline
+            )
 
     def _send_keepalive(self) -> None:
         """Send a watchdog keep-alive, and schedule the next after half the watchdog interval."""

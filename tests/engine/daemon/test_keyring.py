@@ -271,11 +271,11 @@ def test_crash_between_writes_leaves_the_old_or_new_key_active(
         left[0] = 100
         for file in tmp_path.iterdir():
             file.unlink()
-        assert KeyFiles(secure, Authkeys(Authkey.from_bytes(b"x" * 200, ""))).store(before) == ""
+        KeyFiles(secure, Authkeys(Authkey.from_bytes(b"x" * 200, ""))).store(before)
         files = KeyFiles(secure, load_authkeys(secure, "", tmp_path, single_node=False))
         left[0] = survived
         try:
-            assert files.store(after) == ""
+            files.store(after)
         except Crash:
             found = load_authkeys(secure, "", tmp_path, single_node=False)
             assert found.active in (before.active, after.active)
@@ -299,5 +299,5 @@ def test_key_files_are_readable_only_by_their_owner(tmp_path):
 
 def test_missing_key_directory_is_reported(tmp_path):
     secure = SecureSettings(key_file=str(tmp_path / "none" / "authkey"))
-    problem = KeyFiles(secure, Authkeys(OLD_KEY)).store(Authkeys(NEW_KEY))
-    assert "No such file" in problem
+    with pytest.raises(FileNotFoundError):
+        KeyFiles(secure, Authkeys(OLD_KEY)).store(Authkeys(NEW_KEY))

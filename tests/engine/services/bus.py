@@ -30,6 +30,7 @@ from unisono._base.ipc_interface import (
     ClientRequest,
     Credentials,
     Disconnect,
+    ExpectedVotesStored,
     HoldClient,
     Notify,
     ReleaseClient,
@@ -193,6 +194,7 @@ class Node:
                 self.changed.append(effect.changes)
             case StoreExpectedVotes():
                 self.highest_expected = effect.votes
+                self.core.submit(ExpectedVotesStored(effect.votes), self.now)
             case _:
                 self.effects.append(effect)
 

@@ -1,7 +1,7 @@
 """Persistent storage of the highest expected votes, for `expected_votes_tracking`.
 
 The file `ev_tracking` in the state directory holds 4 bytes in host byte order and is replaced
-atomically. I/O errors are logged but never stop the daemon. See votequorum(5) and
+atomically in the background. I/O errors are logged but never stop the daemon. See votequorum(5) and
 load_ev_tracking_barrier in Corosync's exec/votequorum.c.
 """
 
@@ -10,10 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from unisono._base.ipc_interface import StoreExpectedVotes
+from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.atomic_file import write_atomically
+from unisono._runtime.disk_writer import DiskWriter
 from unisono._runtime.errno_hints import errno_hint
 
 NAME: Final = "ev_tracking"
@@ -25,11 +26,21 @@ assert LAYOUT.size == 4
 class ExpectedVotesFile:
     """A daemon's `ev_tracking` file, which is created by the first `store`."""
 
-    __slots__ = ("_on_log", "path")
+    __slots__ = ("_on_log", "_on_stored", "path", "writer")
 
-    def __init__(self, directory: str, on_log: Callable[[Log], None]) -> None:
+    def __init__(
+        self,
+        directory: str,
+        node_id: int,
+        on_stored: Callable[[ExpectedVotesStored], None],
+        on_log: Callable[[Log], None],
+    ) -> None:
         self.path = Path(directory) / NAME
+        self._on_stored = on_stored
         self._on_log = on_log
+        self.writer = DiskWriter[int](
+            self.path, self._write, self._on_result, node_id=node_id, on_log=on_log
+        )
 
     def load(self) -> int:
         """Return the stored votes, or 0 if the file is missing or unreadable. Errors are logged."""
@@ -38,23 +49,27 @@ class ExpectedVotesFile:
         except FileNotFoundError:
             return 0
         except OSError as error:
-            self._log_error("read", errno_hint(error))
+            self._log_read_error(errno_hint(error))
             return 0
         if len(content) != LAYOUT.size:
-            self._log_error("read", f"file has {len(content)} bytes, expected {LAYOUT.size}")
+            self._log_read_error(f"file has {len(content)} bytes, expected {LAYOUT.size}")
             return 0
         votes: int = LAYOUT.unpack(content)[0]
         return votes
 
     def store(self, effect: StoreExpectedVotes) -> None:
-        """Durably replace the stored votes. Errors are logged."""
-        try:
-            write_atomically(
-                self.path, LAYOUT.pack(effect.votes), mode=FILE_MODE, single_writer=True
-            )
-        except OSError as error:
-            self._log_error("store", errno_hint(error))
+        """Store the votes in the background. A failed write is logged and retried."""
+        self.writer.submit(effect.votes)
 
-    def _log_error(self, action: str, reason: str) -> None:
-        text = f"Cannot {action} the expected votes in {self.path}: {reason}"
+    def _write(self, votes: int) -> None:
+        write_atomically(self.path, LAYOUT.pack(votes), mode=FILE_MODE, single_writer=True)
+
+    def _on_result(self, votes: int, error: str) -> None:
+        if error:
+            text = f"Cannot store the expected votes: {error}"
+            self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))
+        self._on_stored(ExpectedVotesStored(votes))  # full disks must not cost a cluster its quorum
+
+    def _log_read_error(self, reason: str) -> None:
+        text = f"Cannot read the expected votes in {self.path}: {reason}"
         self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))

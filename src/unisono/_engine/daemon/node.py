@@ -22,6 +22,7 @@ from unisono._base.ipc_interface import (
     Credentials,
     DumpReport,
     DumpRequested,
+    ExpectedVotesStored,
     KeysChanged,
     ReopenLogs,
     Service,
@@ -53,7 +54,7 @@ from unisono._runtime.logs.counters import Counters
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
 
 if TYPE_CHECKING:
-    from unisono._base.status import ClientBacklog, DaemonStatus
+    from unisono._base.status import ClientBacklog, DaemonStatus, DiskWriteStatus
 
 BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
@@ -79,7 +80,8 @@ class Node:
     __slots__ = (
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
-        "_settings", "_totem", "blackbox", "counters", "end_batch", "formed", "on_log", "stopped",
+        "_settings", "_totem", "_votes_file",
+        "blackbox", "counters", "end_batch", "formed", "on_log", "stopped",
         "submit",
     )  # fmt: skip
 
@@ -121,7 +123,7 @@ class Node:
             settings.node_id,
             Path(instance.state_dir(settings)),
             on_log=self._on_log,
-            report=self._on_dumped,
+            report=self._report,
             loop=self._loop,
         )
         """The blackbox, which records once its `open` method has been called."""
@@ -133,6 +135,7 @@ class Node:
         self.on_log = handler if listener is None else _with_listener(listener, handler)
         """The handler that counts, records and logs each log event."""
         log.listener = self.blackbox.listener
+        log.on_stall = self.on_log
         log.call_later = self._loop.call_later
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         """Resolves to the exit status when the node has stopped."""
@@ -143,7 +146,9 @@ class Node:
         )
         incarnation = self._ring_seq.begin_incarnation()
         tracks_votes = settings.quorum.expected_votes_tracking
-        votes_file = ExpectedVotesFile(instance.state_dir(settings), self._on_log)
+        votes_file = self._votes_file = ExpectedVotesFile(
+            instance.state_dir(settings), settings.node_id, self._report, self._on_log
+        )
         components = build_node(
             lambda: self._settings,
             self._ipc,
@@ -231,6 +236,7 @@ class Node:
         self._ipc.close()
         self._network.close()
         self._ring_seq.close()
+        self._votes_file.writer.flush()
         self.blackbox.close(clean=self._exit_status != EXIT_FATAL_ERROR)
         self._finish()
 
@@ -280,8 +286,8 @@ class Node:
     def _on_reopen(self, _effect: ReopenLogs) -> None:
         self._reopen_logs()
 
-    def _on_dumped(self, report: DumpReport) -> None:
-        self._driver.submit(report)  # the driver is created after the blackbox
+    def _report(self, report: DumpReport | ExpectedVotesStored) -> None:
+        self._driver.submit(report)  # the driver is created after the components that report
 
     def _on_settings(self, effect: SettingsChanged) -> None:
         """Apply reloaded settings to the log, ring and network. The services already have them."""
@@ -357,10 +363,16 @@ class Node:
             },
             "recorder": self.blackbox.status(),
             "ring_seq_trouble": self._ring_seq.writer.error,
-            "disk_writes": [self._ring_seq.writer.status()],
+            "disk_writes": self._disk_writes(),
             "log_lines_lost": self._log.lost_lines(),
             "log_events": self.counters.snapshot(),
         }
+
+    def _disk_writes(self) -> "list[DiskWriteStatus]":
+        writes = [self._ring_seq.writer.status()]
+        if self._settings.quorum.expected_votes_tracking:
+            writes.append(self._votes_file.writer.status())
+        return writes + self._network.disk_writes() + self._log.disk_writes()
 
     def _ports(self) -> list[int]:
         """Return the UDP ports used between nodes."""

@@ -153,8 +153,17 @@ def load_static_keys(
     Raises:
         ConfigError: If the private key is unusable or a public key in the node list is invalid.
     """
+    return derive_static_keys(read_private_key(secure), secure, nodes, local_id)
+
+
+def read_private_key(secure: SecureSettings) -> bytes:
+    """Return this node's private key, or b"" if per-node keys are not in use.
+
+    Raises:
+        ConfigError: If the key is missing, invalid or accessible to other users.
+    """
     if not secure.private_key_file:
-        return {}
+        return b""
     path = Path(secure.private_key_file)
     try:
         secret = read_key_file(path, KEY_BYTES)
@@ -162,13 +171,26 @@ def load_static_keys(
         raise ConfigError(f"{error}: {_NODE_KEYGEN_ADVICE}") from error
     if len(secret) != KEY_BYTES:
         raise ConfigError(f"invalid private key in {path}: expected exactly {KEY_BYTES} bytes")
+    return secret
+
+
+def derive_static_keys(
+    secret: bytes, secure: SecureSettings, nodes: Sequence[NodeSettings], local_id: NodeId
+) -> dict[NodeId, StaticKeys]:
+    """Pair a result of `read_private_key` with each peer's public key, without any I/O.
+
+    Raises:
+        ConfigError: If a public key in the node list is invalid.
+    """
+    if not secret:
+        return {}
     private_key = X25519PrivateKey.from_private_bytes(secret)
     public = private_key.public_key().public_bytes_raw()
     for node in nodes:
         if node.node_id == local_id and node.public_key != public:
             raise ConfigError(
                 f"nodelist.node.ust_pubkey of node {local_id} does not match the private key "
-                f"in {path}: expected {encode_public_key(public)}"
+                f"in {secure.private_key_file}: expected {encode_public_key(public)}"
             )
         if not _is_usable(private_key, node.public_key):
             raise ConfigError(

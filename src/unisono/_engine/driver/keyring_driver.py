@@ -1,18 +1,18 @@
 """The driver for key rotation: key files, the timer and replies to the operator.
 
-Keys are on disk before any other node is told so. When several files change, they are written in an
-order that cannot lock this node out after a crash. Corosync has no equivalent; it changes the key
-by reloading all nodes at once (corosync-cfgtool -R).
+Keys are written in the background, and other nodes are told only once they are on disk. When
+several files change, they are written in an order that cannot lock this node out after a crash.
+Corosync has no equivalent; it changes the key by reloading all nodes at once (corosync-cfgtool -R).
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import partial
 from json import dumps
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
 from unisono._base.config.settings import SecureSettings
+from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.ring_interface import Buffer, Log, Multicast
@@ -35,6 +35,7 @@ from unisono._linux.key_file import (
     retired_path,
     write_key_file,
 )
+from unisono._runtime.disk_writer import DiskWriter
 
 Event: TypeAlias = KeyringView | KeyringDelivered | KeyringRequested
 
@@ -42,34 +43,30 @@ Event: TypeAlias = KeyringView | KeyringDelivered | KeyringRequested
 class KeyFiles:
     """The files that hold the active, next and previous keys and the retired fingerprints."""
 
-    __slots__ = ("_path", "_inline_key_error", "_stored")
+    __slots__ = ("_inline_key_error", "_stored", "path")
 
     def __init__(self, secure: SecureSettings, stored: Authkeys) -> None:
         """Track the files named in `secure`, whose current content is `stored`."""
-        self._path = Path(secure.key_file)
+        self.path = Path(secure.key_file)
         self._inline_key_error = ""
         if secure.key:
             self._inline_key_error = (
-                f"the key is set inline (totem.key): write it to {self._path} and remove that line"
+                f"the key is set inline (totem.key): write it to {self.path} and remove that line"
             )
         self._stored = stored
 
-    def store(self, keys: Authkeys) -> str:
-        """Write the keys that have changed. Return an error message, or "" on success."""
+    def store(self, keys: Authkeys) -> None:
+        """Write the keys that have changed. Raises ConfigError or OSError on failure."""
         if self._inline_key_error:
-            return self._inline_key_error
-        try:
-            self._write(keys)
-        except OSError as error:
-            return f"{error.filename or self._path}: {error.strerror}"
+            raise ConfigError(self._inline_key_error)
+        self._write(keys)
         self._stored = keys
-        return ""
 
     def _write(self, keys: Authkeys) -> None:
         # Write the retired list first, so that a retired key left on disk by a crash is not
         # accepted. Write the previous key before the active one, so that there is always a key on
         # disk that the peers accept.
-        before, path = self._stored, self._path
+        before, path = self._stored, self.path
         if keys.retired != before.retired:
             text = "".join(f"{kid.hex()}\n" for kid in keys.retired)
             write_key_file(retired_path(path), text.encode(), replace=True)
@@ -93,7 +90,6 @@ class KeyringDriver:
 
     __slots__ = (
         "_clock",
-        "_files",
         "_loop",
         "_multicast",
         "_on_failure",
@@ -102,6 +98,7 @@ class KeyringDriver:
         "_rotation",
         "_timer",
         "submit_to_transport",
+        "writer",
     )  # fmt: skip
 
     def __init__(
@@ -109,6 +106,7 @@ class KeyringDriver:
         rotation: Rotation,
         files: KeyFiles,
         *,
+        node_id: NodeId,
         multicast: Callable[[Multicast], None],
         reply: Callable[[ClientId, Buffer], None],
         on_log: Callable[[Log], None],
@@ -118,7 +116,9 @@ class KeyringDriver:
     ) -> None:
         """Create the driver. The caller sets `submit_to_transport` once the transport is open."""
         self._rotation = rotation
-        self._files = files
+        self.writer = DiskWriter[Authkeys](
+            files.path, files.store, self._on_stored, node_id=node_id, on_log=on_log, retries=False
+        )
         self._multicast = multicast
         self._reply = reply
         self._on_log = on_log
@@ -150,7 +150,11 @@ class KeyringDriver:
         self._rotation.reconfigure(nodes)
 
     def close(self) -> None:
-        """Cancel the timer."""
+        """Cancel the timer and any queued write."""
+        self.writer.close()
+        self._cancel_timer()
+
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
@@ -158,9 +162,9 @@ class KeyringDriver:
 
     def _drain(self, now: Nanos) -> None:
         """Execute all pending effects and rearm the timer."""
-        run_effects(self._rotation.drain, partial(self._execute, now))
+        run_effects(self._rotation.drain, self._execute)
         due = self._rotation.deadline()
-        self.close()
+        self._cancel_timer()
         self._timer = None
         if due is not None:
             self._timer = self._loop.call_at(max(due, now) / SECOND, self._on_timer)
@@ -173,13 +177,20 @@ class KeyringDriver:
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._on_failure(error)
 
-    def _execute(self, now: Nanos, effect: Effect) -> None:
+    def _on_stored(self, keys: Authkeys, error: str) -> None:
+        try:
+            now = Nanos(self._clock())
+            self._rotation.submit(Stored(keys, error), now)
+            self._drain(now)
+        except Exception as failure:  # noqa: BLE001  the state may be inconsistent
+            self._on_failure(failure)
+
+    def _execute(self, effect: Effect) -> None:
         match effect:
             case Multicast():
                 self._multicast(effect)
             case StoreKeys():
-                problem = self._files.store(effect.keys)
-                self._rotation.submit(Stored(effect.keys, problem), now)
+                self.writer.submit(effect.keys)
             case SendRecord() | KeysChanged():
                 self.submit_to_transport(effect)
             case Progress():

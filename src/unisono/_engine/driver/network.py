@@ -24,7 +24,7 @@ from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap.statistics import Source
 
 if TYPE_CHECKING:
-    from unisono._base.status import TransportStatus
+    from unisono._base.status import DiskWriteStatus, TransportStatus
     from unisono._engine.driver.knet_network import KnetNetwork
     from unisono._engine.driver.secure_network import SecureNetwork
     from unisono._engine.net.sockets.linked import LinkedTransport
@@ -185,6 +185,10 @@ class Network:
         if self.transport is None:
             return {}
         return {**self.transport.counters.as_dict(), **self.transport.status()}
+
+    def disk_writes(self) -> "list[DiskWriteStatus]":
+        """Return the state of the files that the transport writes, for the status report."""
+        return [] if self._secure is None else [self._secure.disk_write()]
 
     def link_states(self) -> Mapping[tuple[NodeId, int], LinkState]:
         """Return the state of each knet link. Other transports return an empty mapping."""

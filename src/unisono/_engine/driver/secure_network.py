@@ -9,7 +9,9 @@ import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from unisono._base.config.settings import SecureSettings, Settings
 from unisono._base.errors import ConfigError
@@ -18,7 +20,7 @@ from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, 
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, NodeDown
 from unisono._engine.driver.driver import NodeDriver
-from unisono._engine.driver.key_files import load_authkeys, load_static_keys
+from unisono._engine.driver.key_files import derive_static_keys, load_authkeys, read_private_key
 from unisono._engine.driver.keyring_driver import KeyFiles, KeyringDriver
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.sockets.linked import LinkedTransport
@@ -28,6 +30,9 @@ from unisono._engine.net.ust.rotation import Rotation
 from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono._linux.wall_clock import wall_time
 
+if TYPE_CHECKING:
+    from unisono._base.status import DiskWriteStatus
+
 BOOT_BYTES: Final = 16
 
 
@@ -36,7 +41,7 @@ class SecureNetwork:
 
     __slots__ = (
         "_context", "_driver", "_keyring", "_loop", "_on_failure", "_on_log", "_clock",
-        "_transport",
+        "_private_key", "_transport",
     )  # fmt: skip
 
     def __init__(
@@ -61,6 +66,8 @@ class SecureNetwork:
         self._transport: LinkedTransport | None = None
         single_node = len(settings.nodes) == 1
         keys = load_authkeys(secure, settings.cluster_name, config_file, single_node=single_node)
+        X25519PrivateKey.generate()  # imports OpenSSL's bindings now, not in the first handshake
+        self._private_key = read_private_key(secure)
         self._context = Context(
             settings.node_id,
             settings.cluster_name,
@@ -71,11 +78,14 @@ class SecureNetwork:
             config_version=settings.config_version,
             accepts_unlisted=secure.accepts_unlisted,
             wall_ms=lambda: wall_time() // MS,
-            static_keys=load_static_keys(secure, settings.nodes, settings.node_id),
+            static_keys=derive_static_keys(
+                self._private_key, secure, settings.nodes, settings.node_id
+            ),
         )
         self._keyring = KeyringDriver(
             Rotation(self._context, keys, [node.node_id for node in settings.nodes]),
             KeyFiles(secure, keys),
+            node_id=settings.node_id,
             multicast=driver.submit,
             reply=ipc.clients.reply,
             on_log=on_log,
@@ -108,6 +118,10 @@ class SecureNetwork:
         self._context.config_version = settings.config_version
         self._keyring.reconfigure([node.node_id for node in settings.nodes])
 
+    def disk_write(self) -> "DiskWriteStatus":
+        """Return the state of the key files for the status report."""
+        return self._keyring.writer.status()
+
     def disown(self) -> None:
         """Close the inherited sockets in a forked child."""
         if self._transport is not None:
@@ -118,9 +132,9 @@ class SecureNetwork:
         self._keyring.close()
 
     def _reload_static_keys(self, secure: SecureSettings, settings: Settings) -> None:
-        """Load the static keys of new nodes. The reload has just validated them."""
+        """Derive the static keys of new nodes. The reload has just validated them."""
         try:
-            keys = load_static_keys(secure, settings.nodes, settings.node_id)
+            keys = derive_static_keys(self._private_key, secure, settings.nodes, settings.node_id)
         except ConfigError as error:
             self._on_log(Log(LogEvent.CONFIGURATION_REFUSED, text=str(error)))
         else:

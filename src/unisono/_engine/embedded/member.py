@@ -27,6 +27,7 @@ from unisono._base.ring_interface import Leave, Left, Log, NodeDown
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.observer_driver import ObserverDriver
+from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
@@ -76,7 +77,7 @@ class Member:
         self.stopped: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason why the member stopped."""
         self._is_watched = False
-        """Whether this member holds a reference to the loop monitor."""
+        """Whether this member holds a reference to the loop monitor and the background log."""
         self._leave_timer: asyncio.TimerHandle | None = None
         components = build_node(
             lambda: self._settings,
@@ -119,6 +120,7 @@ class Member:
         self._observer.start()
         forks.watch(self)
         watch_loop(self.hang_seconds_max)
+        BACKGROUND_LOG.acquire()
         self._is_watched = True
         self._driver.submit(Start())
 
@@ -140,6 +142,7 @@ class Member:
         if self._is_watched:
             self._is_watched = False
             unwatch_loop()
+            BACKGROUND_LOG.release()
         self._driver.stop()
         self._observer.close()
         self._reloader.close()
@@ -204,6 +207,7 @@ class Member:
             "nodelist": {str(node.node_id): [node.name] for node in self._settings.nodes},
             "uptime_seconds": round(time.monotonic() - self._created_at, 3),
             "state": self._totem.state.value,
+            "disk_writes": self._network.disk_writes(),
             "ring_counters": dict(self._totem.counters),
             "transport": {"kind": self._settings.transport.kind, **self._network.status()},
         }

@@ -16,6 +16,7 @@ from unisono._base.config.settings import Failover, Settings
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, Peer
+from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
@@ -106,6 +107,7 @@ class _MemberHandle:
             self._resolver.close()
             if self._member is not None:
                 await self._member.stop()
+                await BACKGROUND_LOG.flush()
 
     async def _resolve_local_address(self) -> Addresses:
         """Resolve all hosts, retrying until the local address is known. May raise UsageError."""

@@ -21,6 +21,7 @@ from unisono._base.ipc_interface import (
     ClientRequest,
     Disconnect,
     DumpReport,
+    ExpectedVotesStored,
     KeysChanged,
     ReadersBehind,
     Reply,
@@ -55,6 +56,7 @@ Request: TypeAlias = (
     | ClientRequest
     | ClientDisconnected
     | DumpReport
+    | ExpectedVotesStored
     | KeysChanged
     | ReadersBehind
     | ConfigurationRead

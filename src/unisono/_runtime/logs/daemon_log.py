@@ -13,17 +13,21 @@ import traceback
 from collections.abc import Callable
 from functools import partial
 from logging import Logger, LogRecord
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._runtime.disk_writer import SLOW_SECONDS
 from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
 from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level, LogMessage
 from unisono._runtime.logs.rate_limit import RateLimit
 from unisono._runtime.logs.routes import STANDARD_ERROR, SYSLOG, is_file, routes
 from unisono._runtime.logs.targets import LogFile, StandardError, Syslog, Target, TargetHandler
+
+if TYPE_CHECKING:
+    from unisono._base.status import DiskWriteStatus
 
 SYSLOG_SOCKET: Final = "/dev/log"
 FRAMES_MAX: Final = 20
@@ -74,6 +78,9 @@ class DaemonLog:
             lambda _seconds, _callback: None
         )
         """Schedules a callback in the logging thread after a delay in seconds."""
+        self.on_stall: Callable[[Log], None] = self.on_log
+        """Called with an event that names a target whose write is hanging."""
+        self._stalled: set[str] = set()
         try:
             self._configure(settings, at_startup=True)
         except OSError:
@@ -94,8 +101,9 @@ class DaemonLog:
         self.write(
             Level.CRIT, subsystem, f"{type(error).__name__}: {failure_text(error)}", stacklevel=2
         )
-        for frame in traceback.extract_tb(error.__traceback__)[-FRAMES_MAX:]:
-            text = f"  {frame.filename}:{frame.lineno} {frame.name}"
+        # Unlike `extract_tb`, this does not read the source files.
+        for frame, line in [*traceback.walk_tb(error.__traceback__)][-FRAMES_MAX:]:
+            text = f"  {frame.f_code.co_filename}:{line} {frame.f_code.co_name}"
             self.write(Level.CRIT, subsystem, text, stacklevel=2)
 
     def on_log(self, entry: Log) -> None:
@@ -106,6 +114,7 @@ class DaemonLog:
         suppressed = self._rate_limit.admit(entry)
         if suppressed is not None:
             self._write_event(entry, suppressed, *enabled)
+            self._report_stalls()
         elif (seconds := self._rate_limit.wait_seconds(entry)) is not None:
             self.call_later(seconds, self.flush_suppressed)
 
@@ -148,6 +157,19 @@ class DaemonLog:
         deadline = time.monotonic() + seconds
         targets = [*self._targets.values(), *self._unused.values()]
         return all(target.wait_idle(deadline - time.monotonic()) for target in targets)
+
+    def disk_writes(self) -> "list[DiskWriteStatus]":
+        """Return the state of each target for the status report."""
+        return [target.status() for target in self._targets.values()]
+
+    def _report_stalls(self) -> None:
+        """Report each hanging target once. Checking after each event needs no timer."""
+        slow = [each for each in self.disk_writes() if each["pending_ms"] >= SLOW_SECONDS * 1000]
+        reported, self._stalled = self._stalled, {each["path"] for each in slow}
+        for each in slow:
+            if each["path"] not in reported:
+                event = LogEvent.DISK_WRITE_PENDING
+                self.on_stall(Log(event, self._node_id, each["pending_ms"], each["path"]))
 
     def lost_lines(self) -> dict[str, int]:
         """Return the number of dropped lines for each target."""

@@ -17,12 +17,15 @@ from logging.handlers import QueueHandler, QueueListener, SysLogHandler
 from pathlib import Path
 from queue import Queue
 from socket import SOCK_DGRAM
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._runtime.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.formats import LEVEL_NAMES
 from unisono._runtime.logs.log_messages import Level
+
+if TYPE_CHECKING:
+    from unisono._base.status import DiskWriteStatus
 
 FILE_MODE: Final = 0o640
 DIRECTORY_MODE: Final = 0o755
@@ -174,6 +177,8 @@ class Target(QueueListener):
         """The number of lost lines that have already been reported."""
         self._last_error = ""
         self._quiet_until = 0.0
+        self._writing_since: float | None = None
+        self._last_ms = 0
 
     def start(self) -> None:
         """Start the thread unless it is running. After a failure, the next line retries."""
@@ -187,6 +192,16 @@ class Target(QueueListener):
     def lost_lines(self) -> int:
         """The number of lines lost to a full queue or a write error."""
         return self._failed + self.lines.dropped
+
+    def status(self) -> "DiskWriteStatus":
+        """Return the target's entry in the status report."""
+        since = self._writing_since
+        return {
+            "path": self.name,
+            "pending_ms": 0 if since is None else _milliseconds_since(since),
+            "last_ms": self._last_ms,
+            "error": self._last_error,
+        }
 
     def submit(self, command: Callable[[], object]) -> None:
         """Queue a command to run in the writer thread. It is dropped if the queue is full."""
@@ -235,6 +250,13 @@ class Target(QueueListener):
         return True
 
     def _write(self, record: LogRecord) -> bool:
+        since = self._writing_since = time.monotonic()
+        try:
+            return self._emit(record)
+        finally:
+            self._writing_since, self._last_ms = None, _milliseconds_since(since)
+
+    def _emit(self, record: LogRecord) -> bool:
         problem = self._try_reopen()
         try:
             self.handler.emit(record)
@@ -271,6 +293,10 @@ class Target(QueueListener):
             if problem and now >= self._quiet_until:
                 self._quiet_until = now + LOG_WINDOW_SECONDS
                 self._on_error(f"Log target {self.name} {problem}")
+
+
+def _milliseconds_since(start: float) -> int:
+    return round((time.monotonic() - start) * 1000)
 
 
 class TargetHandler(QueueHandler):

@@ -24,6 +24,7 @@ from unisono._base.ipc_interface import (
     ClientDisconnected,
     ClientRequest,
     Disconnect,
+    ExpectedVotesStored,
     HoldClient,
     Notify,
     PauseClients,
@@ -80,7 +81,9 @@ BUFFERED_MULTICASTS_MAX: Final = 512
 TRACED_EVENTS: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
 """The events between ring and services that the core exposes for the trace."""
 
-Notification: TypeAlias = ClientDisconnected | ClientBehind | ConfigurationRead | ReloadRequested
+Notification: TypeAlias = (
+    ClientDisconnected | ClientBehind | ConfigurationRead | ExpectedVotesStored | ReloadRequested
+)
 """Inputs that reach the services even while client requests are paused."""
 
 
@@ -661,6 +664,7 @@ class SimulatedNode:
 
     def _store_expected_votes(self, effect: StoreExpectedVotes) -> None:
         self.world.expected_votes[self.node] = effect.votes
+        self.post_notification(ExpectedVotesStored(effect.votes))
 
     def _deliver(self, effect: Delivered) -> None:
         key = key_of(effect.group, effect.payload)

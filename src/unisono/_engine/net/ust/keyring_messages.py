@@ -29,7 +29,7 @@ Event: TypeAlias = KeyringView | KeyringDelivered
 
 @event
 class StoreKeys:
-    """Request to store the keys before executing later effects, and to reply with `Stored`."""
+    """Request to store the keys in the background, and then to reply with `Stored`."""
 
     keys: Authkeys
 

@@ -55,6 +55,9 @@ class Quorum(Service):
         """
         self._survivors: frozenset[NodeId] = frozenset()
         """The `members` that have been in every configuration since the last synchronisation."""
+        self._is_deferred = False
+        self.is_withheld = False
+        """Whether the provider has quorum, but `defer_quorum` keeps it from being published."""
         self.requests = {
             Request.GETQUORATE: Handler(self._on_getquorate),
             Request.TRACKSTART: Handler(self._on_trackstart),
@@ -80,7 +83,19 @@ class Quorum(Service):
     def set_quorate(self, quorate: bool) -> None:
         """Publish the provider's quorum state to all trackers, and log it if it has changed."""
         self._quorum_view = self.context.ring, self.members
-        self._publish(quorate)
+        self.is_withheld = quorate and self._is_deferred and not self.context.is_quorate
+        self._publish(quorate and not self.is_withheld)
+
+    def defer_quorum(self) -> None:
+        """Do not become quorate until `allow_quorum` is called. An existing quorum is kept."""
+        self._is_deferred = True
+
+    def allow_quorum(self) -> None:
+        """Undo `defer_quorum`, and publish the quorum that it has withheld, if any."""
+        self._is_deferred = False
+        if self.is_withheld:
+            self.is_withheld = False
+            self._publish(True)
 
     def _publish(self, quorate: bool) -> None:
         context = self.context
@@ -96,6 +111,7 @@ class Quorum(Service):
 
     def _on_ring_lost(self, _report: RingLost) -> None:
         """Give up quorum until the next synchronisation; another partition may have it by now."""
+        self.is_withheld = False
         if self.has_provider and self.context.is_quorate:
             self._publish(False)
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.config.directive import U8, U32
 from unisono._base.errors import CsError
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.ipc_interface import Service as ServiceId
-from unisono._base.ipc_interface import StoreExpectedVotes
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Leave
 from unisono._base.wire.ipc import votequorum as ipc
@@ -70,7 +70,7 @@ class Votequorum(Service):
                 wire.QDEVICE_RECONFIGURE: self.on_qdevice_reconfigure,
             }
             self.requests = self._requests()
-            self.reports = {Leave: self._on_leave}
+            self.reports = {Leave: self._on_leave, ExpectedVotesStored: self._on_stored}
 
     def _requests(self) -> dict[int, Handler]:
         """Build the request table. Anything that affects quorum requires the ADMIN role."""
@@ -153,6 +153,8 @@ class Votequorum(Service):
         state = self.state
         is_lost = state.verdict.quorate and not self.context.is_quorate
         reason = "the ring was lost and a new one has not formed yet" if is_lost else self._reason()
+        if self.context.find(Quorum).is_withheld:
+            reason = "the expected votes are still being written to the ev_tracking file"
         status: Status = {
             "votes": {
                 "expected": state.expected_votes,
@@ -383,6 +385,8 @@ class Votequorum(Service):
         if state.highest_expected > self._stored_expected:
             self._stored_expected = state.highest_expected
             context.effects.append(StoreExpectedVotes(self._stored_expected))
+            # A crash must not bring this node back with a lower barrier than it has served under.
+            context.find(Quorum).defer_quorum()
         if state.expected_votes != self._published_expected:
             self._published_expected = state.expected_votes
             self.trackers.notify_expected(state.expected_votes)
@@ -393,6 +397,10 @@ class Votequorum(Service):
         voters = (state.voters[node] for node in context.members if node in state.voters)
         context.failover.on_device(is_registered=any(each.flags & REGISTERED for each in voters))
         context.keys_changed(PREFIX)
+
+    def _on_stored(self, report: ExpectedVotesStored) -> None:
+        if report.votes >= self._stored_expected:
+            self.context.find(Quorum).allow_quorum()
 
     def _log_shortage(self) -> None:
         """Log why the partition is not quorate, whenever the reason changes."""
