@@ -122,7 +122,7 @@ def _gauge(source: str, converter: metrics.Converter = metrics.number, *labels: 
         (("log_lines_lost_total", "/var/log/a.log"), 40),
         (("log_events_total", "token_lost"), 3),
         (("log_events_total", "future_key"), 4),
-        (("log_events_total", "ring_slowed"), 0),
+        (("log_events_total", "client_backlog_started"), 0),
     ],
 )
 def test_samples_match_status_values(name: tuple[str, ...], value: float) -> None:

@@ -347,7 +347,7 @@ def test_run_is_determined_by_its_seed() -> None:
 def test_daemon_disconnects_client_that_never_reads(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", Bounds(client_bytes=12 << 20))
+    monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", Bounds(stalled_bytes=12 << 20))
     c = cluster(2)
 
     async def main() -> None:
@@ -362,7 +362,7 @@ def test_daemon_disconnects_client_that_never_reads(
 def test_slow_reader_survives_endless_flood(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bounds = Bounds(slow_bytes=1 << 20, far_bytes=3 << 20, client_bytes=12 << 20)
+    bounds = Bounds(slow_bytes=1 << 20, stalled_bytes=12 << 20, all_bytes=24 << 20)
     monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", bounds)
     c = cluster(2)
     read, sent = [], []

@@ -146,14 +146,14 @@ class ResumeClients:
 
 @event
 class HoldClient:
-    """A request to stop reading from one client until `ReleaseClient`."""
+    """A request to stop reading from one client until a matching `ReleaseClient`. Holds nest."""
 
     client: ClientId
 
 
 @event
 class ReleaseClient:
-    """A request to resume reading from a client after `HoldClient`."""
+    """A request to undo one `HoldClient`."""
 
     client: ClientId
 

@@ -49,8 +49,8 @@ as many as remain free, and therefore at most half.
 DESCRIPTORS_RESERVED: Final = 128
 """Number of file descriptors reserved for the daemon itself, capped at half of its limit."""
 HANDSHAKE_SECONDS_MAX: Final = 5
-HELD_GROUPS_MAX: Final = 1_024
-"""Maximum number of groups for which a node can hold senders. Beyond it, the ring is throttled."""
+HELD_GROUPS_MAX: Final = CLIENT_DESCRIPTORS_MAX // 2
+"""Maximum number of groups for which a node can hold senders: one for each possible client."""
 
 # -- Stream protocol -------------------------------------------------------------------------------
 BATCH_BYTES_MAX: Final = 32 * KIB

@@ -44,11 +44,16 @@ class SubmitResult(Enum):
 
 @event
 class Multicast:
-    """A request to send `payload` to all members of the process group `group`."""
+    """A request to send `payload` to all members of the process group `group`.
+
+    `client` is the local client on whose behalf the message is sent, or 0 for the daemon's own
+    messages. One client's messages stay in order, but may be overtaken by those of another.
+    """
 
     group: bytes
     payload: Buffer
     guarantee: Guarantee = Guarantee.AGREED
+    client: int = 0
 
 
 @event
@@ -78,13 +83,6 @@ class NodeDown:
     """A request to form a ring without `node`, which has exited or cannot reach all members."""
 
     node: NodeId
-
-
-@event
-class Throttle:
-    """A request to slow the ring down for lagging clients, from 0 (off) to `PACE_LEVELS`."""
-
-    level: int
 
 
 # -- Events from the ordering layer to the services ------------------------------------------------

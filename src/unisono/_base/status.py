@@ -179,7 +179,7 @@ class DaemonStatus(TypedDict, total=False):
     queue_level: float
     multicasts_refused: int
     clients_paused: bool
-    ring_slowed: bool
+    clients_lagging: int
     unread: list[ClientBacklog]
     clients: dict[str, int]
     client_descriptors: dict[str, int]
@@ -360,6 +360,7 @@ class Status(TypedDict, total=False):
     config_versions_differ: bool
     groups: dict[str, list[GroupMember]]
     groups_held: list[str]
+    lagging_nodes: list[int]
     groups_left_out: int
     """Number of groups omitted from `groups` to keep the response within its size limit."""
     messages: MessageCounts

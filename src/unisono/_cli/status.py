@@ -96,8 +96,9 @@ def describe(status: Status) -> Iterator[str]:
         timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
         yield line("failover", f"after {timeout_ms} ms of silence ({reason})")
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
-    if daemon.get("ring_slowed"):
-        yield line("slowed", "yes: local clients are not keeping up with incoming messages")
+    if held := status.get("groups_held"):
+        nodes = " ".join(map(str, status.get("lagging_nodes", ())))
+        yield line("held", f"{', '.join(held)}: senders wait for a client on node {nodes}")
     for unread in daemon.get("unread", ()):
         backlog_state = "unread" if unread["reads"] else "unread, has stopped reading"
         yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {backlog_state}")

@@ -46,8 +46,7 @@ ROUNDS_PER_ITERATION_MAX: Final = 64
 REFUSED_MULTICASTS_MAX: Final = 1 << 21
 """Maximum number of service messages buffered while the ring's send queue is full.
 
-Clients are paused long before this is reached. However, when a Corosync node joins, queued batches
-are resent as individual messages, and a full queue can hold up to a million of them.
+Clients are paused long before this is reached.
 """
 PENDING_RELOADS_MAX: Final = 256
 """Maximum number of reload requests waiting for the configuration to be read."""
@@ -92,27 +91,32 @@ CLIENT_OUTPUT_BYTES_SLOW: Final = 4 * MIB
 
 A client of a service without groups is disconnected instead, since there is no sender to hold.
 """
-CLIENT_OUTPUT_BYTES_THROTTLE: Final = 16 * MIB
-"""Client backlog above which the ring is throttled, increasingly as the backlog grows.
-
-This catches senders that cannot be held, such as the clients of a Corosync daemon.
-"""
-CLIENT_OUTPUT_BYTES_MAX: Final = 64 * MIB
-"""Client backlog above which the client is disconnected."""
+STALLED_OUTPUT_BYTES_MAX: Final = 64 * MIB
+"""Backlog above which a client that has stopped reading is disconnected."""
 CLIENTS_OUTPUT_BYTES_MAX: Final = 256 * MIB
-"""Total backlog of all clients above which stalled clients are disconnected."""
+"""Total backlog of all clients above which the largest one that may keep growing is dropped.
+
+No single client may exceed this either.
+"""
 CLIENT_STALL_SECONDS: Final = 30
 """Time without reading after which a lagging client no longer holds up senders.
 
 This is generous because the client library buffers up to 1 MiB, and an application that is working
 through that buffer does not read from the daemon.
 """
-REPLICA_STALL_SECONDS: Final = 1
+REPLICA_STALL_MS: Final = 500
 """Stall timeout for a replica of objects and locks, which must not hold up a healthy majority."""
 CLIENT_PROGRESS_BYTES_MIN: Final = 64 * KIB
 """Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
-PACE_LEVELS: Final = 16
-"""Number of levels by which the ring can be throttled."""
+RING_SHARE_BYTES: Final = MIB
+"""Size of the ring's send queue above which clients' messages wait in the fair queue.
+
+This is enough for one token visit, and bounds how long a message waits behind other clients'.
+"""
+CLIENT_QUEUED_BYTES_MAX: Final = 512 * KIB
+"""Size of a client's messages in the fair queue above which its requests are not read."""
+CLIENTS_QUEUED_BYTES_MAX: Final = 128 * MIB
+"""Size of the fair queue above which no group client's requests are read."""
 
 # -- In-process clients ----------------------------------------------------------------------------
 IN_PROCESS_BYTES_MAX: Final = 256 * KIB

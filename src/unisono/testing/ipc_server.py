@@ -261,7 +261,7 @@ class SimulatedIpcServer:
                 unread = connection.stream.pending_read_bytes
                 if unread > self.bounds.slow_bytes:
                     self.node.post_notification(ClientBehind(connection.number, is_slow=True))
-                if unread > self.bounds.client_bytes:
+                if unread > self.bounds.all_bytes:
                     self._disconnect(connection)
             case Disconnect():
                 self._disconnect(connection)

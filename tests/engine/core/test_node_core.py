@@ -7,10 +7,12 @@ from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
     Credentials,
+    HoldClient,
     Notify,
     PauseClients,
     Pid,
     ReadersBehind,
+    ReleaseClient,
     ResumeClients,
     ResumeControlClients,
     Service,
@@ -24,15 +26,14 @@ from unisono._base.ring_interface import (
     SendAll,
     SubmitResult,
     SyncFinished,
-    Throttle,
 )
 from unisono._engine.core import NodeCore
-from unisono._engine.services.readers import Bounds
+from unisono._engine.services.readers import Bounds, Reader
 
 CLIENT = ClientId(1)
 RING = RingId(NodeId(1), RingSeq(4))
 BOUNDS = Bounds(
-    slow_bytes=100, far_bytes=200, client_bytes=1_000, all_bytes=4_000, progress_bytes=1
+    slow_bytes=100, stalled_bytes=1_000, all_bytes=4_000, progress_bytes=1, queued_bytes=1_000
 )
 
 
@@ -82,11 +83,8 @@ class Services:
         self.behind: list[frozenset[ClientId]] = []
         self.effects: list[Any] = []
 
-    def is_replica(self, client: ClientId) -> bool:
-        return False
-
-    def describe(self, client: ClientId) -> str:
-        return f"client {client}"
+    def reader(self, client: ClientId) -> Reader:
+        return Reader(NodeId(1), Pid(7), b"g")
 
     def receive(self, event: Any, now: Nanos) -> None:
         self.effects.append(Notify(CLIENT, [event.payload]))
@@ -141,6 +139,37 @@ def test_refused_messages_pause_clients_and_keep_their_order() -> None:
     assert [item.payload for item in ring.taken] == [b"\1", b"\2"]
 
 
+def test_busy_ring_holds_only_the_flooding_client() -> None:
+    ring = Ring()
+    core = NodeCore(ring, Services(), bounds=BOUNDS)
+    run_once(core)
+    ring.queue_level = 0.5
+    flood = [Multicast(b"g", bytes([number]) * 600, client=1) for number in range(3)]
+    other, own = Multicast(b"g", b"other", client=2), Multicast(b"g", b"vote")
+    for request in (*flood, other, own):
+        core.submit(request, Nanos(0))
+    assert run_once(core) == [HoldClient(CLIENT)]
+    assert ring.taken == [own]
+    ring.queue_level = 0
+    assert run_once(core) == [ReleaseClient(CLIENT)]
+    assert ring.taken == [own, flood[0], other, *flood[1:]]
+
+
+def test_waiting_client_messages_are_not_sent_during_sync() -> None:
+    ring, services = Ring(), Services()
+    core = NodeCore(ring, services)
+    first, second = (Multicast(b"g", text, client=1) for text in (b"1", b"2"))
+    ring.queue_level = 0.5
+    core.submit(first, Nanos(0))
+    ring.queue_level, services.agreed = 0, False
+    core.submit(second, Nanos(0))
+    run_once(core)
+    assert ring.taken == []
+    services.agreed = True
+    run_once(core)
+    assert ring.taken == [first, second]
+
+
 def test_queries_are_answered_during_sync() -> None:
     ring, services = Ring(), Services()
     services.accepting = services.agreed = False
@@ -164,31 +193,32 @@ def test_queries_are_answered_during_sync() -> None:
 def test_services_finish_before_ring_leaves() -> None:
     class LeavingServices(Services):
         def submit(self, request: Any, now: Nanos) -> None:
-            self.effects += [Multicast(b"g", b"goodbye"), request]
+            self.effects += [Multicast(b"g", b"goodbye", client=1), request]
 
     ring = Ring()
+    ring.queue_level = 0.5  # so that the message has to wait for its turn
     core = NodeCore(ring, LeavingServices())
     core.submit(Leave(), Nanos(0))
     assert ring.taken == []
     core.drain(Nanos(0))
-    assert ring.taken == [Multicast(b"g", b"goodbye"), Leave()]
+    assert ring.taken == [Multicast(b"g", b"goodbye", client=1), Leave()]
 
 
-def test_lagging_client_throttles_ring_promptly() -> None:
+def test_lagging_client_is_reported_promptly() -> None:
     ring, unread = Ring(), [Unread(CLIENT, 10)]
     services = Services()
     core = NodeCore(ring, services, queues=lambda: unread, bounds=BOUNDS)
     core.submit(ClientBehind(CLIENT), Nanos(0))
     core.expire(Nanos(0))  # small backlog, so the next poll is in a second
-    assert not ring.taken
+    assert not services.behind
     unread[0] = Unread(CLIENT, 500)
     core.submit(ClientBehind(CLIENT), Nanos(1 * MS))
     due = core.deadline()
     assert due is not None
     assert due <= 5 * MS
     core.expire(due)
-    assert [type(item) for item in ring.taken] == [Throttle]
-    assert Log(LogEvent.RING_SLOWED) in core.drain(due)
+    assert Log(LogEvent.CLIENT_BACKLOG_STARTED, 1, 7, "pid 7, group g") in core.drain(due)
+    assert not ring.taken
     assert services.behind == [{CLIENT}]
     unread[0] = Unread(CLIENT, 0)
     due = core.deadline()

@@ -10,7 +10,8 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered, Multicast
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import encode_batch
-from unisono._engine.services.readers import Bounds, Readers
+from unisono._engine.ipc.processes import process_name
+from unisono._engine.services.readers import Bounds
 from unisono._runtime.gc_policy import (
     COLLECT_OBJECTS_MIN,
     IDLE_DATAGRAMS_PER_CHECK,
@@ -69,36 +70,12 @@ async def test_large_backlog_of_tiny_multicasts_is_delivered(ring):
     await node.until(lambda: len(delivered) == count)
 
 
-async def test_slow_client_throttles_the_ring_until_it_reads(ring):
+async def test_stalled_client_is_reported_and_releases_its_group(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
-    loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
-        client.setblocking(False)
-        async with asyncio.timeout(SECONDS_MAX):
-            await loop.sock_connect(client, str(ring.path(1) / "unisono.sock"))
-            await loop.sock_sendall(
-                client, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
-            )
-            message = stream_protocol.encode_send(encode_batch([bytes(100_000)]))
-            for _ in range(200):
-                await loop.sock_sendall(client, message)
-            await node.until(lambda: node.counters.of(LogEvent.RING_SLOWED) == 1)
-            assert node.status_report()["ring_slowed"]
-            assert node._totem._ordering.throttle
-            received = 0
-            while received < 200 * 100_000:
-                received += len(await loop.sock_recv(client, 1 << 20))
-            await node.until(lambda: node.counters.of(LogEvent.RING_UNSLOWED) == 1)
-            assert not node._totem._ordering.throttle
-
-
-async def test_stalled_client_is_reported_and_stops_throttling_the_ring(ring):
-    ring.start(1)
-    await ring.until_agreed(1)
-    node = ring.nodes[1]
-    node._core.readers = Readers(Bounds(stall_timeout_ns=50 * MS))
+    node._core.readers._bounds = Bounds(stall_timeout_ns=50 * MS)
+    who = f"pid {os.getpid()}, process {process_name(os.getpid())}, group g"
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.setblocking(False)
@@ -111,11 +88,11 @@ async def test_stalled_client_is_reported_and_stops_throttling_the_ring(ring):
             for _ in range(60):
                 await loop.sock_sendall(client, message)
             await node.until(lambda: node.texts(LogEvent.CLIENT_ASLEEP) != [])
-            assert node.texts(LogEvent.CLIENT_ASLEEP) == [f"pid {os.getpid()}, group g"]
-            assert node._totem._ordering.throttle == 0
+            assert node.texts(LogEvent.CLIENT_BACKLOG_STARTED) == [who]
+            assert node.texts(LogEvent.CLIENT_ASLEEP) == [who]
             assert node._services.status()["groups_held"] == []
             (backlog,) = node.status_report()["unread"]
-            assert (backlog["who"], backlog["reads"]) == (f"pid {os.getpid()}, group g", False)
+            assert (backlog["who"], backlog["reads"]) == (who, False)
             # The client still receives its backlog and everything sent in the meantime.
             await loop.sock_sendall(client, message)
             received = 0

@@ -10,10 +10,10 @@ from unisono._engine.daemon.client_statistics import (
     PAUSES_KEPT,
     ClientStatistics,
     PauseStatistics,
-    process_name,
 )
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection
+from unisono._engine.ipc.processes import process_name
 
 
 def add_client(clients: Clients, pid: int, *, is_behind: bool = False) -> Connection:

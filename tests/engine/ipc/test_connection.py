@@ -10,7 +10,7 @@ from unisono._base.ipc_interface import Credentials, Service
 from unisono._base.log_events import LogEvent
 from unisono._engine.ipc.connection import Connection, ConnectionOwner
 from unisono._engine.ipc.stream import StreamServer
-from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
+from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
 from unisono._linux.qb.endpoint import instance_endpoint
 
 
@@ -31,8 +31,8 @@ class NonReadingConnection(Connection):
 @pytest.mark.parametrize(
     ("service", "limit"),
     [
-        (Service.CPG, CLIENT_OUTPUT_BYTES_MAX),
-        (Service.STREAM, CLIENT_OUTPUT_BYTES_MAX),
+        (Service.CPG, CLIENTS_OUTPUT_BYTES_MAX),
+        (Service.STREAM, CLIENTS_OUTPUT_BYTES_MAX),
         (Service.CMAP, CLIENT_OUTPUT_BYTES_SLOW),
         (Service.VOTEQUORUM, CLIENT_OUTPUT_BYTES_SLOW),
     ],

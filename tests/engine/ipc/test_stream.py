@@ -27,7 +27,7 @@ from unisono._base.ring_interface import Buffer, Log
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.framing import FrameDecoder
 from unisono._engine.ipc.stream import StreamServer
-from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX
+from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX
 from unisono._linux.qb.endpoint import instance_endpoint
 
 SECONDS_MAX = 30
@@ -213,7 +213,7 @@ async def test_unread_output_is_queued_up_to_a_limit(
         await until(lambda: 0 < connection.output_bytes < len(chunk))
         assert await read_exactly(stream, len(chunk)) == chunk
         await until(lambda: connection.output_bytes == 0)
-        for _ in range(CLIENT_OUTPUT_BYTES_MAX // len(chunk) + 1):
+        for _ in range(CLIENTS_OUTPUT_BYTES_MAX // len(chunk) + 1):
             echo.notify(client, [chunk])
         await until(lambda: len(echo.notifications) == 2)
         assert LogEvent.CLIENT_TOO_SLOW in echo.log_events

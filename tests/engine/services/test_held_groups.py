@@ -42,22 +42,29 @@ def test_lagging_member_pauses_only_its_groups_senders() -> None:
     assert not sender.node.held
 
 
-def test_lagging_sender_is_not_paused() -> None:
+def test_lagging_sender_is_paused_and_reported_as_blocked() -> None:
     bus = cluster(1)
-    (slow,) = members(bus, (1, b"a"))
+    slow, other = members(bus, (1, b"a"), (1, b"b"))
     report_lagging(bus, slow)
     slow.send(b"text")
-    assert not slow.node.held
+    assert slow.node.held == {slow.id}
+    readers = [slow.node.engine.reader(item.id) for item in (slow, other)]
+    assert [reader and reader.is_blocked for reader in readers] == [True, False]
 
 
-def test_paused_sender_is_released_when_it_lags() -> None:
-    bus = cluster(1)
-    one, two = members(bus, (1, b"a"), (1, b"a"))
-    report_lagging(bus, two)
-    one.send(b"text")
-    assert one.node.held == {one.id}
-    report_lagging(bus, one, two)
-    assert not one.node.held
+def test_hold_lasts_through_membership_change() -> None:
+    """Otherwise every change would let each sender add to the backlog."""
+    bus = cluster(3)
+    sender, reader = members(bus, (1, b"a"), (3, b"a"))
+    report_lagging(bus, reader)
+    sender.send(b"text")
+    bus.form([1, 3], [2])
+    bus.settle()
+    assert sender.node.held == {sender.id}
+    assert sender.node.engine.status()["lagging_nodes"] == [3]
+    bus.form([1, 2, 3])
+    report_lagging(bus)  # during synchronisation
+    assert not sender.node.held
 
 
 def test_sender_is_released_when_lagging_node_leaves() -> None:

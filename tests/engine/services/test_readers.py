@@ -1,101 +1,163 @@
-"""Tests of slow client detection and the resulting throttle level."""
+"""Tests of the detection of lagging, deadlocked and stalled clients."""
 
 from dataclasses import dataclass
 
-from tests.support.cases import in_one_test
-from unisono._base.ids import ClientId
-from unisono._engine.limits import PACE_LEVELS
-from unisono._engine.services.readers import Bounds, Readers
+import pytest
 
-BOUNDS = Bounds(
-    slow_bytes=1_000,
-    far_bytes=2_000,
-    client_bytes=16_000,
-    all_bytes=30_000,
-    progress_bytes=10,
-    stall_timeout_ns=100,
-)
+from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
+from unisono._base.ipc_interface import Disconnect
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.services.readers import INCIDENT_END_NS, Bounds, Reader, Readers
+
+BOUNDS = Bounds(slow_bytes=1_000, stalled_bytes=16_000, all_bytes=64_000, progress_bytes=10)
+STALL_NS = BOUNDS.stall_timeout_ns
 
 
 @dataclass
-class Queue:
+class Client:
     client: ClientId
     output_bytes: int = 0
     taken_bytes: int = 0
+    group: bytes = b"orders"
+    can_hold_senders: bool = True
+    is_blocked: bool = False
+
+    def read(self, size: int) -> None:
+        self.output_bytes -= size
+        self.taken_bytes += size
 
 
-def queues(*sizes: int) -> list[Queue]:
-    return [Queue(ClientId(number), size) for number, size in enumerate(sizes, 1)]
+class Node:
+    """A monitor with one client for each of the given queue sizes."""
 
+    def __init__(self, *sizes: int) -> None:
+        self.clients = [Client(ClientId(number), size) for number, size in enumerate(sizes)]
+        self.readers = Readers(self._find, lambda _: "worker", BOUNDS)
+        self.now = 0
+        self.logs: list[Log] = []
+        self.evicted: list[Disconnect] = []
 
-def levels(*sizes: int) -> list[int]:
-    """Return the throttle level after setting one client's queue to each size in turn."""
-    readers, (queue,) = Readers(BOUNDS), queues(0)
-    found = []
-    for now, size in enumerate(sizes):
-        queue.output_bytes = size
-        readers.update([queue], now)
-        found.append(readers.level)
-    return found
+    def _find(self, number: ClientId) -> Reader:
+        client = self.clients[number]
+        return Reader(NodeId(3), Pid(70), client.group, client.can_hold_senders, client.is_blocked)
 
-
-def test_level_rises_with_queue_and_peaks_at_half_the_limit() -> None:
-    found = levels(0, 2_000, 2_001, 3_500, 6_000, 8_000, 16_000)
-    assert found[:3] == [0, 0, 1]
-    assert found == sorted(found)
-    assert len(set(found)) == 5
-    assert found[-2:] == [PACE_LEVELS] * 2
+    def poll(self, after_ns: int = 0) -> set[int]:
+        """Let time pass, update the monitor and return the lagging clients."""
+        self.now += after_ns
+        for effect in self.readers.update(self.clients, Nanos(self.now)):
+            if isinstance(effect, Log):
+                self.logs.append(effect)
+            else:
+                self.evicted.append(effect)
+        return set(self.readers.lagging)
 
 
 def test_client_lags_until_queue_is_half_drained() -> None:
-    readers, (queue,) = Readers(BOUNDS), queues(0)
-    found = []
-    for now, size in enumerate((900, 1_200, 900, 500, 900)):
-        queue.output_bytes = size
-        readers.update([queue], now)
-        found.append(readers.lagging == {1})
-        assert not readers.level, "its group waits, the ring does not"
+    node, found = Node(0), []
+    for size in (900, 1_200, 900, 500, 900):
+        node.clients[0].output_bytes = size
+        found.append(node.poll(MS) == {0})
     assert found == [False, True, True, False, False]
 
 
-def test_stalled_client_stops_throttling_ring() -> None:
-    readers, (sleeper, reader) = Readers(BOUNDS), queues(9_000, 3_000)
-    readers.update([sleeper, reader], 0)
-    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
-    reader.taken_bytes += 10
-    readers.update([sleeper, reader], 99)
-    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
-    readers.update([sleeper, reader], 100)
-    assert readers.stalled == {1: 9_000}
-    assert readers.lagging == {2}
-    assert 0 < readers.level < PACE_LEVELS  # because of the other client
-    sleeper.taken_bytes += 10
-    readers.update([sleeper, reader], 101)
-    assert (readers.level, readers.stalled) == (PACE_LEVELS, {})
+def test_repeated_lagging_is_logged_as_one_incident() -> None:
+    node = Node(0)
+    for size in (1_200, 0) * 5:
+        node.clients[0].output_bytes = size
+        node.poll(100 * MS)
+    node.poll(INCIDENT_END_NS)
+    events = (LogEvent.CLIENT_BACKLOG_STARTED, LogEvent.CLIENT_BACKLOG_ENDED)
+    assert node.logs == [Log(one, 3, 70, "pid 70, process worker, group orders") for one in events]
+    assert not node.readers.has_open_incidents
 
 
-def test_client_with_negligible_progress_is_stalled() -> None:
-    readers, (queue,) = Readers(BOUNDS), queues(9_000)
-    for now in range(101):
-        queue.taken_bytes += now % 20 == 0
-        readers.update([queue], now)
-    assert readers.stalled == {1: 9_000}
+def test_only_clients_without_real_progress_stall() -> None:
+    node = Node(9_000, 9_000)
+    node.poll()
+    node.clients[0].read(9)
+    node.clients[1].read(10)
+    assert node.poll(STALL_NS - 1) == {0, 1}
+    assert node.poll(1) == {1}
+    assert node.readers.stalled == {0}
+    assert node.logs[-1].event is LogEvent.CLIENT_ASLEEP
 
 
-def test_largest_stalled_client_is_evicted_at_total_limit() -> None:
-    readers, all_queues = Readers(BOUNDS), queues(15_000, 900, 15_500)
-    readers.update(all_queues, 0)
-    assert (readers.level, readers.to_evict) == (PACE_LEVELS, None)
-    readers.update(all_queues, 100)
-    assert readers.to_evict == 3
-    all_queues.pop()
-    readers.update(all_queues, 101)
-    assert readers.to_evict is None
+def test_replica_stalls_in_under_a_second_and_catches_up_without_holding_its_group() -> None:
+    node = Node(9_000)
+    (replica,) = node.clients
+    replica.group = b"unisono/default"
+    assert node.poll() == {0}
+    assert not node.poll(900 * MS)
+    replica.read(2_000)
+    assert not node.poll(MS)
+    assert node.logs[-1].event is LogEvent.CLIENT_AWAKE
+    replica.output_bytes += 1_001
+    assert node.poll(MS) == {0}, "it must not fall further behind"
 
 
-@in_one_test("count", [20, 31])
-def test_many_small_queues_throttle_ring(count: int) -> None:
-    readers = Readers(BOUNDS)
-    readers.update(queues(*[999] * count), 0)
-    assert 0 < readers.level <= PACE_LEVELS
-    assert (readers.level == PACE_LEVELS) == (count == 31)
+def test_deadlocked_sender_gets_a_larger_queue_ever_more_slowly() -> None:
+    node, waits = Node(0), []
+    (client,) = node.clients
+    client.is_blocked = True
+    for _ in range(9):
+        client.output_bytes += 1_100
+        start = node.now
+        while node.poll(10 * MS):
+            pass
+        waits.append(node.now - start)
+    assert waits == sorted(waits)
+    assert 20 * MS <= waits[0] <= 30 * MS
+    assert SECOND < waits[-1] < STALL_NS
+    assert not node.readers.stalled
+
+
+def test_blocked_sender_that_keeps_reading_is_not_taken_for_deadlocked() -> None:
+    node = Node(1_500)
+    node.clients[0].is_blocked = True
+    for _ in range(50):
+        node.clients[0].read(10 if node.now else 0)
+        assert node.poll(10 * MS) == {0}
+
+
+def test_enlarged_queue_shrinks_again_under_constant_load() -> None:
+    node = Node(9_000)
+    (client,) = node.clients
+    node.poll()
+    node.poll(STALL_NS)
+    for _ in range(500):
+        client.read(100)
+        if not node.poll(MS):
+            client.output_bytes += 300
+    assert client.output_bytes < 2 * BOUNDS.slow_bytes
+
+
+def test_client_over_its_limit_is_disconnected_only_once_it_has_stalled() -> None:
+    node = Node(17_000, 9_000)
+    node.poll()
+    assert not node.evicted
+    node.poll(STALL_NS)
+    (effect,) = node.evicted
+    assert (effect.client, effect.event) == (0, LogEvent.CLIENT_TOO_SLOW)
+    assert effect.reason.startswith("pid 70, process worker, group orders: 17000 bytes are unread")
+
+
+def test_largest_stalled_clients_are_evicted_at_total_limit() -> None:
+    node = Node(15_000, 14_000, 15_500, 13_000, 12_000, 12_000)
+    node.poll()
+    node.clients[2].read(10)
+    node.poll(STALL_NS)
+    assert [effect.client for effect in node.evicted] == [0, 1]
+
+
+@pytest.mark.parametrize("can_hold_senders", [True, False])
+def test_reading_client_is_evicted_only_if_senders_cannot_be_held(can_hold_senders: bool) -> None:
+    node = Node(20_000, 45_000)
+    for client in node.clients:
+        client.can_hold_senders = can_hold_senders
+    node.poll()
+    assert [effect.client for effect in node.evicted] == ([] if can_hold_senders else [1])
+
+
+def test_many_small_backlogs_hold_their_groups_but_not_a_client_that_keeps_up() -> None:
+    assert Node(100, *[999] * 40).poll() == set(range(1, 41))

@@ -16,7 +16,6 @@ from unisono._base.ring_interface import (
     Multicast,
     SendAll,
     SubmitResult,
-    Throttle,
 )
 from unisono._engine.totem import Totem
 from unisono._engine.totem.totempg_send import packet_capacity
@@ -75,7 +74,6 @@ STEPS = st.one_of(
     SENDS,
     SENDS,
     st.tuples(st.just("idle"), st.integers(0, 400)),
-    st.tuples(st.just("throttle"), st.integers(1, 3), st.integers(0, 8)),
     st.tuples(st.just("lose"), st.sampled_from((0.0, 0.0, 0.2))),
 )
 
@@ -96,14 +94,10 @@ def test_fast_path_matches_general_path_under_random_events(
                 ring.send(number, bytes(size), safe=safe)
             case "idle", [int(milliseconds)]:
                 ring.run(milliseconds)
-            case "throttle", [int(number), int(level)]:
-                ring.submit(number, Throttle(level))
             case "lose", [float(chance)]:
                 ring.lose = lambda _s, _t, message, chance=chance: (
                     isinstance(message, srp.Mcast) and ring.random.random() < chance
                 )
-    for machine in ring.machines.values():
-        machine.submit(Throttle(0), ring.now)
     ring.lose = lambda *_: False
     ring.run_until(ring.all_have(sent))
     assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]

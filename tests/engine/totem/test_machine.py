@@ -28,11 +28,9 @@ from unisono._base.ring_interface import (
     SendTo,
     SubmitResult,
     SyncFinished,
-    Throttle,
 )
 from unisono._engine.limits import (
     MULTICAST_BYTES_MAX,
-    PACE_LEVELS,
     RING_SEQ_STEP_MAX,
     RING_SEQ_TRUSTED_MAX,
     STORED_MESSAGES_MAX,
@@ -984,38 +982,6 @@ def test_idle_ring_keeps_rotating_and_sends_merge_detects() -> None:
         if isinstance(effect, SendAll) and isinstance(decode(effect.datagrams[0]), srp.MergeDetect)
     ]
     assert merge
-
-
-def test_throttle_slows_ring_without_loss() -> None:
-    ring = Ring(2, all_unisono=True)
-    ring.form()
-    ring.machines[2].submit(Throttle(PACE_LEVELS), ring.now)
-    for number in range(100):
-        ring.send(1, b"%d" % number + bytes(1300))
-    start = ring.now
-    ring.run_until(ring.all_have(100))
-    slow = ring.now - start
-    ring.submit(2, Throttle(0))
-    for number in range(100):
-        ring.send(1, b"%d" % number + bytes(1300))
-    start = ring.now
-    ring.run_until(ring.all_have(200))
-    assert slow > 2 * (ring.now - start)
-
-
-def test_maximum_throttle_allows_one_message_per_rotation() -> None:
-    """The reservations of two throttled members must still leave space for one message."""
-    ring = Ring(3, all_unisono=True)
-    ring.form()
-    for node in (2, 3):
-        ring.machines[node].submit(Throttle(PACE_LEVELS), ring.now)
-    ring.run(1000)
-    for number in range(40):
-        ring.send(1, b"%d" % number + bytes(1300))
-    visits = ring.machines[1].counters["token_visits"]
-    ring.run_until(ring.all_have(40))
-    rotations = ring.machines[1].counters["token_visits"] - visits
-    assert 20 <= rotations <= 60
 
 
 def test_full_queue_refuses_messages_and_delivers_accepted_ones() -> None:

@@ -428,19 +428,19 @@ def perform_action(
     cluster.ipc[node].perform(action, cluster.payload_generator)
 
 
-def test_lagging_client_throttles_its_daemon_until_it_reads() -> None:
+def test_lagging_client_holds_its_group_until_it_reads() -> None:
     cluster = build_with_clients()
     core = cluster.nodes[TWO].core
     assert core is not None
     perform_action(cluster, TWO, "doze", stall_ns=500 * MS)
     perform_action(cluster, ONE, "send", 1_000)
     cluster.run_until(cluster.now + 100 * MS)
-    assert core.readers.level == 0
+    assert not core.readers.lagging
     perform_action(cluster, ONE, "send", *[10_000] * 20)
     cluster.run_until(cluster.now + 300 * MS)
-    assert core.readers.level > 0
+    assert core.readers.lagging
     cluster.run_until(cluster.now + 200 * MS)
-    assert core.readers.level == 0
+    assert not core.readers.lagging
     assert cluster.run_until_settled(cluster.now + SECOND)
     cluster.conclude()
 

@@ -92,8 +92,8 @@ def _warnings(daemon: DaemonStatus) -> Iterator[str]:
     if excluded := transport.get("left_out"):
         nodes = " ".join(map(str, excluded))
         yield f"node {nodes} excluded from the ring: partial connectivity"
-    if daemon.get("ring_slowed"):
-        yield "the cluster is throttled: a local client is not keeping up with incoming messages"
+    if count := daemon.get("clients_lagging"):
+        yield f"local clients that delay their groups by reading too slowly: {count}"
     if error := daemon.get("ring_seq_trouble"):
         yield error
     yield from map(format_rejection, transport.get("complaints", ()))

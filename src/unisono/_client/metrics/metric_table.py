@@ -132,15 +132,15 @@ _RING: Final = (
     ),
     _gauge(
         "send_queue_ratio", "daemon.queue_level",
-        "Fill level of the send queue; reading from clients pauses at 0.75.",
+        "Fill level of the send queue; clients take turns above 0.25.",
     ),
     _gauge(
         "multicasts_refused", "daemon.multicasts_refused",
         "Messages waiting for the ring to accept them.",
     ),
     _gauge(
-        "ring_slowed", "daemon.ring_slowed",
-        "1 while the ring is throttled because a local client is not reading.", converter=flag,
+        "clients_lagging", "daemon.clients_lagging",
+        "Local clients whose groups are waiting for them to read.",
     ),
 )  # fmt: skip
 

@@ -1,9 +1,12 @@
 """Connects one node's ring and services, and merges their effects into one ordered list.
 
-An accepted request is never lost: a multicast that the ring refuses is queued in order, and clients
-are paused while any is queued. Local clients receive this node's messages before they leave the
-host. A crash between any two effects is safe. See deliver_fn and corosync_totem_stats in Corosync's
-exec/main.c, and the flow control in exec/ipc_glue.c.
+An accepted request is never lost. When the ring is busy, clients' messages wait in a fair queue and
+only the clients with many waiting messages are held. The daemon's own messages bypass that queue;
+if the ring refuses one, it is kept in order and all clients are paused.
+
+Local clients receive this node's messages before they leave the host. A crash between any two
+effects is safe. See deliver_fn and corosync_totem_stats in Corosync's exec/main.c, and the flow
+control in exec/ipc_glue.c.
 """
 
 from collections import deque
@@ -17,7 +20,6 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Disconnect,
     DumpReport,
     ExpectedVotesStored,
     KeysChanged,
@@ -26,7 +28,6 @@ from unisono._base.ipc_interface import (
     ResumeClients,
     ResumeControlClients,
 )
-from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
@@ -41,25 +42,25 @@ from unisono._base.ring_interface import (
     SendAll,
     SubmitResult,
     SyncFinished,
-    Throttle,
 )
+from unisono._engine.core.fair_queue import FairQueue
 from unisono._engine.core.membership_log import format_members, format_membership
 from unisono._engine.limits import (
-    CLIENTS_OUTPUT_BYTES_MAX,
+    CLIENTS_QUEUED_BYTES_MAX,
     REFUSED_MULTICASTS_MAX,
     ROUNDS_PER_ITERATION_MAX,
+    SEND_QUEUE_BYTES_MAX,
 )
-from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
+from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Reader, Readers
 
 QUEUE_CRITICAL: Final = 0.75
 """The send queue level at which clients are paused (totempg's critical q_level)."""
-QUEUE_RESUME: Final = 0.5
-"""The send queue level below which clients are resumed."""
+QUEUE_RESUME: Final = 0.6
+"""The send queue level below which clients are resumed. Clients alone never fill it this far."""
 SLOW_CLIENT_POLL_NS: Final = 5 * MS
 """How often client output queues are polled while a lagging client is still reading."""
 STALLED_CLIENT_POLL_NS: Final = 1_000 * MS
-"""How often client output queues are polled when the ring is not waiting for any client."""
-_OUTPUT_LIMIT_MIB: Final = CLIENTS_OUTPUT_BYTES_MAX // MIB
+"""How often client output queues are polled when no group is waiting for a client."""
 _SERVICE_REQUESTS: Final = frozenset(
     (
         ClientRequest,
@@ -140,11 +141,8 @@ class Services(Protocol):
     def agreed(self) -> bool:
         """Whether sync has completed for the current configuration."""
 
-    def is_replica(self, client: ClientId) -> bool:
-        """Return True if `client` has joined a group that replicates objects and locks."""
-
-    def describe(self, client: ClientId) -> str:
-        """Return a description of `client` for the log."""
+    def reader(self, client: ClientId) -> Reader | None:
+        """Return what flow control needs to know about `client`, or None if it is gone."""
 
     def receive(self, event: Any, now: Nanos) -> None:
         """Process a message or configuration change from the ring."""
@@ -174,7 +172,7 @@ class NodeCore:
         "_effects", "_fast_path", "_has_pending_request", "_has_ring_work", "_has_service_work",
         "_is_query_mode", "_has_more_work", "_left", "_observed", "_poll_at", "_polled_at",
         "_queues", "_refused", "_refused_in_sync", "_ring", "_services", "_view", "has_synced",
-        "paused", "readers",
+        "_share_level", "fair_queue", "paused", "readers",
     )  # fmt: skip
 
     def __init__(
@@ -184,6 +182,7 @@ class NodeCore:
         *,
         queues: Callable[[], Collection[Queue]] = tuple,
         bounds: Bounds = BOUNDS,
+        process_name: Callable[[int], str] = lambda _: "",
         observed: Collection[type] = (),
         fast_path: FastPath = FAST_PATH,
     ) -> None:
@@ -193,7 +192,8 @@ class NodeCore:
             ring: The ordering layer.
             services: The layer that consumes ordered messages.
             queues: Returns the output queue of each local client.
-            bounds: The limits on unread client output.
+            bounds: The limits on clients' unread output and unsent messages.
+            process_name: Returns the name of the process with a given pid, or "" if unknown.
             observed: Types of internal events, such as `Delivered` or `Multicast`, that are also
                 emitted as effects.
             fast_path: The fast path policy, which the simulator replaces.
@@ -224,7 +224,11 @@ class NodeCore:
         """Whether any sync has completed."""
         self._is_query_mode = False
         """Whether queries are still being answered while clients are paused."""
-        self.readers = Readers(bounds)
+        self._share_level = bounds.ring_share_bytes / SEND_QUEUE_BYTES_MAX
+        """The send queue level below which the ring is given more client messages."""
+        self.fair_queue = FairQueue(bounds.queued_bytes)
+        """The client messages that are waiting for their turn."""
+        self.readers = Readers(services.reader, process_name, bounds)
         """Tracks how far local clients lag behind in reading their output."""
 
     # -- driver interface --------------------------------------------------------------------------
@@ -248,11 +252,7 @@ class NodeCore:
                 self._drain_services(now)
             self._services.submit(request, now)
             self._has_service_work = self._has_pending_request = True
-            return (
-                self._ring.queue_level < QUEUE_CRITICAL
-                and self._services.accepting
-                and not self._refused
-            )
+            return self._services.accepting and not self._refused and not self.fair_queue.effects
         if event_type is Multicast:
             self._submit_multicast(request, now)
         elif (
@@ -281,6 +281,7 @@ class NodeCore:
             or self._has_ring_work
             or self._effects
             or self._refused
+            or self.fair_queue.bytes_waiting
             or self._has_more_work
         ):
             return False
@@ -333,22 +334,25 @@ class NodeCore:
             effects = ring.drain(now)
             if effects:
                 self._dispatch_ring_effects(effects, now)
-            elif not self._has_service_work and not self._retry_refused(now):
+            elif not self._has_service_work and not self._refill_ring(now):
                 self._has_more_work = self._has_ring_work = False
                 break
+        if self.fair_queue.effects:
+            self._effects += self.fair_queue.take_effects()
         self._update_backpressure()
 
     # -- status ------------------------------------------------------------------------------------
 
     @property
     def refused(self) -> int:
-        """The number of multicasts that are waiting for space in the send queue."""
+        """The number of the daemon's own messages that are waiting for space in the send queue."""
         return len(self._refused) + len(self._refused_in_sync)
 
     @property
-    def refused_bytes(self) -> int:
-        """The total payload size of the multicasts that are waiting for space in the send queue."""
-        return sum(len(item.payload) for item in (*self._refused, *self._refused_in_sync))
+    def waiting_bytes(self) -> int:
+        """The size of all messages that have not been submitted to the ring yet."""
+        refused = (*self._refused, *self._refused_in_sync)
+        return self.fair_queue.bytes_waiting + sum(len(item.payload) for item in refused)
 
     # -- from the ring -----------------------------------------------------------------------------
 
@@ -406,6 +410,7 @@ class NodeCore:
         pending = self._effects
         effects = self._services.drain()
         is_single = is_last and len(effects) == 1 and not self._refused
+        is_single = is_single and not self.fair_queue.bytes_waiting
         for effect in effects:
             event_type = type(effect)
             if event_type is Multicast:
@@ -422,12 +427,18 @@ class NodeCore:
                 if self._view is not None:
                     ring, text = effect.ring, format_members(self._view)
                     pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
-            elif (
-                event_type is Leave or event_type is ReformRing
-            ):  # the services have finished leaving
+            elif event_type is Leave:  # the services have finished leaving
+                self._leave(effect, now)
+            elif event_type is ReformRing:
                 self._submit_to_ring(effect, now)
             else:
                 pending.append(effect)
+
+    def _leave(self, request: Leave, now: Nanos) -> None:
+        """Submit the waiting client messages that fit, since a leaving ring accepts no more."""
+        if self._services.agreed:
+            self._submit_fair_share(1, now)
+        self._submit_to_ring(request, now)
 
     def _emit_if_observed(self, effect: Any) -> None:
         if type(effect) in self._observed:
@@ -442,6 +453,17 @@ class NodeCore:
         a separate queue, so that they are not blocked by them.
         """
         self._has_ring_work = True
+        if request.client:
+            if (
+                self.fair_queue.bytes_waiting
+                or self._ring.queue_level >= self._share_level
+                or not self._services.agreed
+                or self._ring.submit(request, now) is not SubmitResult.ACCEPTED
+            ):
+                self.fair_queue.push(request)
+            elif self._observed:
+                self._emit_if_observed(request)
+            return
         queue = self._refused if self._services.agreed else self._refused_in_sync
         if not queue and self._ring.submit(request, now) is SubmitResult.ACCEPTED:
             if self._observed:
@@ -451,13 +473,31 @@ class NodeCore:
         assert len(queue) < REFUSED_MULTICASTS_MAX
         queue.append(request)
 
-    def _retry_refused(self, now: Nanos) -> bool:
-        """Resubmit refused multicasts, and return True if the ring accepted any."""
+    def _refill_ring(self, now: Nanos) -> bool:
+        """Submit waiting multicasts, and return True if the ring accepted any."""
         if self._refused_in_sync and self._retry_queue(self._refused_in_sync, now):
             return True
+        if self._refused:
+            return self._services.agreed and self._retry_queue(self._refused, now)
         return (
-            bool(self._refused) and self._services.agreed and self._retry_queue(self._refused, now)
+            self.fair_queue.bytes_waiting > 0
+            and self._services.agreed
+            and self._submit_fair_share(self._share_level, now)
         )
+
+    def _submit_fair_share(self, level: float, now: Nanos) -> bool:
+        """Fill the ring's send queue up to `level`, and return True if it accepted any message."""
+        ring, queue = self._ring, self.fair_queue
+        any_accepted = False
+        while queue.bytes_waiting and ring.queue_level < level:
+            request = queue.peek()
+            if not ring.has_room(len(request.payload)):
+                break
+            if ring.submit(request, now) is not SubmitResult.ACCEPTED:
+                break
+            self._emit_if_observed(queue.pop())
+            any_accepted = True
+        return any_accepted
 
     def _retry_queue(self, queue: deque[Multicast], now: Nanos) -> bool:
         ring = self._ring
@@ -472,7 +512,12 @@ class NodeCore:
     def _update_backpressure(self) -> None:
         """Pause or resume the clients according to the send queue level and the sync state."""
         level = self._ring.queue_level
-        if not self._services.accepting or self._refused or level >= QUEUE_CRITICAL:
+        if (
+            not self._services.accepting
+            or self._refused
+            or level >= QUEUE_CRITICAL
+            or self.fair_queue.bytes_waiting > CLIENTS_QUEUED_BYTES_MAX
+        ):
             if not self.paused:
                 self.paused = True
                 self._effects += (PauseClients(), Log(LogEvent.CLIENTS_PAUSED))
@@ -494,38 +539,13 @@ class NodeCore:
         """Poll the client output queues and apply back-pressure for lagging clients."""
         self._polled_at = now
         readers, queues = self.readers, self._queues()
-        level, lagging, stalled = readers.level, readers.lagging, readers.stalled
-        readers.update(queues, now, self._services.is_replica)
+        lagging = readers.lagging
+        self._effects += readers.update(queues, now)
         if readers.lagging != lagging:
-            self.submit(ReadersBehind(readers.lagging), now)
-        if readers.level != level:
-            self._submit_to_ring(Throttle(readers.level), now)
-            if not level:
-                self._effects.append(Log(LogEvent.RING_SLOWED))
-            elif not readers.level:
-                self._effects.append(Log(LogEvent.RING_UNSLOWED))
-        if readers.stalled or stalled:
-            self._report_stalled_clients(stalled, {item.client for item in queues})
+            self.submit(ReadersBehind(frozenset(readers.lagging)), now)
         if readers.lagging:
             self._poll_at = Nanos(now + SLOW_CLIENT_POLL_NS)
-        elif any(item.output_bytes for item in queues):
+        elif readers.has_open_incidents or any(item.output_bytes for item in queues):
             self._poll_at = Nanos(now + STALLED_CLIENT_POLL_NS)
         else:
             self._poll_at = None
-
-    def _report_stalled_clients(
-        self, previously_stalled: dict[ClientId, int], present: set[ClientId]
-    ) -> None:
-        """Log clients that stopped or resumed reading, and disconnect one if memory is short."""
-        stalled, describe = self.readers.stalled, self._services.describe
-        for client in stalled.keys() - previously_stalled.keys():
-            event = Log(LogEvent.CLIENT_ASLEEP, client, stalled[client], describe(client))
-            self._effects.append(event)
-        for client in (previously_stalled.keys() - stalled.keys()) & present:
-            self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
-        to_evict = self.readers.to_evict
-        if to_evict is not None:
-            reason = (
-                f"client is not reading and total unread output exceeds {_OUTPUT_LIMIT_MIB} MiB"
-            )
-            self._effects.append(Disconnect(to_evict, reason, LogEvent.CLIENT_TOO_SLOW))

@@ -8,7 +8,6 @@ exec/main.c.
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.config.directive import I32, STRING, U32, U64
@@ -16,20 +15,12 @@ from unisono._base.ids import ClientId
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection, QbConnection
+from unisono._engine.ipc.processes import process_name
 from unisono._engine.services.cmap.computed import Keys
 
 PAUSES_KEPT: Final = 10
 """Number of pauses to keep (MAX_SCHEDMISS_EVENTS in Corosync)."""
 _PREFIX: Final = "stats.ipcs."
-
-
-def process_name(pid: int) -> str:
-    """Return a process's name with unprintable characters masked, or "" if it has exited."""
-    try:
-        name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
-    except OSError:
-        return ""
-    return "".join(char if char.isprintable() else "?" for char in name.decode(errors="replace"))
 
 
 class ClientStatistics:

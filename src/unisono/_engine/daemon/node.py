@@ -349,9 +349,9 @@ class Node:
             "members": list(totem.members),
             "all_unisono": totem.all_unisono,
             "queue_level": round(totem.queue_level, 4),
-            "multicasts_refused": self._core.refused,
+            "multicasts_refused": self._core.refused + len(self._core.fair_queue),
             "clients_paused": self._ipc.paused,
-            "ring_slowed": self._core.readers.level > 0,
+            "clients_lagging": len(self._core.readers.lagging),
             "unread": self._client_backlogs(),
             "clients": self._ipc.counts(),
             "client_descriptors": self._ipc.descriptor_usage(),
@@ -392,7 +392,7 @@ class Node:
         return [
             {
                 "client": connection.client,
-                "who": self._services.describe(connection.client),
+                "who": self._core.readers.describe(connection.client),
                 "bytes": connection.output_bytes,
                 "reads": connection.client not in stalled,
             }

@@ -24,6 +24,7 @@ from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.member_services import MemberServices
 from unisono._engine.driver.network import Network
 from unisono._engine.driver.observer_driver import ObserverDriver
+from unisono._engine.ipc.processes import process_name
 from unisono._engine.totem import Totem
 
 if TYPE_CHECKING:
@@ -89,7 +90,9 @@ def build_node(
     )
     service_settings = _with_placeholder_nodes(settings) if is_dynamic else settings
     services = MemberServices(service_settings, get_settings, get_status, highest_expected_votes)
-    core = NodeCore(totem, services, queues=clients.clients.connections.values)
+    core = NodeCore(
+        totem, services, queues=clients.clients.connections.values, process_name=process_name
+    )
     driver = NodeDriver(
         core,
         clients,

@@ -61,10 +61,11 @@ class Clients:
         return True
 
     def hold(self, client: ClientId, is_held: bool) -> None:
-        """Suspend or resume reading the requests of `client`."""
+        """Add or release one hold. The requests of `client` are read only while it has none."""
         connection = self.connections.get(client)
         if connection is not None:
-            connection.hold(is_held)
+            connection.holds += 1 if is_held else -1
+            connection.hold(connection.holds > 0)
 
     def disconnect(
         self, client: ClientId, reason: str, event: LogEvent = LogEvent.CLIENT_MALFORMED

@@ -27,7 +27,7 @@ from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import cpg, qb
 from unisono._engine.ipc.handler import Handler
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
-from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
+from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
 from unisono._linux.qb.ring import Message
 
 COPIED_BYTES_MAX: Final = 16 * 1024
@@ -68,7 +68,7 @@ class ConnectionOwner(Protocol):
 class Connection(ABC):
     """The server side of one client's connection. `client` identifies it within the daemon."""
 
-    __slots__ = ("_has_hung_up", "alive", "client", "credentials", "is_behind", "is_held",
+    __slots__ = ("_has_hung_up", "alive", "client", "credentials", "holds", "is_behind", "is_held",
                  "output_bytes", "owner", "taken_bytes")  # fmt: skip
 
     def __init__(self, owner: ConnectionOwner, client: ClientId, credentials: Credentials) -> None:
@@ -80,6 +80,8 @@ class Connection(ABC):
         """Whether the last flush left output that the client had no room for."""
         self.is_held = False
         """Whether reading is suspended for this client, independently of the server's state."""
+        self.holds = 0
+        """The number of `HoldClient` effects that have not been released yet."""
         self._has_hung_up = False
         self.output_bytes = 0
         """Bytes queued for the client and not yet sent."""
@@ -153,10 +155,11 @@ class Connection(ABC):
         if self.owner.service in CONTROL_SERVICES:
             limit = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
         else:
-            limit = CLIENT_OUTPUT_BYTES_MAX
+            limit = CLIENTS_OUTPUT_BYTES_MAX
             self.owner.handler.submit(ClientBehind(self.client, is_slow=True))
         if self.output_bytes > limit:
-            text = f"client left {self.output_bytes} bytes of messages unread (limit {limit})"
+            pid, size = self.credentials.pid, self.output_bytes
+            text = f"pid {pid} left {size} bytes of messages unread (limit {limit})"
             self.fail(LogEvent.CLIENT_TOO_SLOW, text)
 
     def may_serve(self) -> bool:

@@ -11,6 +11,7 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
+from pathlib import Path
 
 from unisono._base.ids import Pid
 from unisono._engine.ipc.budget import DescriptorBudget
@@ -71,6 +72,15 @@ class ClientProcesses:
             loop.remove_reader(descriptor)
             os.close(descriptor)
             self._budget.release(uid, 1)
+
+
+def process_name(pid: int) -> str:
+    """Return a process's name with unprintable characters masked, or "" if it has exited."""
+    try:
+        name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
+    except OSError:
+        return ""
+    return "".join(char if char.isprintable() else "?" for char in name.decode(errors="replace"))
 
 
 def _shut_down_reading(stream: socket.socket) -> None:

@@ -3,6 +3,12 @@
 Each request or event is announced by one byte on the set-up stream. One wake-up can therefore
 consume many requests, and one `send` of n bytes announces n events. See libqb's lib/ipc_shm.c and
 lib/ipcs.c.
+
+The event ring holds only about one large message, and libqb does not announce that it has been
+read. A client that dispatches once after each send would often find the ring empty although events
+are queued, and could never make up for that. While a client has a backlog, its requests are
+therefore clocked by its reads, as TCP's segments are by acknowledgements (Jacobson, "Congestion
+Avoidance and Control", 1988): more are taken only after the event ring has been refilled.
 """
 
 import socket
@@ -18,10 +24,15 @@ from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import FLOW_CRITICAL, FLOW_OPEN
 from unisono._engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
+from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken, create_ring
 
 REQUESTS_PER_BATCH_MAX: Final = 128
 """Maximum number of requests read from one client per event-loop iteration."""
+CLOCKED_BACKLOG_BYTES: Final = CLIENT_OUTPUT_BYTES_SLOW // 2
+"""Backlog above which a client's requests are clocked by its reads."""
+REFILL_WAIT_SECONDS: Final = 0.1
+"""Maximum time for which a request waits for the client to read."""
 _WAKE_BYTES: Final = memoryview(bytes(4_096))
 
 
@@ -32,6 +43,8 @@ class ShmConnection(QbConnection):
 
     __slots__ = (
         "_unsent_wakeups",
+        "_credit_bytes",
+        "_refill_deadline",
         "_directory",
         "_events",
         "_is_awaiting_writable",
@@ -72,6 +85,10 @@ class ShmConnection(QbConnection):
         self._pending_requests: deque[memoryview] = deque()
         self._unsent_wakeups = 0
         self._is_awaiting_writable = False
+        self._credit_bytes = 0
+        """The request bytes that a backlogged client may submit before it has to read again."""
+        self._refill_deadline: float | None = None
+        """When to stop waiting for the client to read, or None if no request is waiting."""
 
     @property
     def kind(self) -> int:
@@ -100,6 +117,7 @@ class ShmConnection(QbConnection):
 
     def flush(self) -> None:
         """Write queued events, then replies, until their rings are full."""
+        taken_bytes = self.taken_bytes
         if self.events:
             count = self._events.put(self.events)
             self.pop_sent(self.events, count)
@@ -108,6 +126,8 @@ class ShmConnection(QbConnection):
                 self._send_wakeups()
         if self.replies:
             self.pop_sent(self.replies, self._replies.put(self.replies))
+        if self.is_behind or self._refill_deadline is not None:
+            self._add_credit(self.taken_bytes - taken_bytes)
         if self.events or self.replies:
             if not self.is_behind:
                 self.mark_behind()
@@ -147,10 +167,13 @@ class ShmConnection(QbConnection):
             return
         except OSError:
             count = 0
-        if not count:
+        if count:
+            self._announced += count
+        elif self._announced:
+            self._credit_bytes = 1  # it will never read again, so serve its last requests now
+        else:
             self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
             return
-        self._announced += count
         self._serve()
 
     def _serve(self) -> None:
@@ -163,13 +186,35 @@ class ShmConnection(QbConnection):
                         self._cap_announced()
                     if not self._announced:
                         break
+                    is_clocked = self.output_bytes > CLOCKED_BACKLOG_BYTES
+                    if is_clocked and self._credit_bytes <= 0:
+                        self._wait_for_refill()
+                        break
                     pending.extend(self._requests.take(self._announced))
                     self._announced -= len(pending)
+                    if is_clocked:
+                        self._credit_bytes -= sum(map(len, pending))
                 self.submit(pending.popleft())
         except WireError as error:
             self.fail(LogEvent.CLIENT_MALFORMED, str(error))
         finally:
             owner.end_batch()
+
+    def _wait_for_refill(self) -> None:
+        if self._refill_deadline is None:
+            self._refill_deadline = self.owner.loop.time() + REFILL_WAIT_SECONDS
+
+    def _add_credit(self, refilled_bytes: int) -> None:
+        """Credit the client with what it has read, and serve the requests that waited for that."""
+        credit_max, deadline = self.message_bytes_max // 2, self._refill_deadline
+        self._credit_bytes = min(self._credit_bytes + refilled_bytes, credit_max)
+        if deadline is None:
+            return
+        if self.output_bytes <= CLOCKED_BACKLOG_BYTES or self.owner.loop.time() >= deadline:
+            self._credit_bytes = credit_max
+        if self._credit_bytes > 0:
+            self._refill_deadline = None
+            self.owner.loop.call_soon(self._serve)
 
     def _cap_announced(self) -> None:
         """Cap the announced count at the number of requests in the ring, logging any excess."""

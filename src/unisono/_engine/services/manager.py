@@ -26,7 +26,6 @@ from unisono._base.ipc_interface import (
     ReadersBehind,
     Reply,
 )
-from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -41,6 +40,7 @@ from unisono._engine.services.cmap import Cmap
 from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.cpg.member import LocalMember
 from unisono._engine.services.quorum import Quorum
+from unisono._engine.services.readers import Reader
 from unisono._engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
 from unisono._engine.services.stream import Stream
 from unisono._engine.services.sync import Sync
@@ -257,15 +257,21 @@ class ServiceManager:
         """Whether this partition is quorate. Always True without a quorum provider."""
         return self._context.is_quorate
 
-    def is_replica(self, client: ClientId) -> bool:
-        """Return True if a local client has joined a group that replicates objects and locks."""
-        member = self._connections.get(client)
-        return isinstance(member, LocalMember) and member.name.startswith(REPLICA_GROUP_PREFIX)
-
-    def describe(self, client: ClientId) -> str:
-        """Return a description of a local client, for log messages."""
+    def reader(self, client: ClientId) -> Reader | None:
+        """Return what flow control needs to know about a local client, or None if it is gone."""
         connection = self._connections.get(client)
-        return "gone" if connection is None else connection.describe()
+        if connection is None:
+            return None
+        pid, context = connection.credentials.pid, self._context
+        if not isinstance(connection, LocalMember):
+            return Reader(context.node_id, pid)
+        return Reader(
+            context.node_id,
+            pid,
+            connection.name,
+            can_hold_senders=bool(connection.name) and context.all_unisono,
+            is_blocked=context.find(Cpg).held.is_blocked(pid),
+        )
 
     def provide_diagnosis(self, source: "Callable[[], Diagnosis]") -> None:
         """Set the source of the status's "diagnosis" section."""

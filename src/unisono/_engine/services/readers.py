@@ -1,27 +1,47 @@
-"""Detection of slow and stalled clients from the size of their output queues.
+"""Detection of lagging and stalled clients from the size of their output queues.
 
-A *lagging* client is behind but still reading. Its group is held however slowly it reads, and the
-whole ring is throttled if that is not enough. A client that stops reading is *stalled* after
-CLIENT_STALL_SECONDS, or REPLICA_STALL_SECONDS for a replica: its group is released and only its own
-queue grows. If the total size of all queues exceeds the limit, stalled clients are disconnected.
+A *lagging* client is behind but still reading. Its group is held however slowly it reads. A client
+that reads nothing for the stall timeout is *stalled*: its group is released and only its own queue
+grows, until it is disconnected. Nothing here ever slows down the ring or another group.
+
+Holding senders can deadlock a process that reads only after it has sent. As in Parks' scheduler for
+process networks ("Bounded Scheduling of Process Networks", 1995), such a deadlock is resolved by
+enlarging the full queue. We cannot observe a deadlock directly, so we infer it when a process with
+a held connection reads nothing for a while. That time grows with the queue, up to the stall
+timeout, so a process that is merely slow soon stops being mistaken for a deadlocked one.
 
 Corosync has no equivalent: it buffers whatever its clients do not read.
 """
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from unisono._base.ids import SECOND, ClientId, Nanos
+from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
+from unisono._base.ipc_interface import Disconnect
+from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
 from unisono._engine.limits import (
-    CLIENT_OUTPUT_BYTES_MAX,
     CLIENT_OUTPUT_BYTES_SLOW,
-    CLIENT_OUTPUT_BYTES_THROTTLE,
     CLIENT_PROGRESS_BYTES_MIN,
+    CLIENT_QUEUED_BYTES_MAX,
     CLIENT_STALL_SECONDS,
     CLIENTS_OUTPUT_BYTES_MAX,
-    PACE_LEVELS,
-    REPLICA_STALL_SECONDS,
+    REPLICA_STALL_MS,
+    RING_SHARE_BYTES,
+    STALLED_OUTPUT_BYTES_MAX,
 )
+
+DEADLOCK_WAIT_MIN_NS: Final = 20 * MS
+"""The shortest time without reading after which a held process counts as deadlocked."""
+INCIDENT_END_NS: Final = 2 * SECOND
+"""How long a client must keep up before the end of its backlog is logged.
+
+A slow reader catches up and falls behind many times a second, which is logged as one incident.
+"""
+LOW_MEMORY_DIVISOR: Final = 8
+"""The factor by which the lag threshold shrinks while half of the total limit is in use."""
 
 
 class Queue(Protocol):
@@ -40,96 +60,209 @@ class Queue(Protocol):
         """The number of bytes that the client has read since it connected."""
 
 
+class Reader(NamedTuple):
+    """What the services know about a local client."""
+
+    node: NodeId
+    pid: Pid
+    group: bytes = b""
+    can_hold_senders: bool = False
+    """Whether holding the group stops the client's queue from growing."""
+    is_blocked: bool = False
+    """Whether this or another connection of the process is waiting for a held group."""
+
+
 class Bounds(NamedTuple):
-    """The queue size thresholds and stall timeout. The simulator uses smaller values."""
+    """The thresholds of client flow control; see `limits`. The simulator uses smaller values."""
 
     slow_bytes: int = CLIENT_OUTPUT_BYTES_SLOW
-    far_bytes: int = CLIENT_OUTPUT_BYTES_THROTTLE
-    client_bytes: int = CLIENT_OUTPUT_BYTES_MAX
+    stalled_bytes: int = STALLED_OUTPUT_BYTES_MAX
     all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
     progress_bytes: int = CLIENT_PROGRESS_BYTES_MIN
     stall_timeout_ns: int = CLIENT_STALL_SECONDS * SECOND
-    replica_stall_timeout_ns: int = REPLICA_STALL_SECONDS * SECOND
-
-
-class _Progress(NamedTuple):
-    """A lagging client's read position, and the time at which it last made progress."""
-
-    taken_bytes: int
-    since: int
+    replica_stall_timeout_ns: int = REPLICA_STALL_MS * MS
+    ring_share_bytes: int = RING_SHARE_BYTES
+    queued_bytes: int = CLIENT_QUEUED_BYTES_MAX
 
 
 BOUNDS: Final = Bounds()
 
 
+@dataclass(slots=True)
+class _Backlog:
+    """The state of a client whose queue has exceeded the lag threshold."""
+
+    reader: Reader
+    taken_bytes: int
+    read_at: int
+    """When the client last made progress."""
+    waiting_since: int
+    """When the client last made progress or was not both lagging and blocked."""
+    size: int = 0
+    excused_bytes: int = 0
+    """The part of the queue that does not count towards the lag threshold."""
+    is_lagging: bool = False
+    is_stalled: bool = False
+
+
+@dataclass(slots=True)
+class _Incident:
+    """A backlog whose start has been logged."""
+
+    reader: Reader
+    description: str
+    seen_at: int
+    is_stalled: bool = False
+
+    def log(self, event: LogEvent) -> Log:
+        return Log(event, self.reader.node, self.reader.pid, self.description)
+
+
 class Readers:
-    """The monitor that classifies slow clients and derives the ring's throttle level."""
+    """The monitor that decides which clients hold their groups and which are disconnected."""
 
-    __slots__ = ("_behind", "_bounds", "lagging", "level", "stalled", "to_evict")
+    __slots__ = (
+        "_backlogs", "_bounds", "_find", "_incidents", "_process_name", "lagging", "stalled",
+    )  # fmt: skip
 
-    def __init__(self, bounds: Bounds = BOUNDS) -> None:
+    def __init__(
+        self,
+        find: Callable[[ClientId], Reader | None],
+        process_name: Callable[[int], str],
+        bounds: Bounds = BOUNDS,
+    ) -> None:
+        self._find = find
+        self._process_name = process_name
         self._bounds = bounds
-        self._behind: dict[ClientId, _Progress] = {}
-        self.level = 0
-        """The ring's throttle level, from 0 (none) to PACE_LEVELS."""
-        self.lagging: frozenset[ClientId] = frozenset()
-        """The clients that are behind but still reading. Senders to their groups are paused."""
-        self.stalled: dict[ClientId, int] = {}
-        """The clients that have stopped reading, with their unread bytes."""
-        self.to_evict: ClientId | None = None
-        """The client to disconnect because the total queue size exceeds the limit, or None."""
+        self._backlogs: dict[ClientId, _Backlog] = {}
+        self._incidents: dict[ClientId, _Incident] = {}
+        self.lagging: dict[ClientId, bytes] = {}
+        """The clients that senders must wait for, and their groups."""
+        self.stalled: frozenset[ClientId] = frozenset()
+        """The clients that have a backlog and have stopped reading."""
+
+    @property
+    def has_open_incidents(self) -> bool:
+        """Whether the end of a backlog has yet to be logged."""
+        return bool(self._incidents)
 
     def is_behind(self, client: ClientId) -> bool:
-        """Return True if the client was lagging or stalled at the last update."""
-        return client in self._behind
+        """Return True if the client had a backlog at the last update."""
+        return client in self._backlogs
 
-    def update(
-        self,
-        queues: Collection[Queue],
-        now: Nanos,
-        is_replica: Callable[[ClientId], bool] = lambda _: False,
-    ) -> None:
-        """Reclassify the clients. Call this frequently while any client is behind."""
+    def describe(self, client: ClientId) -> str:
+        """Return a client's pid, process name and group, for the log and the status."""
+        reader = self._find(client)
+        if reader is None:
+            return "a client that has exited"
+        name = self._process_name(reader.pid)
+        group = reader.group.decode("utf-8", "backslashreplace")
+        parts = (f"pid {reader.pid}", name and f"process {name}", group and f"group {group}")
+        return ", ".join(filter(None, parts))
+
+    def update(self, queues: Collection[Queue], now: Nanos) -> list[Log | Disconnect]:
+        """Reclassify the clients and return the effects. Call this often while any is lagging."""
         bounds = self._bounds
-        sizes = [queue.output_bytes for queue in queues]
-        total = sum(sizes)
+        total = sum(queue.output_bytes for queue in queues)
         is_memory_low = total > bounds.all_bytes // 2
-        if not self._behind and not is_memory_low and max(sizes, default=0) <= bounds.slow_bytes:
-            return
-        behind: dict[ClientId, _Progress] = {}
-        stalled: dict[ClientId, int] = {}
-        largest = 0
-        for queue, size in zip(queues, sizes, strict=True):
-            client = queue.client
-            progress = self._behind.get(client)
-            # Hysteresis: a client stays behind until its queue is down to half the threshold.
-            threshold = bounds.slow_bytes if progress is None else bounds.slow_bytes // 2
-            if size <= (0 if is_memory_low else threshold):
-                continue
-            taken = queue.taken_bytes
-            if progress is None or taken - progress.taken_bytes >= bounds.progress_bytes:
-                progress = _Progress(taken, now)
-            behind[client] = progress
-            timeout_ns = (
-                bounds.replica_stall_timeout_ns if is_replica(client) else bounds.stall_timeout_ns
-            )
-            if now - progress.since >= timeout_ns:
-                stalled[client] = size
-            else:
-                largest = max(largest, size)
-        self._behind, self.stalled = behind, stalled
-        self.lagging = frozenset(behind.keys() - stalled.keys())
-        is_far_behind = largest > (bounds.far_bytes // 2 if self.level else bounds.far_bytes)
-        self.level = max(
-            _level(largest, bounds.far_bytes, bounds.client_bytes // 2) if is_far_behind else 0,
-            _level(total, bounds.all_bytes // 2, bounds.all_bytes)
-            if is_memory_low and largest
-            else 0,
+        threshold = bounds.slow_bytes // (LOW_MEMORY_DIVISOR if is_memory_low else 1)
+        backlogs: dict[ClientId, _Backlog] = {}
+        for queue in queues:
+            backlog = self._track(queue, threshold, now)
+            if backlog is not None:
+                self._classify(backlog, threshold, now)
+                backlogs[queue.client] = backlog
+        self._backlogs = backlogs
+        self.lagging = {key: item.reader.group for key, item in backlogs.items() if item.is_lagging}
+        self.stalled = frozenset(key for key, item in backlogs.items() if item.is_stalled)
+        return [*self._report(now), *self._evict(total)]
+
+    def _track(self, queue: Queue, threshold: int, now: Nanos) -> _Backlog | None:
+        """Record a client's progress, and return its backlog or None if it has none."""
+        backlog, size, taken = (
+            self._backlogs.get(queue.client),
+            queue.output_bytes,
+            queue.taken_bytes,
         )
-        must_evict = total > bounds.all_bytes and stalled
-        self.to_evict = max(stalled, key=stalled.__getitem__) if must_evict else None
+        # Hysteresis: a client stays behind until its queue is down to half the threshold.
+        if size <= (threshold if backlog is None else threshold // 2):
+            return None
+        reader = self._find(queue.client)
+        if reader is None:
+            return None
+        if backlog is None:
+            backlog = _Backlog(reader, taken, now, now)
+        elif taken - backlog.taken_bytes >= self._bounds.progress_bytes:
+            backlog.taken_bytes, backlog.read_at, backlog.waiting_since = taken, now, now
+        elif not (backlog.is_lagging and reader.is_blocked):
+            backlog.waiting_since = now
+        backlog.reader, backlog.size = reader, size
+        return backlog
 
+    def _classify(self, backlog: _Backlog, threshold: int, now: Nanos) -> None:
+        bounds, size = self._bounds, backlog.size
+        is_replica = backlog.reader.group.startswith(REPLICA_GROUP_PREFIX)
+        timeout_ns = bounds.replica_stall_timeout_ns if is_replica else bounds.stall_timeout_ns
+        backlog.is_stalled = now - backlog.read_at >= timeout_ns
+        if backlog.is_stalled or now - backlog.waiting_since >= self._deadlock_wait_ns(size):
+            # A stalled client is excused too, so that its group need not wait while it catches up.
+            backlog.excused_bytes, backlog.is_lagging = size, False
+            return
+        backlog.excused_bytes = min(backlog.excused_bytes, size)
+        excess = size - backlog.excused_bytes
+        if excess > threshold:
+            backlog.is_lagging = True
+        elif backlog.is_lagging and excess <= threshold // 2:
+            # It does read while its group is held, so shrink its queue back step by step.
+            backlog.excused_bytes = max(0, backlog.excused_bytes - threshold // 4)
+            backlog.is_lagging = False
 
-def _level(size: int, low: int, high: int) -> int:
-    """Map `size` linearly onto levels from 1 (at `low`) to PACE_LEVELS (at `high`), clamped."""
-    return max(1, min(PACE_LEVELS, 1 + (PACE_LEVELS - 1) * (size - low) // (high - low)))
+    def _deadlock_wait_ns(self, size: int) -> int:
+        """Return how long a blocked client with a queue of `size` bytes waits before it grows."""
+        bounds = self._bounds
+        wait_ns = bounds.stall_timeout_ns * size**4 // bounds.stalled_bytes**4
+        return max(DEADLOCK_WAIT_MIN_NS, wait_ns)
+
+    def _report(self, now: Nanos) -> list[Log]:
+        """Return log events for the backlogs that have started, stalled, resumed or ended."""
+        logs: list[Log] = []
+        for client, backlog in self._backlogs.items():
+            if client not in self._incidents and (backlog.is_lagging or backlog.is_stalled):
+                incident = _Incident(backlog.reader, self.describe(client), now)
+                self._incidents[client] = incident
+                logs.append(incident.log(LogEvent.CLIENT_BACKLOG_STARTED))
+        for client, incident in list(self._incidents.items()):
+            is_stalled = client in self.stalled
+            if is_stalled != incident.is_stalled and self._find(client) is not None:
+                incident.is_stalled = is_stalled
+                event = LogEvent.CLIENT_ASLEEP if is_stalled else LogEvent.CLIENT_AWAKE
+                logs.append(incident.log(event))
+            if client in self._backlogs:
+                incident.seen_at = now
+            elif now - incident.seen_at >= INCIDENT_END_NS:
+                logs.append(self._incidents.pop(client).log(LogEvent.CLIENT_BACKLOG_ENDED))
+        return logs
+
+    def _evict(self, total: int) -> list[Disconnect]:
+        """Disconnect the clients that exceed a limit although nothing can stop their senders."""
+        bounds = self._bounds
+        candidates = sorted(
+            (not backlog.is_stalled, -backlog.size, client)
+            for client, backlog in self._backlogs.items()
+            if backlog.is_stalled
+            or not backlog.reader.can_hold_senders
+            or (backlog.reader.is_blocked and backlog.excused_bytes)
+        )
+        effects: list[Disconnect] = []
+        for *_, client in candidates:
+            backlog = self._backlogs[client]
+            if backlog.is_stalled and backlog.size > bounds.stalled_bytes:
+                cause = f"it has stopped reading (limit {bounds.stalled_bytes})"
+            elif total > bounds.all_bytes:
+                cause = f"all clients together exceed the limit of {bounds.all_bytes}"
+            else:
+                break
+            total -= backlog.size
+            reason = f"{self.describe(client)}: {backlog.size} bytes are unread and {cause}"
+            effects.append(Disconnect(client, reason, LogEvent.CLIENT_TOO_SLOW))
+        return effects

@@ -202,9 +202,11 @@ class ServiceContext:
         self.counters[event] = self.counters.get(event, 0) + 1
         self.effects.append(Log(event, a, b, text))
 
-    def multicast(self, payload: Buffer, guarantee: Guarantee = Guarantee.AGREED) -> None:
-        """Multicast a service message to all members."""
-        self.effects.append(Multicast(GROUP_SERVICES, payload, guarantee))
+    def multicast(
+        self, payload: Buffer, guarantee: Guarantee = Guarantee.AGREED, client: int = 0
+    ) -> None:
+        """Multicast a service message to all members, on behalf of `client` if one is given."""
+        self.effects.append(Multicast(GROUP_SERVICES, payload, guarantee, client))
 
     def reply(self, client: ClientId, message: Buffer) -> None:
         """Reply to the client's oldest outstanding request."""
@@ -240,10 +242,6 @@ class Connection:
             for handler_id, handler in requests.items()
             if handler.role in self.roles
         }
-
-    def describe(self) -> str:
-        """Return a description of the client, for log messages."""
-        return "not in a group"
 
 
 class Handler(NamedTuple):

@@ -71,7 +71,6 @@ class TotemFastPath:
             or store is None
             or not ordering.all_unisono
             or ordering.is_leaving
-            or ordering.throttle
             or ordering.queue.bytes_waiting
             or delivery.syncing
             or delivery.waiting

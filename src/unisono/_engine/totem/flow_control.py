@@ -11,7 +11,7 @@ from unisono._base.config.settings import RingSettings
 from unisono._base.ids import seq_distance
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.limits import PACE_LEVELS, STORED_MESSAGES_MAX
+from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Token
 
@@ -26,7 +26,7 @@ class FlowControl:
     def __init__(self, settings: RingSettings, effects: list[object]) -> None:
         self._effects = effects
         self.my_trc = 0
-        """Our share of the token's fcc: the messages sent or reserved on the last visit."""
+        """Our share of the token's fcc: the messages sent on the last visit."""
         self.my_pbl = 0
         """Our share of the token's backlog: the packets that were queued after the last visit."""
         self.set_window(settings, all_unisono=False)
@@ -62,29 +62,14 @@ class FlowControl:
         return max(0, allowed)
 
     def remaining_during_hold(self, token: Token, sent: int) -> int:
-        """Return the window left during a hold, after other members' messages and reservations."""
+        """Return the window left during a hold, after other members' messages."""
         return self.window - sent - max(0, token.fcc - self.my_trc)
 
-    def count(self, token: Token, sent: int, backlog: int, throttle: int) -> None:
+    def count(self, token: Token, sent: int, backlog: int) -> None:
         """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
-        share = sent
-        if throttle and (reserved := self._reservation(token, sent, throttle)):
-            share += reserved
-            token.fcc = max(token.fcc, self.my_trc)  # another member may have reset the count
-        token.fcc = min(U32, max(0, token.fcc + share - self.my_trc))
+        token.fcc = min(U32, max(0, token.fcc + sent - self.my_trc))
         token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
         if backlog and not self.my_pbl:
             self._effects.append(Log(LogEvent.FLOW_LIMITED, sent, backlog))
-        self.my_trc = share
+        self.my_trc = sent
         self.my_pbl = backlog
-
-    def _reservation(self, token: Token, sent: int, throttle: int) -> int:
-        """Return how much of the window to reserve in order to slow down other senders.
-
-        One message per rotation always remains available, because members reset the counts on a
-        ring that looks idle. Reservations and messages together never exceed the window, since
-        Corosync computes the remainder with unsigned arithmetic.
-        """
-        limit = self.window - 1
-        others = max(0, token.fcc - self.my_trc)
-        return max(0, min(limit * throttle // PACE_LEVELS, limit - others - sent))

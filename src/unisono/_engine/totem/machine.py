@@ -21,7 +21,6 @@ from unisono._base.ring_interface import (
     ReformRing,
     SubmitResult,
     SyncFinished,
-    Throttle,
 )
 from unisono._engine.limits import (
     MULTICAST_BYTES_MAX,
@@ -63,9 +62,7 @@ class Reconfigure:
     known: Collection[NodeId] | None
 
 
-Request: TypeAlias = (
-    Start | Multicast | SyncFinished | Leave | ReformRing | Throttle | NodeDown | Reconfigure
-)
+Request: TypeAlias = Start | Multicast | SyncFinished | Leave | ReformRing | NodeDown | Reconfigure
 
 
 class Totem:
@@ -160,8 +157,6 @@ class Totem:
                 self._context.timers.deadlines[Timer.START] = start
             case Leave():
                 self._ring.leave(now)
-            case Throttle():
-                self._hold.set_throttle(request.level, now)
             case ReformRing():
                 self._context.effects.append(Log(LogEvent.GATHER_ORDERED))
                 self._ring.step(Input.GATHER_ORDERED, now)
@@ -198,11 +193,7 @@ class Totem:
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
         ordering = self._ordering
-        if self._context.to_self or (
-            self._hold.token is not None
-            and ordering.queue_in_use()
-            and not ordering.throttle_level()
-        ):
+        if self._context.to_self or (self._hold.token is not None and ordering.queue_in_use()):
             return Nanos(0)
         deadline = self._context.timers.deadline()
         return None if deadline is None else Nanos(deadline)

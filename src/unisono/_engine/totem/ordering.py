@@ -53,7 +53,6 @@ class Ordering:
         all_unisono: Whether every member is known to run Unisono.
         is_optimized: Whether our extensions may be used, because there is no Corosync member.
         sync_queue: Messages of the sync protocol. Nothing else is sent while `syncing` is set.
-        throttle: How far local clients lag behind, as set by `Throttle`.
         seq_unchanged: The number of token visits since any member last sent a message.
         last_origin: The sender of the message with the highest sequence number.
         own_high: The sequence number of this node's latest message.
@@ -65,7 +64,7 @@ class Ordering:
         "_context", "_delivery", "_effects", "_retransmission", "all_unisono", "flow", "had_unsafe",
         "is_leaving", "is_operational", "is_optimized", "last_aru", "last_origin", "last_seq",
         "members", "own_high", "queue", "recovery", "sent_bytes", "seq_unchanged", "store",
-        "sync_queue", "syncing", "this_seqno", "throttle", "token_seq",
+        "sync_queue", "syncing", "this_seqno", "token_seq",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
@@ -87,7 +86,6 @@ class Ordering:
         self.queue = SendQueue(capacity)
         self.sync_queue = SendQueue(capacity)
         self.syncing = True
-        self.throttle = 0
 
         self.token_seq: int = SEQ_BEFORE_FIRST
         self.last_aru = 0
@@ -225,7 +223,7 @@ class Ordering:
         else:
             datagrams = self._originate_old(token, recovery, allowed)
         self._effects.append(Log(LogEvent.TOKEN_VISITED, token.seq, len(datagrams)))
-        flow.count(token, resent + len(datagrams), self.backlog(), self.throttle_level())
+        flow.count(token, resent + len(datagrams), self.backlog())
         self.update_aru(token, store)
         if recovery is None:
             self._delivery.deliver(store)  # serve local clients first, since sending is slower
@@ -332,10 +330,6 @@ class Ordering:
         if self.recovery is not None:
             return len(self.recovery.old_messages)
         return self.queue_in_use().packets
-
-    def throttle_level(self) -> int:
-        """Return the effective throttle level, which is 0 during sync."""
-        return 0 if self.syncing else self.throttle
 
     @property
     def needs_token(self) -> bool:

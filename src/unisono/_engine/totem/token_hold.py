@@ -2,8 +2,7 @@
 
 On a ring with Corosync members, the representative holds the token once nothing has been sent for
 seqno_unchanged_const rotations, as in exec/totemsrp.c. On other rings the most recent sender holds
-it, because that member is the most likely to send again and can then do so immediately. The token
-is also held to slow the ring down for lagging local clients.
+it, because that member is the most likely to send again and can then do so immediately.
 
 Our own holds are always short enough that the previous member does not retransmit the token.
 """
@@ -17,7 +16,6 @@ from unisono._base.ids import (
 )
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, SendAll
-from unisono._engine.limits import PACE_LEVELS
 from unisono._engine.totem.acknowledgements import ACK_TIMEOUT_NS, Acknowledgements
 from unisono._engine.totem.batching import Batching
 from unisono._engine.totem.context import Context
@@ -32,8 +30,6 @@ from unisono._engine.totem.wire.srp import (
 
 HOLD_INITIAL_NS: Final = 50 * MS
 """How long the most recent sender holds the token; doubled after each idle rotation."""
-THROTTLE_HOLD_NS_MAX: Final = 100 * MS
-"""How long the token is held on each visit at the highest throttle level."""
 
 
 class TokenHold:
@@ -79,7 +75,7 @@ class TokenHold:
         if ordering.is_leaving and ordering.keeps_token_when_leaving and ordering.is_flushed():
             return
         duration = self._duration_ns(token, store, resent) if ordering.is_operational else 0
-        if self._sender.wanted_by and not ordering.throttle_level():
+        if self._sender.wanted_by:
             duration = 0
         if duration:
             self.token = token
@@ -105,22 +101,11 @@ class TokenHold:
         timeout = ACK_TIMEOUT_NS if seq_less(store.safe_point, store.safe_high) else HOLD_INITIAL_NS
         self._deadlines[Timer.HOLD] = min(now + timeout, self.held_since + self._max_ns())
 
-    def set_throttle(self, level: int, now: Nanos) -> None:
-        """Set the throttle level, and release the token if the level has dropped."""
-        previous, self._ordering.throttle = self._ordering.throttle, level
-        if level < previous:
-            self.release(now)
-
     def send_queued(self, now: Nanos) -> None:
         """Send queued messages if the token is held here, then extend or end the hold."""
         token, ordering = self.token, self._ordering
         store = ordering.store
-        if (
-            token is None
-            or store is None
-            or ordering.throttle_level()
-            or not ordering.queue_in_use()
-        ):
+        if token is None or store is None or not ordering.queue_in_use():
             return
         flow, effects = ordering.flow, self._context.effects
         was_unsafe = store.has_unsafe(token.seq)
@@ -132,7 +117,7 @@ class TokenHold:
         effects.append(Log(LogEvent.TOKEN_USED, token.seq, len(datagrams)))
         self.sent += len(datagrams)
         self.idle_rotations = 0
-        flow.count(token, flow.my_trc + len(datagrams), ordering.backlog(), 0)
+        flow.count(token, flow.my_trc + len(datagrams), ordering.backlog())
         ordering.update_aru(token, store)
         self._delivery.deliver(store)
         effects.append(SendAll(datagrams))
@@ -154,9 +139,6 @@ class TokenHold:
             # On a ring of one with an empty queue, the token would only spin.
             is_idle = len(ordering.members) == 1 and not ordering.queue_in_use()
             return HOLD_INITIAL_NS if is_idle else 0
-        if level := ordering.throttle_level():
-            # Quadratic, so that low levels cost little: the clients still have data to read.
-            return min(THROTTLE_HOLD_NS_MAX, self._max_ns()) * level**2 // PACE_LEVELS**2
         is_repairing = bool(token.rtr or resent)
         if is_repairing and (ordering.is_optimized or settings.cancel_token_hold_on_retransmit):
             return 0

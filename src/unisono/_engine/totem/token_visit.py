@@ -142,7 +142,7 @@ class TokenVisit:
             return  # the next token is already here and will be forwarded shortly
         if self.hold.token is None:
             self.sender.retransmit(now)
-        elif not ordering.throttle_level():
+        else:
             self.hold.release(now)
 
     def request_token(self, now: Nanos) -> None:
@@ -217,18 +217,12 @@ class TokenVisit:
         if node in ordering.members:
             self.sender.wanted_by.add(node)
         if self.hold.token is not None:
-            if not ordering.throttle_level():
-                self.hold.release(now)
+            self.hold.release(now)
         elif self.batching.token is not None:
             self._deadlines[Timer.BATCH] = now
 
     def on_ack(self, ack: Ack, now: Nanos) -> None:
         """Handle another member's acknowledgement, extending the hold if it made messages safe."""
         store = self.ordering.store
-        if (
-            store is not None
-            and self._acks.receive(ack, store)
-            and self.hold.token is not None
-            and not self.ordering.throttle_level()
-        ):
+        if store is not None and self._acks.receive(ack, store) and self.hold.token is not None:
             self.hold.extend(store, now)

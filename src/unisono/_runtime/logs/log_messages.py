@@ -236,17 +236,24 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _DEBUG, "MAIN", "Clients paused: the ring is busy or changing"
     ),
     LogEvent.CLIENTS_RESUMED: LogMessage(_DEBUG, "MAIN", "Clients resumed"),
-    LogEvent.RING_SLOWED: LogMessage(
-        _DEBUG, "TOTEM", "Throttling the ring: a client has {a} bytes of unread messages"
+    LogEvent.CLIENT_BACKLOG_STARTED: LogMessage(
+        _NOTICE,
+        "MAIN",
+        "A client on node {a} is lagging ({text}); senders to its group will wait for it",
+        per_subject=True,
+    ),
+    LogEvent.CLIENT_BACKLOG_ENDED: LogMessage(
+        _NOTICE, "MAIN", "A client on node {a} is no longer lagging ({text})", per_subject=True
     ),
     LogEvent.CLIENT_ASLEEP: LogMessage(
         _WARNING,
         "MAIN",
-        "Client {a} ({text}) has stopped reading with {b} bytes of messages queued; no longer "
-        "throttling the ring for it",
+        "A client on node {a} has stopped reading ({text}); its group no longer waits for it",
+        per_subject=True,
     ),
-    LogEvent.CLIENT_AWAKE: LogMessage(_NOTICE, "MAIN", "Client {a} ({text}) has resumed reading"),
-    LogEvent.RING_UNSLOWED: LogMessage(_DEBUG, "TOTEM", "Stopped throttling the ring"),
+    LogEvent.CLIENT_AWAKE: LogMessage(
+        _NOTICE, "MAIN", "A client on node {a} has resumed reading ({text})", per_subject=True
+    ),
     LogEvent.RING_SEQ_STORED: LogMessage(_DEBUG, "TOTEM", "Reserved ring sequences up to {a:x}"),
     LogEvent.DISK_WRITE_PENDING: LogMessage(
         _WARNING, "MAIN", "Slow disk: still writing {text} after {b} ms"

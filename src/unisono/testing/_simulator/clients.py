@@ -46,13 +46,14 @@ from unisono.testing._simulator.workload import ClientAction
 _FIRST_PID: Final = 1_000
 READER_BOUNDS: Final = Bounds(
     slow_bytes=32 * KIB,
-    far_bytes=128 * KIB,
-    client_bytes=512 * KIB,
+    stalled_bytes=512 * KIB,
     all_bytes=2 * MIB,
     progress_bytes=1,
     stall_timeout_ns=1_000 * MS,
+    ring_share_bytes=64 * KIB,
+    queued_bytes=32 * KIB,
 )
-"""Slow-reader limits, far below the daemon's defaults so that short runs reach them."""
+"""Flow control limits, far below the daemon's defaults so that short runs reach them."""
 
 
 def engine_settings(
@@ -420,7 +421,7 @@ class SimulatedIpc:
             client.unread_bytes += sum(map(len, effect.pieces))
             if client.unread_bytes > self.bounds.slow_bytes:
                 self._node.post_notification(ClientBehind(client.number, is_slow=True))
-            if client.unread_bytes > self.bounds.client_bytes:
+            if client.unread_bytes > self.bounds.all_bytes:
                 self._overflow(client.number)
                 return
         match effect:

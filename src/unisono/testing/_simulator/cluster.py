@@ -210,11 +210,6 @@ class Cluster:
         self._fault(f"leap {node} {nanoseconds / MS:g} ms")
         self.nodes[node].leap(nanoseconds)
 
-    def pace(self, node: NodeId, slow: bool) -> None:
-        """Throttle a node's ring as if a local reader were lagging, or stop doing so."""
-        self._fault(f"pace {node} {'slow' if slow else 'normal'}")
-        self.nodes[node].pace(slow)
-
     def write_files(self, window: int, maximum: int, broken: int) -> None:
         """Write new flow control settings to every node's configuration file.
 
@@ -486,7 +481,6 @@ class Cluster:
             host.slow_down(0)
             host.disk.set_latency(0)
             host.resume()
-            host.pace(False)
             self.start(node)
         deadline = self.now + self.recovery_bound(options)
         self.trace.add(trace.FaultsCleared(self.now, deadline))

@@ -11,6 +11,7 @@ from typing import Final
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
 from unisono._engine.core.node_core import STALLED_CLIENT_POLL_NS
+from unisono._engine.services.readers import INCIDENT_END_NS
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.node import SimulatedNode
@@ -54,9 +55,9 @@ def check_idle(cluster: Cluster) -> None:
         return
     # Wait for delayed datagrams first, since each one causes a log event.
     cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm_up_ns)
-    if any(node.core.readers.stalled for node in cluster.nodes.values() if node.core):
-        # Stalled clients have resumed by now, which the daemon logs at its next check.
-        cluster.run_until(cluster.now + STALLED_CLIENT_POLL_NS)
+    if any(node.core.readers.has_open_incidents for node in cluster.nodes.values() if node.core):
+        # All clients have caught up by now, which the daemon logs a little later.
+        cluster.run_until(cluster.now + INCIDENT_END_NS + 2 * STALLED_CLIENT_POLL_NS)
     since, datagrams, log_events = cluster.now, cluster.datagrams_sent, _log_events(cluster)
     cluster.run_until(since + window)
     cluster.trace.emit(

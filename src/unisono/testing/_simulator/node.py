@@ -5,7 +5,7 @@ node can crash between any two. The core sees only the node's own clock, whereas
 global time. The node never decides to inject a fault itself.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
@@ -51,7 +51,6 @@ from unisono._base.ring_interface import (
     SendTo,
     StoreRingSeq,
     SyncFinished,
-    Throttle,
 )
 from unisono._engine.core import NodeCore
 from unisono._engine.core.node_core import FAST_PATH, FastPath, Services
@@ -189,8 +188,8 @@ class SimulatedNode:
         self.crash_in_send: tuple[int, int] | None = None
         """If set, (skips, choice) for a crash partway through a multicast; see `_send_some`."""
         self.trap: Trap | None = None
-        self._held: set[ClientId] = set()
-        """The clients whose requests are currently not being read."""
+        self._held: Counter[ClientId | None] = Counter()
+        """The number of holds on each client. The requests of a held client are not read."""
         self.waiting: deque[PendingRequest] = deque()
         self._create_services = create_services
         self.core: NodeCore | None = None
@@ -229,8 +228,8 @@ class SimulatedNode:
             Reply: self._client_effect,
             Notify: self._client_effect,
             Disconnect: self._client_effect,
-            HoldClient: lambda effect: self._held.add(effect.client),
-            ReleaseClient: lambda effect: self._held.discard(effect.client),
+            HoldClient: lambda effect: self._held.update([effect.client]),
+            ReleaseClient: lambda effect: self._held.subtract([effect.client]),
             ResumeControlClients: self._ignore,
             PauseClients: self._ignore,
             ResumeClients: self._ignore,
@@ -251,7 +250,11 @@ class SimulatedNode:
     def idle(self) -> bool:
         """Whether there are no unread client requests and no unsent messages."""
         core, totem = self.core, self.totem
-        is_empty = core is None or totem is None or (not core.refused and totem.queue_level == 0)
+        is_empty = (
+            core is None
+            or totem is None
+            or not (core.refused or core.waiting_bytes or totem.queue_level)
+        )
         return not self.waiting and is_empty
 
     @property
@@ -279,7 +282,7 @@ class SimulatedNode:
     @property
     def bytes_waiting(self) -> int:
         """An estimate of the message bytes still queued in the clients, the core and the ring."""
-        held = 0 if self.core is None else self.core.refused_bytes
+        held = 0 if self.core is None else self.core.waiting_bytes
         held += sum(waiting.size for waiting in self.waiting)
         return held + int((self.totem.queue_level if self.totem else 0) * SEND_QUEUE_BYTES_MAX)
 
@@ -360,10 +363,6 @@ class SimulatedNode:
     def leave(self) -> None:
         """Ask the daemon to leave the ring cleanly and exit."""
         self.submit(Leave())
-
-    def pace(self, level: int) -> None:
-        """Tell the ring how far local readers are lagging."""
-        self.submit(Throttle(level))
 
     def submit(self, request: Any) -> None:
         """Submit a request from the daemon itself, unless it is paused or down."""
@@ -571,7 +570,7 @@ class SimulatedNode:
             return False
         held = self._held
         at = next(
-            (at for at, pending in enumerate(self.waiting) if pending.client not in held), None
+            (at for at, pending in enumerate(self.waiting) if not held.get(pending.client)), None
         )
         if at is None:
             return False

@@ -135,14 +135,6 @@ def _slow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-def _pace(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    node = random.choice(window.nodes)
-    return [
-        Fault(begin, "pace", (node, True)),
-        Fault(begin + duration(random, window), "pace", (node, False)),
-    ]
-
-
 def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Rewrite all files, possibly making one invalid, and trigger one or two reloads."""
     node, other = two_nodes(random, window)
@@ -258,7 +250,6 @@ PROCESS_FAULTS: Final[dict[str, FaultGenerator]] = {
     "leap": _leap,
     "drift": _drift,
     "slow": _slow,
-    "pace": _pace,
     "configure": _configure,
     "reload": _reload,
 }

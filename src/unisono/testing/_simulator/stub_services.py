@@ -81,14 +81,9 @@ class StubServices:
         """Whether every member's hello has been delivered."""
         return self.accepting
 
-    def is_replica(self, client: ClientId) -> bool:
-        """Return False, because the stub has no groups."""
+    def reader(self, client: ClientId) -> None:
+        """Return None, because the stub has no clients."""
         del client
-        return False
-
-    def describe(self, client: ClientId) -> str:
-        """Return the client ID as a string. The stub has no real clients."""
-        return str(client)
 
     def relay(self, *_request: object) -> None:
         """Decline the fast path for every request."""

@@ -97,10 +97,6 @@ class LocalMember(Connection, ABC):
         """The reason code of a leave that is deferred until `batches` is empty."""
         self.is_closed = False
 
-    def describe(self) -> str:
-        """Return the client's pid and group, for log messages."""
-        return f"pid {self.pid}, group {self.name.decode('utf-8', 'backslashreplace') or 'none'}"
-
     def reset(self) -> None:
         """Return to the UNJOINED state, in which the client may join any group."""
         self.state = MemberState.UNJOINED

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from unisono._base.status import GroupMember, Status
 
 _SAFE: Final = ipc.GUARANTEE_SAFE
+_AGREED: Final = Guarantee.AGREED
 _IterationEntry = tuple[bytes, NodeId, Pid]
 
 
@@ -62,7 +63,7 @@ class Cpg(Service):
         self._local_members: dict[tuple[bytes, Pid], LocalMember] = {}
         """Local members by (group, pid), from the join request until the leave is delivered."""
         self._joinlists = Joinlists()
-        self._deferred_leaves: list[bytes] = []
+        self._deferred_leaves: list[Multicast] = []
         """Leaves deferred until synchronisation ends. Messages sent during synchronisation overtake
         those already queued, so a leave could otherwise overtake its own join.
         """
@@ -119,7 +120,7 @@ class Cpg(Service):
             for name, group in sorted(self.groups.by_name.items())
         }
         held = [name.decode("utf-8", "backslashreplace") for name in sorted(self.held.names)]
-        return {"groups": groups, "groups_held": held}
+        return {"groups": groups, "groups_held": held, "lagging_nodes": self.held.lagging_nodes}
 
     # -- joins and leaves of local clients ---------------------------------------------------------
 
@@ -143,7 +144,8 @@ class Cpg(Service):
         member.name = name
         member.headers = wire.McastHeaders(name, member.pid, self.context.node_id)
         self._local_members[key] = member
-        self.context.multicast(wire.encode_procjoin(name, member.pid, Reason.JOIN))
+        join = wire.encode_procjoin(name, member.pid, Reason.JOIN)
+        self.context.multicast(join, client=member.client)
         return CsError.OK
 
     def leave(self, member: LocalMember) -> CsError:
@@ -161,7 +163,7 @@ class Cpg(Service):
             return
         member.is_closed = True
         self.members.pop(member.client, None)
-        self.held.forget(member.client)
+        self.held.forget(member)
         group = self.groups.by_name.get(member.name)
         if group is not None and member.state is not MemberState.UNJOINED:
             member.detach(group)
@@ -178,9 +180,10 @@ class Cpg(Service):
             member.leave_reason = reason
             return
         member.leave_reason = None
-        leave = wire.encode_procleave(member.name, member.pid, reason)
+        payload = wire.encode_procleave(member.name, member.pid, reason)
+        leave = Multicast(GROUP_SERVICES, payload, client=member.client)
         if self.context.is_synced:
-            self.context.multicast(leave)
+            self.context.effects.append(leave)
         else:
             self._deferred_leaves.append(leave)
 
@@ -191,12 +194,13 @@ class Cpg(Service):
         guarantee, payload = ipc.decode_mcast(message)
         headers = client.headers
         if headers is not None:
-            multicast = Multicast(GROUP_SERVICES, headers.header(len(payload)) + payload)
+            mcast = headers.header(len(payload)) + payload
+            multicast = Multicast(GROUP_SERVICES, mcast, _AGREED, client.client)
             if guarantee == _SAFE:
                 multicast.guarantee = Guarantee.SAFE
             self.context.effects.append(multicast)
             if client.name in self.held.names:
-                self.held.hold(client.client, client.name)
+                self.held.hold(client)
 
     def _on_zc_send(self, client: CpgClient, message: memoryview) -> bytes:
         """Send a message from a zero-copy buffer. Unlike an ordinary send, this has a reply."""
@@ -207,9 +211,10 @@ class Cpg(Service):
         self.context.multicast(
             client.headers.header(len(payload)) + payload,
             Guarantee.SAFE if is_safe else Guarantee.AGREED,
+            client.client,
         )
         if client.name in self.held.names:
-            self.held.hold(client.client, client.name)
+            self.held.hold(client)
         return encode_status(Response.MCAST, CsError.OK)
 
     def _on_partial_send(self, client: CpgClient, message: memoryview) -> bytes:
@@ -224,9 +229,9 @@ class Cpg(Service):
         payload = partial.payload
         head = headers.partial_header(partial.message_bytes, len(payload), partial.fragment)
         guarantee = Guarantee.SAFE if partial.guarantee == _SAFE else Guarantee.AGREED
-        self.context.multicast(head + payload, guarantee)
+        self.context.multicast(head + payload, guarantee, client.client)
         if client.name in self.held.names and partial.fragment == ipc.Fragment.LAST:
-            self.held.hold(client.client, client.name)
+            self.held.hold(client)
         return encode_status(Response.PARTIAL_SEND, CsError.OK)
 
     def _on_join(self, client: CpgClient, message: memoryview) -> bytes:
@@ -433,10 +438,8 @@ class Cpg(Service):
     # -- back-pressure -----------------------------------------------------------------------------
 
     def _on_readers_behind(self, report: ReadersBehind) -> None:
-        members = (self.members.get(client) for client in sorted(report.clients))
-        self.held.report(
-            {member.client: member.name for member in members if member is not None and member.name}
-        )
+        members = (self.members.get(client) for client in report.clients)
+        self.held.report({member.name for member in members if member is not None and member.name})
 
     def on_held(self, event: Delivered) -> None:
         """Record the groups in which the sending node has lagging clients."""
@@ -461,14 +464,13 @@ class Cpg(Service):
 
     def resumed(self) -> None:
         """Send the deferred leaves and announce held groups."""
-        for leave in self._deferred_leaves:
-            self.context.multicast(leave)
+        self.context.effects += self._deferred_leaves
         self._deferred_leaves = []
         self.held.resumed()
 
     def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Clear the holds and record which nodes survived the change."""
-        self.held.begin()
+        """Record which nodes survived the change, and drop the holds of all others."""
+        self.held.begin(survivors)
         self._joinlists.begin(survivors)
 
     def sync_process(self) -> None:

@@ -13,7 +13,7 @@ from json import dumps
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import Nanos, NodeId, Pid
+from unisono._base.ids import ClientId, Nanos, NodeId, Pid
 from unisono._base.ipc_interface import DumpReport, DumpRequested, Notify
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
@@ -149,26 +149,32 @@ class Stream(Service):
             # Each message may have to be sent separately, so limit the work per request.
             raise WireError(f"too many messages in batch: {count} (maximum {_BATCH_MESSAGES_MAX})")
         if not self.context.all_unisono:
-            self._send_cpg(client.headers, decode_batch(batch), guarantee)
+            self._send_cpg(client.client, client.headers, decode_batch(batch), guarantee)
         elif count:
             client.batches.append(guarantee)
             self.in_flight += 1
             payload = ring.encode_batch(client.name, client.pid, batch)
-            self.context.effects.append(Multicast(GROUP_EXTENSION, payload, guarantee))
+            self.context.effects.append(
+                Multicast(GROUP_EXTENSION, payload, guarantee, client.client)
+            )
         if client.name in self._cpg.held.names:
-            self._cpg.held.hold(client.client, client.name)
+            self._cpg.held.hold(client)
 
     def _send_cpg(
-        self, headers: McastHeaders, payloads: list[memoryview], guarantee: Guarantee
+        self,
+        client: ClientId,
+        headers: McastHeaders,
+        payloads: list[memoryview],
+        guarantee: Guarantee,
     ) -> None:
         for payload in payloads:
             length = len(payload)
             if length <= CPG_ATOMIC_BYTES_MAX:
-                self.context.multicast(headers.header(length) + payload, guarantee)
+                self.context.multicast(headers.header(length) + payload, guarantee, client)
                 continue
             for fragment, chunk in _fragments(payload):
                 head = headers.partial_header(length, len(chunk), fragment)
-                self.context.multicast(head + chunk, guarantee)
+                self.context.multicast(head + chunk, guarantee, client)
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -202,7 +208,7 @@ class Stream(Service):
             if not is_valid:
                 self.context.on_log(LogEvent.BATCH_RESENT, member.client)
                 headers = McastHeaders(member.name, member.pid, self.context.node_id)
-                self._send_cpg(headers, decode_batch(message.batch), guarantee)
+                self._send_cpg(member.client, headers, decode_batch(message.batch), guarantee)
         finally:
             self._cpg.batch_ordered(member)
 
