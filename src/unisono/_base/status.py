@@ -33,7 +33,7 @@ class LinkStatus(TypedDict):
     recent_losses: int
     """Number of those that `loss_percent` still includes."""
     is_narrow: bool
-    """Whether the path MTU is below the interface's, although `knet_mtu` does not limit it."""
+    """Whether the path MTU is below what the interface and `knet_mtu` allow."""
     max_payload: int
     """Largest UDP payload that fits the path, in bytes."""
     mtu: NotRequired[int]

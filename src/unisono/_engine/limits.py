@@ -123,10 +123,10 @@ IN_PROCESS_BYTES_MAX: Final = 256 * KIB
 """Maximum size of an in-process client's queued requests, similar to a socket buffer."""
 
 # -- Secure transport ------------------------------------------------------------------------------
-SECURE_PAYLOAD_BYTES_MIN: Final = 1_200
-"""UDP payload size assumed to work on any path, based on IPv6's minimum MTU of 1280."""
-SECURE_PAYLOAD_BYTES_FLOOR: Final = 512
-"""Lower bound on the payload size, whatever the interface reports. Handshakes need this much."""
+PAYLOAD_BYTES_BASE: Final = 1_200
+"""UDP payload size for an interface whose MTU is unknown, and the most for a link that is down."""
+PAYLOAD_BYTES_MIN: Final = 512
+"""UDP payload size that a link must carry. Every packet that cannot be fragmented fits in it."""
 PINGS_OUTSTANDING_MAX: Final = 64
 """Maximum number of unanswered pings per link. The oldest is dropped and counted as lost."""
 PAUSE_NS_MIN: Final = 100_000_000

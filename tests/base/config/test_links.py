@@ -134,8 +134,6 @@ def test_heartbeat_uses_scaled_token_timeout() -> None:
         ),
         (link("ttl: 2"), "f:5: totem.interface.ttl: found 2; allowed: 1, unless the transport is"),
         (link("knet_pong_count: 256"), "f:5: totem.interface.knet_pong_count: found 256; allowed:"),
-        ("knet_mtu: 1279", "f:4: totem.knet_mtu: found 1279; allowed with transport ust: 0 or"),
-        ("knet_mtu: 65536", "f:4: totem.knet_mtu: found 65536; allowed with transport ust: 0 or"),
     ],
 )
 def test_invalid_link_option_reports_location(totem: str, error: str) -> None:
@@ -154,6 +152,8 @@ def test_invalid_link_option_reports_location(totem: str, error: str) -> None:
             "f:5: totem.interface: link 5 is unused because no node has a ring5_addr",
         ),
         ("netmtu: 1400", "f:4: totem.netmtu: ignored by transport ust"),
+        ("knet_mtu: 559", "f:4: totem.knet_mtu: 559 is outside 560..65535 bytes; using 560"),
+        ("knet_mtu: 65536", "f:4: totem.knet_mtu: 65536 is outside 560..65535 bytes; using 65535"),
     ],
 )
 def test_ignored_link_option_warns(totem: str, warning: str) -> None:
@@ -161,7 +161,9 @@ def test_ignored_link_option_warns(totem: str, warning: str) -> None:
     assert line.startswith(warning)
 
 
-@pytest.mark.parametrize("text", [link("linknumber: 5"), link("knet_ping_precision: 9"), ""])
+@pytest.mark.parametrize(
+    "text", [link("linknumber: 5"), link("knet_ping_precision: 9"), "knet_mtu: 1200", ""]
+)
 def test_harmless_interface_section_does_not_warn(text: str) -> None:
     assert read(conf(text, pair(), transport="ust"), MULTIHOMED_HOST).warnings == []
 

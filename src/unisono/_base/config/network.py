@@ -40,9 +40,9 @@ _BROADCAST: Final = "255.255.255.255"
 _CLUSTER_ID_MASK: Final = 0xFFFF
 _UDP_PORT_MIN: Final = 2
 """The lowest port for udp, which sends from `mcastport` - 1."""
-_MTU_MIN: Final = 1280
+_MTU_MIN: Final = 560
 _MTU_MAX: Final = 65_535
-"""The bounds of `knet_mtu`: the minimum IPv6 MTU (RFC 8200) and the maximum IPv4 packet size."""
+"""The bounds of `knet_mtu`: a 512-byte UDP payload over IPv6, and the largest IPv4 packet."""
 
 
 def check_transport(keys: KeyMap, kind: str) -> None:
@@ -100,8 +100,8 @@ def linked_settings(
     links = link_settings(keys, _link_numbers(addresses), token_ms(keys), kind)
     mtu = totem.number("knet_mtu")
     if mtu and not _MTU_MIN <= mtu <= _MTU_MAX:
-        allowed = f"0 or {_MTU_MIN}..{_MTU_MAX} bytes"
-        totem.error("knet_mtu", f"found {mtu}; allowed with transport {kind}: {allowed}")
+        used = min(max(mtu, _MTU_MIN), _MTU_MAX)
+        totem.warning("knet_mtu", f"{mtu} is outside {_MTU_MIN}..{_MTU_MAX} bytes; using {used}")
     secure, knet = None, None
     common = {"key_file": key_file, "key": inline_key(totem), "links": links}
     if kind == UST:

@@ -200,7 +200,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             default="/etc/corosync/ust_private_key"),
         keyword("link_mode", "passive", "passive active rr",
             "How traffic is distributed over multiple links (ust, knet).", reload=True),
-        number("knet_mtu", 0, "MTU of all links (ust, knet). 0 enables path MTU discovery.",
+        number("knet_mtu", 0, "Upper bound for path MTU discovery (ust, knet); 0 for none.",
             unit="bytes", knet_reload=True),
         number("knet_pmtud_interval", 30, "Interval between MTU probes (ust, knet).", unit="s",
             zero_is_default=True, knet_reload=True),

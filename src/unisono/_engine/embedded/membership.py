@@ -25,7 +25,7 @@ from unisono._engine.net.ust.events import (
     SessionEstablished,
     UnlistedHello,
 )
-from unisono._engine.net.ust.wire.records import PEER_ADDRESSES_MAX, Peers
+from unisono._engine.net.ust.wire.records import PEER_ADDRESSES_SENT, Peers
 
 INCOMPLETE_REFRESH_SECONDS: Final = 1.0
 """Refresh interval while a member is missing, since it may have moved."""
@@ -131,6 +131,6 @@ class PeerTracker:
         """Send each member the addresses that `gossip` lists for it."""
         for node, addresses in gossip.items():
             packed = tuple((address.packed, address.port) for address in addresses)
-            for start in range(0, len(packed), PEER_ADDRESSES_MAX):
-                record = Peers(packed[start : start + PEER_ADDRESSES_MAX])
+            for start in range(0, len(packed), PEER_ADDRESSES_SENT):
+                record = Peers(packed[start : start + PEER_ADDRESSES_SENT])
                 self._member.transport.submit(SendRecord(node, record))

@@ -292,6 +292,33 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.LINK_DOWN: LogMessage(
         _WARNING, "TOTEM", "Link {b} to node {a} is down", per_subject=True
     ),
+    LogEvent.LINK_DEGRADED: LogMessage(
+        _WARNING, "TOTEM", "Link {b} to node {a} is degraded: {text}", per_subject=True
+    ),
+    LogEvent.LINK_RECOVERED: LogMessage(
+        _NOTICE, "TOTEM", "Link {b} to node {a} is no longer degraded", per_subject=True
+    ),
+    LogEvent.LINK_SWITCHED: LogMessage(
+        _NOTICE, "TOTEM", "Traffic to node {a} moves from link {text} to link {b}", per_subject=True
+    ),
+    LogEvent.LINK_TOO_NARROW: LogMessage(
+        _ERROR,
+        "TOTEM",
+        "Link {b} to node {a} is unusable: it passes pings, but drops UDP payloads of {text} bytes",
+        per_subject=True,
+    ),
+    LogEvent.PATH_MTU_LOWERED: LogMessage(
+        _WARNING,
+        "TOTEM",
+        "Path MTU of link {b} to node {a} lowered: the largest UDP payload fell {text}",
+        per_subject=True,
+    ),
+    LogEvent.PATH_MTU_RAISED: LogMessage(
+        _NOTICE,
+        "TOTEM",
+        "Path MTU of link {b} to node {a} raised: the largest UDP payload grew {text}",
+        per_subject=True,
+    ),
     LogEvent.PEER_GONE: LogMessage(
         _DEBUG,
         "TOTEM",

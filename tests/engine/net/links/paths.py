@@ -5,9 +5,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from unisono._base.config.settings import LinkSettings
-from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.net.links.link import IDLE_FRAMES_MAX
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.links import Links, Probe
+from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX
 
 SMALL = 53
 """The size of a packet that holds only a ping."""
@@ -64,10 +67,13 @@ class World:
         self.has_changed_report = False
         """Whether reports are sent along with the pings."""
         self.changes: list[tuple[float, int, bool]] = []
+        self.logs: list[tuple[float, LogEvent, int]] = []
+        self.resent: list[Transmit] = []
         self.sizes: list[tuple[float, int, int]] = []
         self.payloads_seen: set[tuple[int, ...]] = set()
         self.expired = 0
         self._created_at = self.now
+        self._paused_until = 0
         self._way: list[tuple[Nanos, int, int, int]] = []
         """Pongs in flight, as (arrival time, ping number, link, timestamp)."""
         for number, path in self.paths.items():
@@ -93,6 +99,11 @@ class World:
         for link, is_up in self.links.take_changes():
             self.changes.append((self.seconds, link, is_up))
             assert self.links.is_up(link) is is_up
+        for effect in self.links.take_effects(NodeId(2)):
+            if isinstance(effect, Log):
+                self.logs.append((self.seconds, effect.event, effect.b))
+            else:
+                self.resent.append(effect)
         self.payloads_seen.add(self.payloads())
 
     def _handlers(self, probe: Probe) -> None:
@@ -102,7 +113,7 @@ class World:
         path.pings += 1
         fits = size <= min(path.carries, path.limit)
         if self.alive and path.there and path.back and fits and not path.lose(path.pings, size):
-            back_at = Nanos(self.now + 2 * path.delay_ns)
+            back_at = Nanos(max(self.now, self._paused_until + probe.link * MS) + 2 * path.delay_ns)
             heapq.heappush(self._way, (back_at, path.pings, probe.link, probe.time_ns))
 
     def expire(self) -> None:
@@ -133,6 +144,22 @@ class World:
                 self.expire()
             self.settle()
         self.now = end
+
+    def run_with_extra_pings(self, seconds: float, interval: float = 0.1) -> None:
+        """Advance virtual time while pinging all links, as the health monitor does."""
+        for _ in range(round(seconds / interval)):
+            self.links.ping_all(self.now)
+            self.settle()
+            self.run(interval)
+
+    def pause_peer(self, seconds: float) -> None:
+        """Pause the peer, which afterwards answers the buffered pings link by link."""
+        self._paused_until = self.now + int(seconds * SECOND)
+        self.run(seconds)
+
+    def events(self) -> list[tuple[LogEvent, int]]:
+        """Return the logged events with their link numbers."""
+        return [(event, link) for _, event, link in self.logs]
 
     def pause_process(self, seconds: float, *, reads_first: bool = False) -> None:
         """Pause the process, then handle buffered pongs after the timers or, optionally, before."""

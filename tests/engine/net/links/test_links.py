@@ -14,10 +14,11 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import (
     LINK_CHANGES_MAX,
+    PAYLOAD_BYTES_BASE,
+    PAYLOAD_BYTES_MIN,
     PINGS_OUTSTANDING_MAX,
     PONGS_NEEDED_MAX,
     QUEUED_PROBES_MAX,
-    SECURE_PAYLOAD_BYTES_MIN,
 )
 from unisono._engine.net.links.links import (
     SUSPECT_INTERVAL_NS,
@@ -85,14 +86,14 @@ def test_link_with_data_but_no_pongs_is_one_way() -> None:
     assert world.links.is_up(0) and world.links.status()[0]["one_way"] is False
 
 
-def test_healed_link_is_reused_after_two_pongs() -> None:
+def test_healed_link_is_up_after_two_pongs() -> None:
     world = two_links().adopt()
     world.run(62)
     world.paths[0].there = False
     world.run(5)
     world.paths[0].there = True
     world.run(0.21)
-    assert world.links.is_up(0) and world.links.chosen() == (0,)
+    assert world.links.is_up(0)
 
 
 def test_down_link_is_pinged_every_interval() -> None:
@@ -126,10 +127,10 @@ def test_flapping_doubles_required_pongs_up_to_limit() -> None:
         world.run(1)
         assert not world.links.is_up(0)
         world.paths[0].there = True
-        world.sizes.clear()
+        world.sizes.clear()  # one more heartbeat will accompany the first MTU probe
         while not world.links.is_up(0):
             world.run(0.01)
-        needed.append(len([size for _, link, size in world.sizes if link == 0 and size == 53]))
+        needed.append(len([size for _, link, size in world.sizes if link == 0 and size == 53]) - 1)
         world.paths[0].there = False
     assert needed == [2, 4, 8, 16, 32, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX]
 
@@ -193,12 +194,65 @@ def test_pause_is_not_compensated_twice() -> None:
 
 
 def test_link_recovers_after_latency_jump() -> None:
-    world = two_links().adopt(1)
+    world = World([plan(0)]).adopt()
     world.run(70.05)
-    world.paths[0].delay_ns = 250 * MS
+    world.paths[0].delay_ns = 190 * MS
     world.run(5)
-    (down_at, _, _), (up_at, _, _) = world.changes[2:]
-    assert 0.35 < down_at - 70.05 < 0.41 and 0.64 < up_at - 70.05 < 0.7
+    assert [up for _, _, up in world.changes] == [True, False, True]
+
+
+@in_one_test("is_gradual", [False, True])
+def test_link_is_down_while_round_trips_exceed_timeout(is_gradual: bool) -> None:
+    world = World([plan(0)]).adopt()
+    world.run(2)
+    for delay in range(10, 1_500, 10) if is_gradual else ():
+        world.paths[0].delay_ns = delay * MS
+        world.run(0.1)
+    world.paths[0].delay_ns = 1_500 * MS
+    world.run_with_extra_pings(30)
+    assert [up for _, _, up in world.changes] == [True, False]
+    assert world.links.status()[0]["latency_us"] > 2_900_000
+    world.paths[0].delay_ns = MS
+    world.run(1)
+    assert world.links.is_up(0)
+
+
+def test_late_link_is_used_rather_than_a_dead_one() -> None:
+    world = two_links().adopt()
+    world.run(2)
+    world.paths[0].there = False
+    world.paths[1].delay_ns = 300 * MS
+    world.run(10)
+    assert not world.links.any_up and world.links.chosen() == (1,)
+    assert world.links.max_payload([1]) == 1_472
+
+
+@in_one_test("seconds", [0.3, 5])
+def test_late_pongs_after_pause_of_peer_leave_links_healthy(seconds: float) -> None:
+    world = two_links().adopt()
+    world.run(62.05)
+    world.pause_peer(seconds)
+    world.run(0.01)
+    assert world.links.is_up(0) and world.links.is_up(1)
+    world.run(20)
+    assert world.logs == [] and world.links.chosen() == (0,)
+    assert [row["loss_percent"] for row in world.links.status()] == [0, 0]
+
+
+def test_pongs_that_are_ten_seconds_late_reach_the_hook() -> None:
+    world = World([plan(0)], paths={0: Path(delay_ns=5 * SECOND)}).adopt()
+    round_trips: list[int] = []
+    world.links.on_answer = lambda _link, sent, now: round_trips.append(now - sent)
+    world.run_with_extra_pings(12, interval=0.025)
+    assert len(round_trips) >= 100 and set(round_trips) == {10 * SECOND}
+    assert world.links.unsolicited_pongs == 0
+
+
+def test_extra_pings_do_not_bring_link_up() -> None:
+    world = World([replace(plan(0), ping_interval_ns=SECOND, ping_timeout_ns=2 * SECOND)])
+    world.links.resume(world.now)
+    world.run_with_extra_pings(0.9, interval=0.025)
+    assert not world.links.any_up
 
 
 # -- link selection --------------------------------------------------------------------------------
@@ -253,14 +307,14 @@ def test_max_payload_is_minimum_over_links() -> None:
     world.run(1)
     assert world.links.max_payload([0]) == 8_972
     assert world.links.max_payload(world.links.chosen()) == 1_472
-    assert world.links.max_payload([]) == world.links.max_payload([9]) == SECURE_PAYLOAD_BYTES_MIN
+    assert world.links.max_payload([]) == world.links.max_payload([9]) == PAYLOAD_BYTES_BASE
 
 
 def test_no_links_yield_empty_choice() -> None:
     links = Links([], "passive", mtu_bytes=0, mtu_interval_ns=30 * SECOND, now=Nanos(0))
     links.on_session(0, Nanos(1))
     links.suspect(Nanos(1))
-    assert links.chosen() == () and links.max_payload(links.chosen()) == SECURE_PAYLOAD_BYTES_MIN
+    assert links.chosen() == () and links.max_payload(links.chosen()) == PAYLOAD_BYTES_BASE
 
 
 def test_invalid_mode_or_link_count_is_rejected() -> None:
@@ -623,7 +677,7 @@ def test_mtu_rediscovery_starts_from_minimum() -> None:
     world.run(0.5)
     assert world.payloads() == (1_472, 1_472)
     world.links.restart_mtu_discovery(world.now)
-    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN, SECURE_PAYLOAD_BYTES_MIN)
+    assert world.payloads() == (PAYLOAD_BYTES_MIN, PAYLOAD_BYTES_MIN)
     world.settle()
     world.run(0.01)
     assert world.payloads() == (1_472, 1_472)
@@ -676,7 +730,7 @@ class LinksStateMachine(RuleBasedStateMachine):
     def change_way(self, link: int, there: bool, back: bool) -> None:
         self.world.paths[link].there, self.world.paths[link].back = there, back
 
-    @rule(link=st.integers(0, 2), carries=st.sampled_from([1_200, 1_280, 1_472, 8_972]))
+    @rule(link=st.integers(0, 2), carries=st.sampled_from([300, 548, 1_280, 8_972]))
     def change_width(self, link: int, carries: int) -> None:
         self.world.paths[link].carries = carries
 
@@ -725,7 +779,7 @@ class LinksStateMachine(RuleBasedStateMachine):
         for row in links.status():
             latency, max_payload = row["latency_us"], row["max_payload"]
             assert isinstance(latency, int) and latency >= 0
-            assert isinstance(max_payload, int) and 600 <= max_payload <= 65_507
+            assert isinstance(max_payload, int) and PAYLOAD_BYTES_MIN <= max_payload <= 65_507
 
 
 LinksStateMachine.TestCase.settings = settings(

@@ -1,14 +1,17 @@
 """Tests for path MTU discovery and black hole detection."""
 
+from dataclasses import replace
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import examples, in_one_test
-from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.ids import MS, SECOND
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono._engine.limits import SECURE_PAYLOAD_BYTES_FLOOR, SECURE_PAYLOAD_BYTES_MIN
-from unisono._engine.net.links.path_mtu import STEP_BYTES, PathMtu
+from unisono._base.log_events import LogEvent
+from unisono._engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
+from unisono._engine.net.links.path_mtu import PROBE_ATTEMPTS, STEP_BYTES
 
 
 def make_world(path: Path, mtu_bytes: int = 0) -> World:
@@ -20,12 +23,12 @@ def test_interface_limit_is_found_in_one_round_trip(
     limit: int,
 ) -> None:
     world = make_world(Path(carries=limit, limit=limit))
-    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
+    assert world.payloads() == (PAYLOAD_BYTES_MIN,)
     world.run(0.001)
     assert world.payloads() == (limit,)
 
 
-@in_one_test("carries", [1_472, 1_452, 1_232, 1_200, 4_000, 8_971])
+@in_one_test("carries", [1_472, 1_232, 1_096, 548, 512, 4_000, 8_971])
 def test_narrower_path_is_found_by_bisection(
     carries: int,
 ) -> None:
@@ -84,14 +87,14 @@ def test_previous_size_is_retried_first_after_lost_checks() -> None:
     lost: list[int] = []
 
     def lose(count: int, size: int) -> bool:
-        if size == found and len(lost) < 2:
+        if size == found and len(lost) < PROBE_ATTEMPTS:
             lost.append(count)
         return count in lost
 
     path.lose = lose
     world.payloads_seen.clear()
     world.run(1)
-    assert len(lost) == 2 and world.payloads_seen == {(found,), (SECURE_PAYLOAD_BYTES_MIN,)}
+    assert world.payloads_seen == {(found,), (PAYLOAD_BYTES_MIN,)} and len(world.logs) == 1
     assert world.payloads() == (found,)
 
 
@@ -109,34 +112,82 @@ def test_occasional_lost_check_keeps_size() -> None:
     path.lose = lose
     world.payloads_seen.clear()
     world.run(10)
-    assert world.payloads_seen == {(1_472,)} and 40 < len(validator) < 60
+    assert world.payloads_seen == {(1_472,)} and 80 < len(validator) < 120
 
 
-def test_path_below_minimum_keeps_link_up() -> None:
-    world = make_world(Path(carries=1_100, limit=1_472))
-    world.run(90)
-    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,) and world.links.is_up(0)
-    assert len([size for _, _, size in world.sizes if size > 100]) < 60
+@in_one_test("carries", [1_472, 1_232, 1_096, 548])
+def test_black_hole_is_found_quickly_despite_slow_heartbeats(carries: int) -> None:
+    path = Path(carries=8_972, limit=8_972)
+    slow = replace(plan(0), ping_interval_ns=5 * SECOND, ping_timeout_ns=10 * SECOND)
+    world = World([slow], paths={0: path}).adopt()
+
+    def send_for(seconds: float) -> None:
+        for _ in range(round(seconds * 20)):
+            world.links.frames_sent += 10
+            world.run(0.05)
+
+    send_for(6)
+    path.carries = carries
+    send_for(0.6)
+    assert 0.85 * carries < world.payloads()[0] <= carries
+    send_for(3)
+    assert world.events() == [(LogEvent.PATH_MTU_LOWERED, 0)]
+    path.carries = 8_972
+    send_for(31)
+    assert world.payloads() == (8_972,) and world.events()[1:] == [(LogEvent.PATH_MTU_RAISED, 0)]
 
 
-def test_fixed_mtu_is_never_probed() -> None:
-    world = make_world(Path(carries=1_472, limit=1_472), mtu_bytes=1_400)
+def test_new_link_never_exceeds_a_narrow_path() -> None:
+    world = make_world(Path(carries=548))
+    world.run(40)
+    assert max(world.payloads_seen) <= (548,)
+
+
+@in_one_test("after", [0, 5])
+def test_link_below_minimum_is_down_until_repaired(after: int) -> None:
+    path = Path()
+    world = make_world(path) if after else World([plan(0)], paths={0: path})
+    world.run(after)
+    path.carries = PAYLOAD_BYTES_MIN - 1
+    world.adopt().run(1.5)
+    assert world.links.is_too_narrow and not world.links.any_up
+    world.adopt().run(30)
+    assert [up for _, _, up in world.changes] == [True, False]
+    assert world.events() == [(LogEvent.LINK_TOO_NARROW, 0)]
+    path.carries = 1_472
+    world.run(1.5)
+    assert world.links.any_up and not world.links.is_too_narrow and world.payloads() == (1_472,)
+
+
+def test_peer_is_not_too_narrow_if_another_link_works_or_it_is_silent() -> None:
+    world = World([plan(0), plan(1)], paths={0: Path(carries=300), 1: Path()}).adopt()
+    world.run(2)
+    assert world.links.chosen() == (1,) and not world.links.is_too_narrow
+    world.alive = False
+    world.run(2)
+    assert not world.links.is_too_narrow
+
+
+@in_one_test(("carries", "expected"), [(1_472, 1_152), (960, 960)])
+def test_configured_mtu_is_an_upper_bound(carries: int, expected: int) -> None:
+    world = make_world(Path(carries=carries), mtu_bytes=1_200)
     world.run(60)
-    assert world.payloads() == (1_352,)
-    assert {size for _, _, size in world.sizes} == {53}
+    assert world.payloads() == (expected,)
+    assert max(size for _, _, size in world.sizes) == 1_152
 
 
-def test_fixed_mtu_is_capped_by_interface() -> None:
+def test_configured_mtu_is_capped_by_interface() -> None:
     world = make_world(Path(limit=1_452), mtu_bytes=9_000)
+    world.run(1)
     assert world.payloads() == (1_452,)
 
 
-def test_small_interface_limit_is_clamped() -> None:
-    max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
-    max_payload.limit(700, Nanos(0))
-    assert max_payload.max_payload == 700
-    max_payload.limit(5, Nanos(0))
-    assert max_payload.max_payload == SECURE_PAYLOAD_BYTES_FLOOR
+@in_one_test(("limit", "expected"), [(700, 700), (5, PAYLOAD_BYTES_MIN)])
+def test_small_interface_limit_is_clamped(limit: int, expected: int) -> None:
+    world = make_world(Path())
+    world.run(1)
+    world.links.limit(0, limit, world.now)
+    assert world.payloads() == (expected,)
 
 
 def test_interface_shrink_applies_at_once_and_growth_is_probed() -> None:
@@ -160,44 +211,43 @@ def test_unchanged_limit_triggers_no_probe() -> None:
     assert len(world.sizes) == sent
 
 
-def test_link_down_resets_payload_to_minimum() -> None:
+def test_link_down_resets_payload_to_base() -> None:
     path = Path()
     world = make_world(path)
     world.run(1)
     path.there = False
     world.run(1)
-    assert world.payloads() == (SECURE_PAYLOAD_BYTES_MIN,)
+    assert world.payloads() == (PAYLOAD_BYTES_BASE,)
     path.there = True
     world.run(1)
     assert world.payloads() == (1_472,)
 
 
-def test_no_probe_without_interface_limit() -> None:
-    max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
-    max_payload.start(Nanos(5))
-    assert max_payload.deadline is None and max_payload.probe(Nanos(5)) == 0
-
-
 def test_size_is_not_ruled_out_while_heartbeats_fail_too() -> None:
-    max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
-    max_payload.limit(8_972, Nanos(0))
-    max_payload.start(Nanos(0))
-    sent = [max_payload.probe(Nanos(step * 100 * MS)) for step in range(10)]
-    assert sent == [8_972] * 3 + [0] * 7
-    max_payload.answered(8_972, Nanos(2 * SECOND))
-    assert max_payload.max_payload == 8_972
+    patient = replace(plan(0), ping_timeout_ns=5 * SECOND)
+    world = World([patient]).adopt()
+    world.run(1)
+    world.payloads_seen.clear()
+    world.alive = False
+    world.run(3)
+    world.alive = True
+    world.run(3)
+    assert world.payloads_seen == {(1_472,)}
 
 
 def test_size_is_not_ruled_out_by_reordered_heartbeat() -> None:
-    max_payload = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND, wait_ns=100 * MS)
-    max_payload.limit(8_972, Nanos(0))
-    max_payload.start(Nanos(0))
-    for step in range(3):
-        max_payload.probe(Nanos(step * 100 * MS))
-    max_payload.on_heartbeat_answered(Nanos(201 * MS), Nanos(202 * MS))
-    assert max_payload.probe(Nanos(202 * MS)) == 0
-    max_payload.on_heartbeat_answered(Nanos(251 * MS), Nanos(252 * MS))
-    assert SECURE_PAYLOAD_BYTES_MIN < max_payload.probe(Nanos(252 * MS)) < 8_972
+    path = Path()
+
+    def delay_large_packets(_count: int, size: int) -> bool:
+        path.delay_ns = 20 * MS if size > 53 else MS
+        return False
+
+    path.lose = delay_large_packets
+    world = make_world(path)
+    world.run(1)
+    world.sizes.clear()
+    world.run(2)
+    assert [size for _, _, size in world.sizes if size > 53] == [1_472] * 10
 
 
 def test_size_is_not_ruled_out_by_long_round_trip() -> None:
@@ -210,8 +260,8 @@ def test_size_is_not_ruled_out_by_long_round_trip() -> None:
 
 @settings(max_examples=examples(24))
 @given(
-    carries=st.integers(SECURE_PAYLOAD_BYTES_MIN, 9_000),
-    limit=st.integers(SECURE_PAYLOAD_BYTES_MIN, 9_000),
+    carries=st.integers(PAYLOAD_BYTES_MIN, 9_000),
+    limit=st.integers(PAYLOAD_BYTES_MIN, 9_000),
     loss=st.integers(0, 12),
 )
 def test_payload_never_exceeds_path_under_loss(carries: int, limit: int, loss: int) -> None:
@@ -219,6 +269,6 @@ def test_payload_never_exceeds_path_under_loss(carries: int, limit: int, loss: i
     world = make_world(path)
     for _ in range(7):
         world.run(5)
-        assert SECURE_PAYLOAD_BYTES_MIN <= world.payloads()[0] <= min(carries, limit)
+        assert PAYLOAD_BYTES_MIN <= world.payloads()[0] <= min(carries, limit)
     if not loss:
         assert world.payloads()[0] > min(carries, limit) - STEP_BYTES

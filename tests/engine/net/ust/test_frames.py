@@ -11,7 +11,7 @@ from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
-from unisono._engine.limits import SECURE_PARTIAL_FRAMES_MAX, SECURE_PAYLOAD_BYTES_MIN
+from unisono._engine.limits import PAYLOAD_BYTES_BASE, SECURE_PARTIAL_FRAMES_MAX
 from unisono._engine.net.links.assembly import REASSEMBLY_TIMEOUT_NS
 from unisono._engine.net.ust.frames import PER_FRAGMENT_NS
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey
@@ -23,7 +23,7 @@ from unisono._engine.net.ust.wire.header import (
     decode_header,
 )
 
-MAX_PAYLOADS = (SECURE_PAYLOAD_BYTES_MIN, 1_452, 1_472, 8_972, 65_507)
+MAX_PAYLOADS = (PAYLOAD_BYTES_BASE, 1_452, 1_472, 8_972, 65_507)
 SEGMENTS_MAX = 64
 DATAGRAM_BYTES_MAX = 65_507
 

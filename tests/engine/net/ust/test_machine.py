@@ -297,7 +297,7 @@ def test_link_failover_causes_no_duplicates(mode: str) -> None:
     network.run(10)
     assert [text for _, text in network.frames[2]] == [b"%d" % n for n in range(20)]
     network.lose = lambda *_: False
-    network.run(2_000)
+    network.run(7_000)
     assert network.logged(1, LogEvent.LINK_DOWN)
     network.frames[2].clear()
     start = len(network.recorded)
@@ -318,7 +318,7 @@ def test_unicast_frames_follow_link_failover(mode: str) -> None:
     used = []
     for loses in (False, True, False):
         network.lose = lambda _source, _target, link, _packet, loses=loses: loses and link == 0
-        network.run(2_000)
+        network.run(7_000)
         start = len(network.recorded)
         for _ in range(4):
             network.send(1, b"token", to=2)

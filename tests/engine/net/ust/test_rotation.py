@@ -492,7 +492,7 @@ def test_delivered_command_reserves_key_before_reports() -> None:
 
 def test_assembly_resets_after_complete_key() -> None:
     assembly = KeyAssembly()
-    key = bytes(2_000)
+    key = bytes(800)
     first, second = rotate_records(NEW.kid, key, is_active=False)
     assert [assembly.add(one) for one in (second, second, first)] == [None, None, key]
     assert assembly.add(first) is None

@@ -220,7 +220,12 @@ class KnetTransport:
         if to is None or self._effects or self._mode == "rr" or not to.paths:
             return None
         packet = self._sealer.seal_whole(datagram, to, target == ALL_NODES)
-        return None if packet is None else Transmit(to.paths, [packet])
+        if packet is None:
+            return None
+        packets = [packet]
+        if target:
+            self._hosts[target].links.last_unicast = now, packets
+        return Transmit(to.paths, packets)
 
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
         """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
@@ -260,6 +265,8 @@ class KnetTransport:
             if self._sealer.advance_seq():
                 self._announce_seq(now)
             packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
+            if target:
+                self._hosts[target].links.last_unicast = now, packets
             if len(packets) == 1:
                 small += packets
                 continue
@@ -410,6 +417,7 @@ class KnetTransport:
                 statistics.record_state_change(is_up=is_up)
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, host.node, number))
+        self._effects += host.links.take_effects(host.node)
         if host.links.gone:
             self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
             host.links.stop(now)

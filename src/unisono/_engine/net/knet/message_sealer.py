@@ -17,6 +17,7 @@ from unisono._engine.net.knet.packet_seal import Seal
 from unisono._engine.net.knet.wire.fragments import encode_message
 from unisono._engine.net.knet.wire.packets import PING_BYTES, SEQ_MAX, encode_data_head
 from unisono._engine.net.links.link_config import Compression
+from unisono._engine.net.links.links import FRAME_UNIT_BYTES
 
 THRESHOLD_BYTES: Final = 100
 """The default compression threshold (KNET_COMPRESS_THRESHOLD in libknet)."""
@@ -50,7 +51,7 @@ class Recipients:
         self.packets = self.bytes = 0
         if packets:
             for host, links in self._hosts:
-                host.links.frames_sent += packets
+                host.links.frames_sent += max(packets, size // FRAME_UNIT_BYTES + 1)
                 for link in links:
                     host.statistics[link].record_sent("data", packets, size)
 

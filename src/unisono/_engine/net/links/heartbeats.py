@@ -1,4 +1,4 @@
-"""The recent heartbeats of one link, and the packet loss that they reveal."""
+"""The recent heartbeats of one link, and the loss and latency that they reveal."""
 
 from collections import deque
 from typing import Final
@@ -14,6 +14,8 @@ SAMPLES_MAX: Final = 100
 """The number of samples in the loss window."""
 WINDOW_NS: Final = 60 * SECOND
 """The maximum age of a loss sample."""
+ROUND_TRIPS_MAX: Final = 9
+"""The number of round trips whose median is the link's typical latency."""
 
 
 class Heartbeats:
@@ -23,9 +25,12 @@ class Heartbeats:
     loss, and neither does an outage, which the link's state reports instead.
     """
 
-    __slots__ = ("_lost", "_pending", "_sampled_at", "_samples", "_unanswered", "total_lost")
+    __slots__ = (
+        "_lost", "_pending", "_round_trips", "_sampled_at", "_samples", "_unanswered", "median_ns",
+        "newest_answered", "total_lost", "unanswered_since",
+    )  # fmt: skip
 
-    def __init__(self) -> None:
+    def __init__(self, total_lost: int = 0) -> None:
         self._unanswered: dict[int, Nanos] = {}
         """The send time of each unanswered heartbeat by its timestamp, oldest first."""
         self._pending: deque[int] = deque(maxlen=SAMPLES_MAX)
@@ -35,8 +40,15 @@ class Heartbeats:
         self._lost: set[int] = set()
         """The samples that went unanswered."""
         self._sampled_at = Nanos(-SAMPLE_INTERVAL_NS)
-        self.total_lost = 0
+        self.total_lost = total_lost
         """The number of samples that were ever counted as lost."""
+        self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS_MAX)
+        self.median_ns = 0
+        """The median of the recent round-trip times, or 0 before the first."""
+        self.newest_answered = Nanos(0)
+        """When the newest answered heartbeat was sent."""
+        self.unanswered_since: Nanos | None = None
+        """When the first heartbeat after that one was sent, or None if there is none."""
 
     @property
     def samples(self) -> int:
@@ -58,6 +70,8 @@ class Heartbeats:
         if len(self._unanswered) >= HEARTBEATS_OUTSTANDING_MAX:
             del self._unanswered[next(iter(self._unanswered))]
         self._unanswered[time_ns] = now
+        if self.unanswered_since is None:
+            self.unanswered_since = now
         if now - self._sampled_at >= SAMPLE_INTERVAL_NS:
             self._sampled_at = now
             self._pending.append(time_ns)
@@ -71,6 +85,12 @@ class Heartbeats:
         if sent is None:
             return None
         self._lost.discard(time_ns)  # it was only reordered
+        if sent >= self.newest_answered:
+            self.newest_answered, self.unanswered_since = sent, None
+            for later, later_sent in reversed(self._unanswered.items()):
+                if later < time_ns:
+                    break
+                self.unanswered_since = later_sent
         pending = self._pending
         is_outage = bool(pending) and time_ns - pending[0] >= outage_ns
         while pending and pending[0] <= time_ns:
@@ -84,10 +104,10 @@ class Heartbeats:
         self._discard_old(time_ns)
         return sent
 
-    def clear(self) -> None:
-        """Forget the unanswered heartbeats without counting them as lost."""
-        self._unanswered.clear()
-        self._pending.clear()
+    def measure(self, round_trip_ns: int) -> None:
+        """Add a round-trip time."""
+        self._round_trips.append(max(1, round_trip_ns))
+        self.median_ns = sorted(self._round_trips)[(len(self._round_trips) - 1) // 2]
 
     def _discard_old(self, newest: int) -> None:
         samples, unanswered = self._samples, self._unanswered

@@ -1,17 +1,19 @@
 """Monitoring of one link to one peer: its state, latency and path MTU.
 
-Only replies to our own pings keep a link up, so a one-way link counts as down. Silence counts only
-while this process was running and had a ping outstanding. The settings correspond to knet's ping
-interval, ping timeout and pong count.
+Only timely replies to our own pings keep a link up, so a link counts as down if it is one-way or if
+its round trips exceed the ping timeout. So does one that cannot carry packets of the minimum size.
+Silence counts only while this process was running and had a ping outstanding. The settings
+correspond to knet's ping interval, ping timeout and pong count.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
 from unisono._engine.net.links.heartbeats import Heartbeats
-from unisono._engine.net.links.path_mtu import PathMtu
+from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX, PathMtu
+from unisono._engine.net.links.quality import Quality
 
 if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
@@ -22,29 +24,19 @@ FLAP_NS: Final = 10 * SECOND
 """A link that fails within this time of coming up needs twice as many pongs to recover."""
 STABLE_NS: Final = 60 * SECOND
 """The uptime after which the penalty for flapping is reset."""
-IDLE_FRAMES_MAX: Final = 2
-"""The most frames between pings on an idle link; an idle ring passes its token once a second."""
 _SMOOTHING: Final = 8
 """The divisor of the round-trip time's moving average, as in RFC 6298."""
-
-
-class Answer(NamedTuple):
-    """The outcome of a pong that matched a ping."""
-
-    sent: Nanos
-    is_heartbeat: bool
-    came_up: bool = False
 
 
 class Link:
     """One link to one peer. It sends pings only between `start` and `stop`."""
 
     __slots__ = (
-        "_check_next", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
-        "_outstanding", "_ping_at", "_pings_second", "_pong_streak", "_pongs_needed",
-        "_silent_since", "_up_since", "answered_at", "changes", "config", "interval_ns", "is_idle",
-        "is_one_way", "is_up", "latency_ns", "losses", "path", "heartbeats", "_answers",
-        "_last_latency_ns",
+        "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at", "_outstanding", "_ping_at",
+        "_pings_second", "_pong_streak", "_pongs_needed", "_probes", "_resumed_at", "_silent_since",
+        "_timely_at", "_up_since", "_was_late", "answered_at", "changes", "config", "heartbeats",
+        "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "quality",
+        "_answers", "_last_latency_ns",
     )  # fmt: skip
 
     def __init__(
@@ -62,10 +54,9 @@ class Link:
         """
         self.config = config
         self.interval_ns = max(config.ping_interval_ns, MS)
-        self.path = PathMtu(
-            mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, wait_ns=self.interval_ns
-        )
+        self.path = PathMtu(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns)
         self.heartbeats = Heartbeats()
+        self.quality = Quality(self.heartbeats)
         self.is_up = False
         self.is_one_way = False
         """Whether the peer's packets arrive although the link is down."""
@@ -80,15 +71,21 @@ class Link:
         self.is_idle = False
         """Whether the link carries almost no traffic; cleared by `Links.keep_active`."""
         self._is_running = False
-        self._outstanding: dict[int, tuple[Nanos, int]] = {}
-        """The send time and size (0 for a heartbeat) of each unanswered ping, oldest first."""
+        self._outstanding: dict[int, None] = {}
+        """The timestamps of the unanswered scheduled heartbeats, oldest first."""
+        self._probes: dict[int, tuple[Nanos, int]] = {}
+        """The send time and size of each unanswered MTU probe by its timestamp, oldest first."""
         self._ping_at = Nanos(0)
         self._last_heartbeat_at = Nanos(0)
         """When the last heartbeat was sent."""
-        self._check_next = False
-        """Whether the next heartbeat is accompanied by a probe of the current MTU."""
         self.answered_at = Nanos(0)
         """When a ping was last answered, adjusted for pauses of this process."""
+        self._timely_at = Nanos(0)
+        """The same, for answers within the ping timeout."""
+        self._was_late = False
+        """Whether the last pong arrived after the ping timeout."""
+        self._resumed_at = Nanos(0)
+        """When this process last resumed from a pause, which inflates earlier round trips."""
         self._silent_since = Nanos(0)
         """The earliest time from which the ping timeout counts, as idle links are pinged less
         often.
@@ -118,13 +115,29 @@ class Link:
         deadlines = [self._ping_at]
         if self.is_up:
             deadlines.append(self._down_at)
-        if self.path.deadline is not None:
-            deadlines.append(self.path.deadline)
+            if self.quality.miss_at is not None:
+                deadlines.append(self.quality.miss_at)
+        if (probe_at := self.path.deadline) is not None:
+            deadlines.append(probe_at)
         return min(deadlines)
 
     @property
     def _down_at(self) -> Nanos:
-        return Nanos(max(self.answered_at, self._silent_since) + self.config.ping_timeout_ns)
+        return Nanos(max(self._timely_at, self._silent_since) + self.config.ping_timeout_ns)
+
+    @property
+    def _is_answering(self) -> bool:
+        return self._last_heartbeat_at - self.answered_at < 2 * self.config.ping_timeout_ns
+
+    @property
+    def is_late(self) -> bool:
+        """Whether pongs arrive, but only after the ping timeout."""
+        return self._was_late and self._is_answering
+
+    @property
+    def is_too_narrow(self) -> bool:
+        """Whether heartbeats are answered but packets of the minimum size are not."""
+        return self.path.is_too_narrow and self._is_running and self._is_answering
 
     # -- states ------------------------------------------------------------------------------------
 
@@ -147,21 +160,24 @@ class Link:
         was_up = self.is_up
         self._is_running = False
         self._outstanding.clear()
-        self.heartbeats.clear()
+        self._probes.clear()
+        self.heartbeats = Heartbeats(self.heartbeats.total_lost)
+        self.quality = Quality(self.heartbeats)
+        self.path.stop()
         if was_up:
             self._set_down()
         return was_up
 
     def set_up(self, now: Nanos) -> bool:
-        """Mark the link as up, and return True if it was down."""
-        if self.is_up:
+        """Mark the link as up, and return True if it was down and is not too narrow."""
+        self.path.start(now)
+        if self.is_up or self.path.is_too_narrow:
             return False
         self.is_up = True
         self.is_one_way = False
         self.changes += 1
-        self._up_since = self.answered_at = now
-        self._check_next = False
-        self.path.start(now)
+        self._up_since = self.answered_at = self._timely_at = now
+        self.quality.on_up(now)
         return True
 
     def on_received(self) -> None:
@@ -173,7 +189,6 @@ class Link:
         self.is_one_way = False
         self.changes += 1
         self._pong_streak = 0
-        self.path.stop()
 
     def _update_flap_penalty(self) -> None:
         """Double the pongs required after a short uptime, or reset them after a long one."""
@@ -188,6 +203,8 @@ class Link:
     def compensate_pause(self, late: int, now: Nanos) -> None:
         """Extend the ping timeout by the `late` nanoseconds for which the process was paused."""
         self.answered_at = Nanos(min(self.answered_at + late, now))
+        self._timely_at = Nanos(min(self._timely_at + late, now))
+        self._resumed_at = now
         self._silent_since = Nanos(min(self._silent_since + late, now))
 
     def check_timeout(self, now: Nanos) -> bool:
@@ -196,72 +213,99 @@ class Link:
             return False
         self._update_flap_penalty()
         self._set_down()
+        self.path.stop()
         return True
 
-    def due_pings(self, frames: int, now: Nanos) -> list[int]:
-        """Return the sizes of the pings that are due, with 0 for a heartbeat.
+    def check_width(self) -> bool:
+        """Mark the link as down and return True if it has turned out to be too narrow."""
+        if not self.is_up or not self.path.is_too_narrow:
+            return False
+        self._set_down()
+        return True
+
+    def take_heartbeat(self, frames: int, now: Nanos) -> bool:
+        """Return True if a heartbeat is due, and schedule the next one.
 
         `frames` is the total number of frames sent to the peer.
         """
-        if not self._is_running:
-            return []
-        sizes: list[int] = []
-        if self._ping_at <= now:
-            self._last_heartbeat_at = now
-            self._ping_at = Nanos(now + self.interval_ns)
-            self.is_idle = frames - self._frames <= IDLE_FRAMES_MAX
-            self._frames = frames
-            sizes.append(0)
-            self._is_postponed = False
-            # Send the MTU check in addition to the heartbeat, so that losing it does not count as
-            # silence. Skip it when idle: a ring that is losing large frames is never idle.
-            needs_check = self._check_next and (not self.is_idle or self.path.is_unconfirmed)
-            if needs_check and (size := self.path.check(now)):
-                sizes.append(size)
-            self._check_next = not self._check_next
-        if (size := self.path.probe(now)) != 0:
-            sizes.append(size)
-        return sizes
+        if not self._is_running or now < self._ping_at:
+            return False
+        self._last_heartbeat_at = now
+        self._ping_at = Nanos(now + self.interval_ns)
+        self.is_idle = frames - self._frames <= IDLE_FRAMES_MAX
+        self._frames = frames
+        self._is_postponed = False
+        return True
 
-    def piggyback_pings(self, frames: int, now: Nanos) -> list[int]:
-        """Return the pings to send along with a pong, bringing a postponed heartbeat forward."""
+    def take_postponed_heartbeat(self, frames: int, now: Nanos) -> bool:
+        """Return True if a postponed heartbeat is nearly due, and schedule the next one."""
         if (
             not self._is_postponed
             or self._ping_at > now + self.config.idle_interval_ns - self.interval_ns
         ):
-            return []
+            return False
         self._ping_at = now
-        return self.due_pings(frames, now)
+        return self.take_heartbeat(frames, now)
 
-    def sent(self, time_ns: int, size: int, now: Nanos) -> None:
-        """Record an outstanding ping of `size` bytes, or a heartbeat if `size` is 0."""
-        if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
-            self._forget(next(iter(self._outstanding)))
-        self._outstanding[time_ns] = now, size
-        if not size:
-            self.heartbeats.sent(time_ns, now)
+    def sent_heartbeat(self, time_ns: int, now: Nanos, *, is_scheduled: bool) -> None:
+        """Record an outstanding heartbeat. Only scheduled ones can bring the link up."""
+        self.heartbeats.sent(time_ns, now)
+        if is_scheduled:
+            if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
+                self._forget(next(iter(self._outstanding)))
+            self._outstanding[time_ns] = None
+
+    def sent_probe(self, time_ns: int, size: int, now: Nanos) -> None:
+        """Record an outstanding MTU probe of `size` bytes."""
+        if len(self._probes) >= PINGS_OUTSTANDING_MAX:
+            del self._probes[next(iter(self._probes))]
+        self._probes[time_ns] = now, size
 
     # -- pongs -------------------------------------------------------------------------------------
 
-    def on_pong(self, time_ns: int, now: Nanos) -> Answer | None:
-        """Process a pong, or return None if it matches no ping."""
-        scheduled = self._outstanding.pop(time_ns, None)
-        if scheduled is not None and scheduled[1]:
-            self.answered_at = max(self.answered_at, now)
-            self.path.answered(scheduled[1], now)
-            self._postpone_ping(scheduled[0])
-            return Answer(scheduled[0], is_heartbeat=False)
+    def on_probe_reply(self, time_ns: int, now: Nanos) -> Nanos | None:
+        """Process the reply to an MTU probe, and return when it was sent, or None if it was not."""
+        probe = self._probes.pop(time_ns, None)
+        if probe is None:
+            return None
+        sent, size = probe
+        self.path.answered(size, now)
+        if self._note_answer(sent, now):
+            self._postpone_ping(sent)
+        return sent
+
+    def on_pong(self, time_ns: int, now: Nanos) -> Nanos | None:
+        """Process the reply to a heartbeat, and return when it was sent, or None if it was not."""
         sent = self.heartbeats.answered(time_ns, self.config.ping_timeout_ns)
         if sent is None:
             return None
-        self.answered_at = max(self.answered_at, now)
-        self._measure(max(0, now - sent))
+        is_timely = self._note_answer(sent, now)
+        if sent >= self._resumed_at:
+            self._measure(max(0, now - sent))
         self.path.on_heartbeat_answered(sent, now)
-        if scheduled is None:
-            return Answer(sent, is_heartbeat=True)
-        self._expire_older_pings(time_ns)
-        self._postpone_ping(sent)
-        return Answer(sent, is_heartbeat=True, came_up=self._count_pong(now))
+        if time_ns in self._outstanding:
+            del self._outstanding[time_ns]
+            self._expire_older_pings(time_ns)
+            if is_timely:
+                self._postpone_ping(sent)
+                self._count_pong(now)
+        return sent
+
+    def _note_answer(self, sent: Nanos, now: Nanos) -> bool:
+        """Record the answer to a ping of time `sent`, and return True if it is timely.
+
+        A late answer is no evidence either way. After a pause of the peer, timely ones follow.
+        """
+        self.answered_at = max(self.answered_at, now)
+        if now - sent > self.config.ping_timeout_ns:
+            self._was_late = True
+            if self._is_running:
+                self.path.start(now)  # ust uses a late link if it has no other
+            return False
+        self._timely_at = max(self._timely_at, now)
+        self._was_late = False
+        self.quality.on_answer()
+        return True
 
     def _postpone_ping(self, sent: Nanos) -> None:
         """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
@@ -278,27 +322,26 @@ class Link:
             self._silent_since = Nanos(self._ping_at - self.interval_ns)
             self._is_postponed = True
 
-    def _count_pong(self, now: Nanos) -> bool:
-        if self.is_up:
-            return False
-        self._pong_streak += 1
-        return self._pong_streak >= self._pongs_needed and self.set_up(now)
+    def _count_pong(self, now: Nanos) -> None:
+        if not self.is_up:
+            self._pong_streak += 1
+            if self._pong_streak >= self._pongs_needed:
+                self.set_up(now)
 
     def _expire_older_pings(self, answered: int) -> None:
         """Count the unanswered heartbeats that are older than `answered` as lost."""
         for time_ns in [item for item in self._outstanding if item < answered]:
-            if self._outstanding[time_ns][1] == 0:
-                self._forget(time_ns)
+            self._forget(time_ns)
 
     def _forget(self, time_ns: int) -> None:
-        _sent, size = self._outstanding.pop(time_ns)
-        if not size:
-            self.losses += 1
-            self._pong_streak = 0
+        del self._outstanding[time_ns]
+        self.losses += 1
+        self._pong_streak = 0
 
     def _measure(self, round_trip: int) -> None:
         self._answers += 1
         self._last_latency_ns = round_trip
+        self.heartbeats.measure(round_trip)
         if not self.latency_ns:
             self.latency_ns = round_trip
         else:
@@ -318,8 +361,8 @@ class Link:
             "is_narrow": self.path.is_narrow,
             "max_payload": self.path.max_payload,
             "losses": self.losses,
-            "loss_percent": self.heartbeats.loss_percent,
-            "is_active": is_active and self.is_up,
-            "degraded": self.is_up and self.heartbeats.loss_percent >= 10,
+            "loss_percent": self.heartbeats.loss_percent if self._is_answering else 100,
+            "is_active": is_active and (self.is_up or self.is_late),
+            "degraded": self.is_up and bool(self.quality.problem),
             "changes": self.changes,
         }

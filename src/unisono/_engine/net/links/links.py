@@ -1,21 +1,30 @@
-"""Link selection and failure detection for one peer.
+"""The links to one peer: their pings, the choice among them, and detection of the peer's exit.
 
-The modes are knet's passive, active and rr; see knet_link_priority in corosync.conf(5). The failure
-of one link does not affect the others. A peer is declared gone only after authenticated pings go
-unanswered, never because of an ICMP or TCP hint alone.
+The failure of one link does not affect the others. A peer is declared gone only after authenticated
+pings go unanswered, never because of an ICMP or TCP hint alone.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
-from unisono._base.ids import MS, Nanos
+from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import LINKS_MAX
-from unisono._engine.limits import LINK_CHANGES_MAX, QUEUED_PROBES_MAX, SECURE_PAYLOAD_BYTES_MIN
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.limits import (
+    LINK_CHANGES_MAX,
+    PAYLOAD_BYTES_BASE,
+    PAYLOAD_BYTES_MIN,
+    QUEUED_PROBES_MAX,
+)
+from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.link import Link
+from unisono._engine.net.links.path_mtu import STEP_BYTES
+from unisono._engine.net.links.selection import select, update_quality
 
 if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
@@ -28,6 +37,8 @@ SUSPECT_ROUNDS: Final = 2
 """A second round is needed if packets arrive in the first, since they may predate the exit."""
 SUSPECT_INTERVAL_NS: Final = 100 * MS
 """The minimum interval between accepted hints, which can be forged."""
+FRAME_UNIT_BYTES: Final = 200
+"""A frame counts once more for each of these, so that one large frame prompts an MTU check."""
 MODES: Final = ("passive", "active", "rr")
 
 
@@ -74,17 +85,25 @@ class Links:
         self.unsolicited_pongs = 0
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
-        """The number of frames sent to the peer, maintained by the transport."""
+        """The number of frames sent to the peer (see `FRAME_UNIT_BYTES`); set by the transport."""
+        self.last_unicast: tuple[Nanos, Sequence[bytes]] | None = None
+        """The time and packets of the last frame for this peer alone; set by the transport."""
         self.on_answer: Callable[[int, Nanos, Nanos], None] = lambda _link, _sent, _now: None
         """Called with the link, the send time and the current time for each answered heartbeat."""
         self._mode = mode
-        self._by_priority = _by_priority(configs)
-        self._choice: tuple[int, ...] = self._by_priority[:1]
+        self._by_priority = _by_priority(self._links)
+        self._choice = select(self._by_priority, mode, ())
+        self._resend: Sequence[bytes] = ()
+        self._logs: deque[tuple[LogEvent, int, str]] = deque(maxlen=LINK_CHANGES_MAX)
+        self._logged_payloads: dict[int, int] = {}
+        """Each link's payload size as last logged, or 0 if it was too narrow."""
         self._next_index = 0
         self._probes: deque[Probe] = deque(maxlen=QUEUED_PROBES_MAX)
         self._changes: deque[tuple[int, bool]] = deque(maxlen=LINK_CHANGES_MAX)
         self._is_running = False
         self._last_ping = int(now)
+        self._awake_at = now
+        """The time up to which pauses have been compensated."""
         self._suspected_at: Nanos | None = None
         self._round = 0
         """The current round of probing, or 0 if the peer is not suspected."""
@@ -110,8 +129,8 @@ class Links:
         self._probes += waiting
         self.numbers = tuple(sorted(self._links))
         self._mode = mode
-        self._by_priority = _by_priority(configs)
-        self._choose()
+        self._by_priority = _by_priority(self._links)
+        self._choice = select(self._by_priority, mode, self._choice)
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
         """Apply new path MTU settings, restarting discovery if they have changed."""
@@ -139,7 +158,7 @@ class Links:
     def max_payload(self, links: Sequence[int]) -> int:
         """Return the largest UDP payload that all of `links` are known to carry."""
         payloads = [self._links[link].path.max_payload for link in links if link in self._links]
-        return min(payloads, default=SECURE_PAYLOAD_BYTES_MIN)
+        return min(payloads, default=PAYLOAD_BYTES_BASE)
 
     def is_up(self, link: int) -> bool:
         """Return True if `link` exists and is up."""
@@ -151,15 +170,41 @@ class Links:
         return any(link.is_up for link in self._links.values())
 
     @property
+    def is_too_narrow(self) -> bool:
+        """Whether the peer answers heartbeats, but no link to it can carry frames."""
+        return not self.any_up and any(link.is_too_narrow for link in self._links.values())
+
+    @property
     def answered_at(self) -> Nanos:
         """When a ping was last answered on any link."""
         return max((link.answered_at for link in self._links.values()), default=Nanos(0))
 
+    def _review(self, now: Nanos) -> None:
+        """Judge the quality of the links, and move the traffic if necessary."""
+        for link in update_quality(self._by_priority, now):
+            problem = link.quality.problem
+            event = LogEvent.LINK_DEGRADED if problem else LogEvent.LINK_RECOVERED
+            self._logs.append((event, link.config.number, problem))
+        if len(self._links) > 1:
+            previous = self._choice
+            self._choose()
+            if set(previous).isdisjoint(self._choice):
+                self._logs.append((LogEvent.LINK_SWITCHED, self._choice[0], str(previous[0])))
+
     def _choose(self) -> None:
-        up = tuple(number for number in self._by_priority if self._links[number].is_up)
-        self._choice = up[:1] if self._mode == "passive" else up
-        if not up:
-            self._choice = self._by_priority[:1]
+        """Select the links, and resend the last unicast if an abandoned link may have lost it.
+
+        That frame is the token, whose retransmit timer can take most of a second. The peer drops
+        the packets as duplicates if it has them. The token then recovers any lost multicasts.
+        """
+        previous, self._choice = self._choice, select(self._by_priority, self._mode, self._choice)
+        if self._choice == previous or self.last_unicast is None or not self.any_up:
+            return
+        sent, packets = self.last_unicast
+        for link in (self._links[number] for number in previous if number not in self._choice):
+            has_failed = link.quality.problem or not link.is_up
+            if has_failed and sent >= link.heartbeats.newest_answered:
+                self._resend = packets
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -197,19 +242,33 @@ class Links:
 
     def on_pong(self, link: int, time_ns: int, now: Nanos) -> None:
         """Process the reply to the ping identified by `time_ns`."""
-        answer = self._links[link].on_pong(time_ns, now) if link in self._links else None
-        if answer is None:
+        item = self._links.get(link)
+        if item is None:
             self.unsolicited_pongs += 1
             return
-        sent, is_heartbeat, came_up = answer
-        self.on_received(link, now)
+        was_up = item.is_up
+        self._compensate_pause(self.deadline, now)
+        heartbeat = item.on_pong(time_ns, now)
+        sent = item.on_probe_reply(time_ns, now) if heartbeat is None else heartbeat
+        if sent is not None:
+            self._on_answered(item, sent, now)
+        else:
+            self.unsolicited_pongs += 1
+        if item.is_up != was_up:
+            self._on_link_changed(link)
+        self._review(now)
+        self._ping_due(now)
+        if heartbeat is not None:
+            self.on_answer(link, heartbeat, now)
+
+    def _on_answered(self, link: Link, sent: Nanos, now: Nanos) -> None:
+        self.on_received(link.config.number, now)
         if self._suspected_at is not None and sent >= self._suspected_at:
             self._clear_suspicion()
-        if came_up:
-            self._on_link_changed(link)
-        self._ping_due(now)
-        if is_heartbeat:
-            self.on_answer(link, sent, now)
+        if link.is_up and not link.is_late:
+            for other in self._by_priority:
+                if other is not link and other.is_up:
+                    other.quality.on_other_answer(other.heartbeats.median_ns, now)
 
     def piggyback_ping(self, link: int, now: Nanos) -> Probe | None:
         """Return a ping to send along with our pong on `link`, if one is nearly due.
@@ -217,12 +276,10 @@ class Links:
         An idle link then needs three packets instead of four, and fewer wake-ups.
         """
         item = self._links.get(link)
-        sizes = item.piggyback_pings(self.frames_sent, now) if item is not None else []
-        if item is None or not sizes:
+        if item is None or not item.take_postponed_heartbeat(self.frames_sent, now):
             return None
-        for size in sizes[1:]:
-            self._ping(item, size, now)
-        return self._make_probe(item, sizes[0], now)
+        self._probe_path(item, now, with_heartbeat=True)
+        return self._heartbeat(item, now, is_scheduled=True)
 
     def ping_soon(self, link: int, now: Nanos) -> None:
         """Ping `link` soon if it is down, because a packet has just arrived over it."""
@@ -235,17 +292,14 @@ class Links:
         Extra heartbeats are measured like scheduled ones and keep a link up, but they do not count
         towards bringing it up and do not affect the schedule.
         """
-        for number, link in self._links.items():
-            time_ns = self._next_timestamp(now)
-            link.heartbeats.sent(time_ns, now)
-            self._probes.append(Probe(number, time_ns, 0))
+        for link in self._links.values():
+            self._probe_path(link, now, with_heartbeat=True)
+            self._probes.append(self._heartbeat(link, now, is_scheduled=False))
 
     def restart_mtu_discovery(self, now: Nanos) -> None:
         """Restart path MTU discovery on all links that are up."""
         for link in self._links.values():
-            if link.is_up:
-                link.path.stop()
-                link.path.start(now)
+            link.path.restart(now)
         self._ping_due(now)
 
     def keep_active(self, link: int) -> None:
@@ -283,28 +337,51 @@ class Links:
         due = self.deadline
         if due is None or now < due:
             return
-        late = now - due
         if self._round and self._step_at <= now:
-            self._step(late, now)
+            self._step(now - due, now)
+        self._compensate_pause(due, now)
+        is_undecided = False
         for number, link in self._links.items():
-            if late > link.interval_ns:
-                link.compensate_pause(late, now)
             if link.check_timeout(now):
                 self._on_link_changed(number)
+            is_undecided |= link.is_up and link.quality.count_miss(now)
+        if is_undecided:
+            self.ping_all(now)
+        self._review(now)
         self._ping_due(now)
+
+    def _compensate_pause(self, due: Nanos | None, now: Nanos) -> None:
+        """Extend the timeouts if a timer is so overdue that this process must have been paused."""
+        if due is None or now <= due:
+            return
+        late = now - max(due, self._awake_at)
+        self._awake_at = now
+        for link in self._links.values():
+            if late > link.interval_ns:
+                link.compensate_pause(late, now)
 
     def _ping_due(self, now: Nanos) -> None:
         for link in self._links.values():
-            for size in link.due_pings(self.frames_sent, now):
-                self._ping(link, size, now)
+            is_scheduled = link.take_heartbeat(self.frames_sent, now)
+            if self._probe_path(link, now, with_heartbeat=is_scheduled) or is_scheduled:
+                self._probes.append(self._heartbeat(link, now, is_scheduled=is_scheduled))
 
-    def _ping(self, link: Link, size: int, now: Nanos) -> None:
-        self._probes.append(self._make_probe(link, size, now))
+    def _probe_path(self, link: Link, now: Nanos, *, with_heartbeat: bool) -> bool:
+        """Queue the MTU probes that are due, and return True if there are any."""
+        sizes = link.path.due_probes(self.frames_sent, now, with_heartbeat=with_heartbeat)
+        for size in sizes:
+            time_ns = self._next_timestamp(now)
+            link.sent_probe(time_ns, size, now)
+            self._probes.append(Probe(link.config.number, time_ns, size))
+        self._log_path(link)
+        if link.check_width():
+            self._on_link_changed(link.config.number)
+        return bool(sizes)
 
-    def _make_probe(self, link: Link, size: int, now: Nanos) -> Probe:
+    def _heartbeat(self, link: Link, now: Nanos, *, is_scheduled: bool) -> Probe:
         time_ns = self._next_timestamp(now)
-        link.sent(time_ns, size, now)
-        return Probe(link.config.number, time_ns, size)
+        link.sent_heartbeat(time_ns, now, is_scheduled=is_scheduled)
+        return Probe(link.config.number, time_ns, 0)
 
     def _next_timestamp(self, now: Nanos) -> int:
         # The timestamp is all that a pong echoes, so it must be unique.
@@ -344,6 +421,33 @@ class Links:
         self._changes.append((number, self._links[number].is_up))
         self._choose()
 
+    def _log_path(self, link: Link) -> None:
+        """Log the result of path MTU discovery if it differs from the last or the expected one."""
+        number, path = link.config.number, link.path
+        if not (path.settled or path.is_too_narrow):
+            return
+        payload = 0 if path.is_too_narrow else path.settled
+        previous = self._logged_payloads.get(number, path.ceiling)
+        self._logged_payloads[number] = payload
+        if abs(payload - previous) < STEP_BYTES:
+            return
+        if not payload:
+            self._logs.append((LogEvent.LINK_TOO_NARROW, number, str(PAYLOAD_BYTES_MIN)))
+        else:
+            event = LogEvent.PATH_MTU_LOWERED if payload < previous else LogEvent.PATH_MTU_RAISED
+            self._logs.append((event, number, f"from {previous} to {payload} bytes"))
+
+    def take_effects(self, node: NodeId) -> list[Log | Transmit]:
+        """Remove and return the log entries about `node`, and the packets to send to it again."""
+        effects: list[Log | Transmit] = []
+        if self._resend:
+            effects.append(Transmit(tuple((node, link) for link in self.chosen()), self._resend))
+            self._resend = ()
+        while self._logs:
+            event, link, text = self._logs.popleft()
+            effects.append(Log(event, node, link, text))
+        return effects
+
     def take_probes(self) -> list[Probe]:
         """Remove and return the queued probes, each of which needs its own packet."""
         probes = list(self._probes)
@@ -363,6 +467,7 @@ class Links:
         ]
 
 
-def _by_priority(configs: Sequence[LinkSettings]) -> tuple[int, ...]:
-    best = sorted(configs, key=lambda config: (-max(config.priority, 1), config.number))
-    return tuple(config.number for config in best)
+def _by_priority(links: Mapping[int, Link]) -> list[Link]:
+    return sorted(
+        links.values(), key=lambda link: (-max(link.config.priority, 1), link.config.number)
+    )

@@ -290,6 +290,7 @@ class Channel:
         for number, is_up in self.links.take_changes():
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, self.node, number))
+        self._effects += self.links.take_effects(self.node)
         if self.links.gone and not self.is_gone:
             self._mark_gone(now)
             self._effects.append(Log(LogEvent.PEER_GONE, self.node))

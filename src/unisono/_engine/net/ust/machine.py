@@ -30,7 +30,7 @@ from unisono._engine.net.links.events import (
     Unreachable,
 )
 from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.links.links import Links
+from unisono._engine.net.links.links import FRAME_UNIT_BYTES, Links
 from unisono._engine.net.links.rejected_packets import Reason
 from unisono._engine.net.ust.channel import Channel
 from unisono._engine.net.ust.context import Context
@@ -226,8 +226,11 @@ class SecureTransport:
         if len(datagram) + SEAL_BYTES > max_payload:
             return None
         packets = self._sealer.seal(self._keys.current, datagram, max_payload, now, target or None)
+        count = 1 + len(datagram) // FRAME_UNIT_BYTES
         for links in used:
-            links.frames_sent += 1
+            links.frames_sent += count
+        if target:
+            used[0].last_unicast = now, packets
         return Transmit(paths, packets)
 
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
@@ -349,10 +352,13 @@ class SecureTransport:
             self._no_recipients += len(frames) if self._is_started else 0
             return
         own, (paths, max_payload, used) = self._keys.current, recipients
+        count = len(frames) + max(map(len, frames), default=0) // FRAME_UNIT_BYTES
         for links in used:
-            links.frames_sent += len(frames)
+            links.frames_sent += count
         for packets in self._batches(own, frames, max_payload, target or None, now):
             self._effects.append(Transmit(paths, packets))
+            if target:
+                used[0].last_unicast = now, packets
         if own.is_exhausted:
             self._invalidate_caches()
 

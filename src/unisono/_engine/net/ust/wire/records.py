@@ -170,11 +170,15 @@ _ADDRESS_HEADER: Final = Struct(">BH")
 assert _ADDRESS_HEADER.size == 3
 _ADDRESS_BYTES: Final = (4, 16)
 PEER_ADDRESSES_MAX: Final = 48
-"""The most addresses per PEERS record, so that it fits in `SECURE_PAYLOAD_BYTES_MIN`."""
+"""The most addresses accepted in a PEERS record."""
+PEER_ADDRESSES_SENT: Final = 24
+"""The most addresses sent in a PEERS record, so that its packet fits in `PAYLOAD_BYTES_MIN`."""
 UNHEARD_VERSION_MAX: Final = (1 << 63) - 1
 """The highest valid version of a reachability report."""
 ROTATE_CHUNK_BYTES_MAX: Final = 1_024
-"""The largest authkey chunk, chosen so that its packet fits in `SECURE_PAYLOAD_BYTES_MIN`."""
+"""The largest authkey chunk that is accepted."""
+ROTATE_CHUNK_BYTES_SENT: Final = 448
+"""The largest authkey chunk that is sent, so that its packet fits in `PAYLOAD_BYTES_MIN`."""
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
@@ -314,7 +318,7 @@ def _decode_peers(body: bytes) -> Peers:
 
 def rotate_records(kid: bytes, authkey: bytes, *, is_active: bool) -> list[Rotate]:
     """Split an authkey into records, each of which is sent in its own packet."""
-    step, size = ROTATE_CHUNK_BYTES_MAX, len(authkey)
+    step, size = ROTATE_CHUNK_BYTES_SENT, len(authkey)
     return [
         Rotate(is_active, kid, size, start, authkey[start : start + step])
         for start in range(0, size, step)
