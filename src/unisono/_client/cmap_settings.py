@@ -41,3 +41,9 @@ def read_failure_detection_ms(instance: Path | None) -> int:
         return sum(
             cmap.number(f"runtime.config.totem.{key}") or 0 for key in ("token", "consensus")
         )
+
+
+def read_failover_timeout_ms(instance: Path | None) -> int:
+    """Return the failover timeout that is in force, or 0 if there is none. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        return cmap.number("runtime.config.totem.failover_timeout") or 0

@@ -39,6 +39,8 @@ AIS_REQUEST_WINDOW: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 AIS_LOST_CONNECTIONS_MAX: Final = 1_024
 AIS_LOST_CONNECTION_TTL_NS: Final = 60 * SECOND
 """How long the responses of a lost connection are kept for its client to query."""
+AIS_LOCK_DELAY_NS: Final = 5 * SECOND
+"""How long the locks of an excluded node stay in force. It is part of the format level."""
 AIS_GRACE_SECONDS: Final = 600
 """The default time for which objects count as open after their holder has lost its daemon."""
 AIS_SECTION_BYTES_MAX: Final = 512 * KIB

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context, copy_context
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -16,13 +17,14 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import unisono
-from unisono._base.config.settings import RingSettings
+from unisono._base.config.settings import Failover, LinkSettings, RingSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
 from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._engine.embedded.running_member import MemberSpec, starter
+from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
 from unisono._linux.entropy import source as entropy
 from unisono._linux.lease_host import ProcessIdentity, lease_host
@@ -85,6 +87,22 @@ class PropertyBroken(AssertionError):
     """
 
 
+def _choose_world(failover: Failover) -> Callable[..., simulated.Cluster]:
+    """Return the cheapest kind of simulation that can detect failures in this time."""
+    if not failover.timeout_ns:
+        return simulated.Cluster
+    from unisono.testing._simulator.secure_cluster import SecureCluster
+    from unisono.testing._simulator.secure_options import SecureOptions
+
+    link = LinkSettings(0, 0)
+    options = SecureOptions(
+        ping_interval_ns=link.ping_interval_ns,
+        ping_timeout_ns=link.ping_timeout_ns,
+        failover_ns=failover.timeout_ns,
+    )
+    return partial(SecureCluster, secure_options=options)
+
+
 class Cluster:
     """A simulated cluster with a virtual network and virtual time.
 
@@ -100,11 +118,18 @@ class Cluster:
         seed: The seed for all random choices, such as network delays. The same seed and the same
             test produce the same run.
         settings: The ring's timeouts and flow control settings. None selects the defaults.
+        failover_timeout: How long a node may be silent before it is excluded, in virtual seconds;
+            see `unisono.embedded`, whose own argument has no effect here. Pass 0.4 to test with
+            the default of real members. This simulates the secure transport and its heartbeats,
+            which is much slower. With 0, only the timeouts in `settings` apply.
         daemons: Whether to start a daemon on each node. Pass False if the spawned processes use
             `unisono.embedded`, one per node.
         ais: Whether to also start an AIS daemon on each node, for applications that use
             `unisono.ais`. A string enables the daemons and is appended to their
             `unisono-aisd.conf`, for example to set quotas.
+
+    Raises:
+        UsageError: If `failover_timeout` is out of range.
 
     Example:
         >>> from unisono.testing import Cluster
@@ -124,6 +149,7 @@ class Cluster:
         *,
         seed: int = 1,
         settings: RingSettings | None = None,
+        failover_timeout: float = 0,
         daemons: bool = True,
         ais: bool | str = False,
     ) -> None:
@@ -134,14 +160,15 @@ class Cluster:
         self.nodes: tuple[int, ...] = node_ids
         """The IDs of all nodes, in ascending order."""
         self._random = Random(f"{seed}/testing")
-        self._world = simulated.Cluster(
+        failover = parse_failover(failover_timeout, nodes)
+        self._world = _choose_world(failover)(
             node_ids,
             seed=str(seed),
             settings=settings or RingSettings(),
             options=QUIET,
             checkers=ring_checkers() + group_checkers(),
             create_services=lambda node, ring: ServiceManager(
-                engine_settings(node, node_ids, ring, votequorum=True)
+                replace(engine_settings(node, node_ids, ring, votequorum=True), failover=failover)
             ),
         )
         labels = Labels()

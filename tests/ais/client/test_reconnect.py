@@ -279,9 +279,9 @@ async def test_holder_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
         async with holding(first.lock("master")) as lock:
             cluster.pause(1)
             async with second.lock("master"):
-                reason = await first.wait_lost(timeout=60)
-            assert "stalled" in str(reason)
-            assert not lock.is_held
+                assert not lock.is_held
+                await asyncio.sleep(30)
+            assert "stalled" in str(first.lost)
             cluster.resume(1)
 
         async with first.lock("master") as lock:

@@ -1,4 +1,4 @@
-"""A stand-in for the next release of unisono-aisd, which also supports format level 2.
+"""A stand-in for the next release of unisono-aisd, which also supports the next format level.
 
 At that level a snapshot has a kind of record that the current release cannot read.
 """
@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from unisono.ais._wire import versions
 
-NEW_RECORD = b"\xf0only at level 2"
+NEW_RECORD = b"\xf0only at the next level"
 
 
 def main() -> int:

@@ -25,6 +25,7 @@ from unisono.ais._cli import command
 from unisono.ais._cli.objects import list_objects
 from unisono.ais._cli.status import read_status
 from unisono.ais._daemon.ring_info import find_insecurity
+from unisono.ais._wire.versions import LEVELS
 
 pytestmark = pytest.mark.long
 NEXT_RELEASE = [sys.executable, str(Path(__file__).with_name("next_release.py"))]
@@ -266,21 +267,21 @@ def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
         producer = pool.submit(produce)
         try:
             for index in range(3):
-                site.until_level(2, 1)
+                site.until_level(2, LEVELS.high)
                 replace(index, is_next=True)
-            site.until_level(2, 2)
+            site.until_level(2, LEVELS.high + 1)
 
             site.stop(2)  # a rollback without lowering the level first
             site.start(2, wait=False)
-            mismatch = "format level 2, but this daemon supports level 1"
+            mismatch = f"format level {LEVELS.high + 1}, but this daemon supports level {LEVELS}"
             site.until(2, lambda status: not status["serves"] and mismatch in status["reason"])
             site.daemons[2].wait_until(lambda: mismatch in site.daemons[2].log_tail(), "log it")
             replace(2, is_next=True)
 
-            site.configure("max_format_level: 1", 0)
+            site.configure(f"max_format_level: {LEVELS.high}", 0)
             site.daemons[0].send_signal(signal.SIGHUP)
             for index in range(3):
-                site.until_level(index, 1)
+                site.until_level(index, LEVELS.high)
                 replace(index, is_next=False)
         finally:
             is_done.set()

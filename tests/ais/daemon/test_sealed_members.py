@@ -194,7 +194,7 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
     [
         (b"", "unversioned build (group protocol 1), but this daemon speaks group protocol 2"),
         (pack("<III", 9, 1, 1), "speaks group protocol 9, but this daemon speaks group protocol 2"),
-        (pack("<III", 2, 8, 9), "supports format level 8 to 9, but this daemon supports level 1"),
+        (pack("<III", 2, 8, 9), "supports format level 8 to 9, but this daemon supports level"),
     ],
 )
 def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: str) -> None:

@@ -21,6 +21,7 @@ from unisono.ais._wire.lck import (
     Purge,
     Unlock,
 )
+from unisono.ais._wire.messages import Announcement, OperationType
 from unisono.ais._wire.objects import (
     LIMITS,
     Cancel,
@@ -32,6 +33,8 @@ from unisono.ais._wire.objects import (
     Settings,
     Unlink,
 )
+from unisono.ais._wire.records import encode
+from unisono.ais._wire.versions import Levels
 
 PR, EX = LockMode.SHARED, LockMode.EXCLUSIVE
 NO_QUEUE, ORPHAN = LockFlag.NO_QUEUE, LockFlag.ORPHAN
@@ -292,3 +295,45 @@ def test_unused_resource_is_deleted(cluster: Cluster) -> None:
     assert two.response(waiting) == CsError.BAD_HANDLE
     one.ask(Close(handle))
     assert two.ask(OpenResource(b"x")) == CsError.NOT_EXIST
+
+
+def announce(cluster: Cluster, level: int) -> None:
+    body = encode(Announcement, Announcement(Levels(1, level), (), b"", cluster.now))
+    cluster.order(OperationType.JOINED, body)
+
+
+def contend(cluster: Cluster, flags: int = 0) -> tuple[Client, int, int]:
+    """Let node 2 hold a lock at level 2, and return a waiter with its handle and its request."""
+    announce(cluster, 2)
+    holder, waiter = cluster.connect(2), cluster.connect(1)
+    lock(holder, resource(holder), flags=flags)
+    handle = resource(waiter)
+    return waiter, handle, waiter.send(Lock(handle, EX, 0))
+
+
+@pytest.mark.parametrize("flags", [0, ORPHAN])
+def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: Cluster, flags: int) -> None:
+    waiter, handle, request = contend(cluster, flags)
+    cluster.lose(2)
+    assert waiter.ask(Purge(handle)) == Done(int(flags == ORPHAN))
+    cluster.join()
+    cluster.wait(4.9)
+    assert status(waiter, request) is None
+    cluster.wait(0.1)
+    assert status(waiter, request) == LockStatus.GRANTED
+
+
+def test_orphan_outlasts_its_lock_delay(cluster: Cluster) -> None:
+    waiter, handle, request = contend(cluster, ORPHAN)
+    cluster.lose(2)
+    cluster.wait(60)
+    assert status(waiter, request) is None
+    waiter.ask(Purge(handle))
+    assert status(waiter, request) == LockStatus.GRANTED
+
+
+def test_lock_delay_ends_when_the_format_level_is_lowered(cluster: Cluster) -> None:
+    waiter, _, request = contend(cluster)
+    cluster.lose(2)
+    announce(cluster, 1)
+    assert status(waiter, request) == LockStatus.GRANTED

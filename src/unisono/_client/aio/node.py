@@ -298,6 +298,16 @@ class Node:
 
         return await asyncio.to_thread(read_failure_detection_ms, self._directory) / 1_000
 
+    async def _exclusion_seconds(self) -> float:
+        """Return the failover timeout that is in force, or else the failure detection time."""
+        if self.protocol != "qb":
+            timeout_ms = int((await self.status()).get("failover_timeout_ms", 0))
+        else:
+            from unisono._client.cmap_settings import read_failover_timeout_ms
+
+            timeout_ms = await asyncio.to_thread(read_failover_timeout_ms, self._directory)
+        return timeout_ms / 1_000 or await self._failure_detection_seconds()
+
     async def _close_objects(self) -> None:
         """Release all locks, close all replicated objects, and then close the member."""
         try:

@@ -1,7 +1,8 @@
 """Detection of a ring daemon that hangs without closing its connection.
 
 The other nodes soon exclude such a daemon and release the locks of its node's clients. It reports
-nothing itself, so the only evidence that it works is a write that commits.
+nothing itself, so the only evidence that it works is a write that commits. Lock holders cannot wait
+that long, and are warned earlier by `ring_lease`.
 """
 
 import asyncio

@@ -15,10 +15,11 @@ from typing import Final, Self
 import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.values import Batch, BatchEvent, Gap, Member, Ring, View
+from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
+from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
 from unisono.ais._wire.versions import LEVELS, Levels
@@ -28,7 +29,10 @@ from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
 QUORUM_MARKER: Final = b"l"
-"""The message with which a member gives its quorum update a position in the total order."""
+"""The message with which a member gives its quorum update a position in the total order.
+
+It also renews the member's `RingLease`.
+"""
 QUORUM_WAIT_SECONDS: Final = 2.0
 
 
@@ -67,6 +71,10 @@ class SealedNode:
         self.instance = instance
         self.on_ring_status = on_ring_status
         self.levels = levels
+        self.has_locks: Callable[[], bool] = lambda: False
+        """Returns True while a local client holds a lock."""
+        self.exited: set[int] = set()
+        """The nodes whose daemon has left the group by exiting, rather than by being excluded."""
         self.mismatches: list[str] = []
         """A description of each daemon in the group whose versions are incompatible with ours."""
 
@@ -101,11 +109,12 @@ class SealedGroup:
         group._on_lost = lambda: self._on_lost()  # noqa: PLW0108  # the replica replaces it
         self._members: SealedMembers
         self._ring = 0
+        self._lease = RingLease(owner.has_locks, self._request_marker, self._on_ring_lost)
         self._quorum = QuorumWatch(owner.instance, self._on_quorum_change)
         self._queries_quorum = owner.protocol == "qb"
         """Whether quorum must be queried separately, because views do not include it."""
         self._is_lost = False
-        """Whether the quorum watch has lost the ring daemon and the group has not yet noticed."""
+        """Whether the ring daemon appears to be lost, although the group has not noticed yet."""
         self._quorum_changed = asyncio.Event()
         self._needs_quorum_marker = False
         self._changed = asyncio.Event()
@@ -120,7 +129,8 @@ class SealedGroup:
     async def __aenter__(self) -> Self:
         await self._group.join()
         self._members = self._create_protocol()
-        coroutines = (self._send_control_messages(), self._quorum.run())
+        lease = self._lease.run(self._owner.node._exclusion_seconds)
+        coroutines = (self._send_control_messages(), self._quorum.run(), lease)
         self._tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
         for task in self._tasks:
             task.add_done_callback(_raise_error)
@@ -167,7 +177,7 @@ class SealedGroup:
                 self._changed.clear()
                 continue
             with suppress(ClusterError, UsageError):  # daemon lost; rejoining restarts the phase
-                await self._group.send(message)
+                await self._group.send(message, safe=message == QUORUM_MARKER)
 
     # -- Receiving ---------------------------------------------------------------------------------
 
@@ -179,6 +189,7 @@ class SealedGroup:
                     for opened in self._open(event):
                         yield opened
                 case View(members=members, quorate=quorate):
+                    self._record_exits(event)
                     was_complete = self._members.is_complete
                     self._view_changes = 0 if was_complete else self._view_changes + 1
                     self._members.prepare_view(members)
@@ -196,14 +207,20 @@ class SealedGroup:
                 case Gap():
                     self._members = self._create_protocol()
                     self._is_lost = False
+                    self._owner.exited.clear()
                     yield event
+
+    def _record_exits(self, view: View) -> None:
+        exited = self._owner.exited
+        exited.update(each.node_id for each, why in view.left.items() if why is not Reason.NODEDOWN)
+        exited.difference_update(member.node_id for member in view.members)
 
     def _open(self, batch: Batch) -> list[BatchEvent]:
         events: list[BatchEvent] = []
         messages: list[bytes] = []
         for payload in batch.payloads:
             try:
-                result = self._receive(bytes(payload), batch.sender)
+                result = self._receive(bytes(payload), batch)
             except WireError:
                 self.refused += 1
                 continue
@@ -219,15 +236,18 @@ class SealedGroup:
                 messages = []
         return [*events, Batch(batch.sender, messages, batch.transitional)] if messages else events
 
-    def _receive(self, payload: bytes, sender: Member) -> bytes | ProvenView | None:
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
         if payload != QUORUM_MARKER:
-            return self._members.receive(payload, sender)
-        if sender != self.me:
+            return self._members.receive(payload, batch.sender)
+        if batch.sender != self.me:
             return None
-        if self._is_lost:
-            self._is_lost = False  # false alarm: the group is still connected
-            self._owner.on_ring_status(True)
-        if not self._queries_quorum:
+        if not batch.transitional:
+            self._lease.renew()
+            if self._is_lost:
+                self._is_lost = False  # false alarm: the group is still connected
+                self._owner.on_ring_status(True)
+        # The quorum service may already have reported a ring that the group has yet to deliver.
+        if not self._queries_quorum or not self._quorum.is_known(self._ring):
             return None
         quorate = self._quorum.is_quorate(self._ring)
         return self._members.view(self._members.all_members, quorate=quorate)
@@ -290,12 +310,17 @@ class SealedGroup:
     def _on_quorum_change(self) -> None:
         self._quorum_changed.set()
         if not self._quorum.has_notification:
-            self._is_lost = True
-            self._owner.on_ring_status(False)
-            return
-        if self._is_lost or self._queries_quorum:
-            self._needs_quorum_marker = True
-            self._changed.set()
+            self._on_ring_lost()
+        elif self._is_lost or self._queries_quorum:
+            self._request_marker()
+
+    def _on_ring_lost(self) -> None:
+        self._is_lost = True
+        self._owner.on_ring_status(False)
+
+    def _request_marker(self) -> None:
+        self._needs_quorum_marker = True
+        self._changed.set()
 
 
 def _raise_error(task: "asyncio.Task[None]") -> None:

@@ -59,7 +59,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
-from unisono.ais._wire.versions import LEVELS, NO_LEVEL, Levels
+from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, Levels
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
@@ -287,6 +287,7 @@ class SharedState:
             node, nodes, state_dir, self, self._handle_group_event
         )
         driver.on_status, self._node = self._on_status, node
+        node.has_locks = lambda: self.state.locks.has_holder_on(self.node)
         stall_timeout = await node.read_stall_timeout()
         tasks = [
             asyncio.create_task(self.divergence.run(self._is_leader)),
@@ -339,6 +340,7 @@ class SharedState:
         batch: list[bytes] = []
         if self._must_send_joined or self._clocks.was_wall_clock_set:
             self._must_send_joined = False
+            batch += self._encode_exits()
             batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
         if self._settings.should_replace(self.state):
             batch.append(self._encode_own(OperationType.SETTINGS, self._settings.encoded))
@@ -358,6 +360,13 @@ class SharedState:
             batch.append(self._encode_own(OperationType.TICK))
             self._ticks[batch[-1]] = waiting
         return batch
+
+    def _encode_exits(self) -> list[bytes]:
+        """Return an EXITED operation if JOINED would delay locks needlessly."""
+        nodes = tuple(filter(self.state.locks.has_holder_on, sorted(self._node.exited)))
+        if not nodes or self.state.level < LOCK_DELAY_LEVEL:
+            return []
+        return [self._encode_own(OperationType.EXITED, encode(tuple[int, ...], nodes))]
 
     def _encode_announcement(self) -> bytes:
         fields = self._accepted_levels, self._rules, self._settings.digest

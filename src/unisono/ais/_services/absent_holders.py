@@ -1,7 +1,7 @@
 """The processes that had objects open when they lost their daemon.
 
 Such a process has not closed its objects, and may reopen them. For a grace period they are
-therefore kept as if they were still open. Locks are released immediately all the same. A daemon
+therefore kept as if they were still open. Their locks do not wait for it. A daemon
 renews the period for the processes on its node that are still running, because an idle client
 reconnects only when it next needs to.
 """

@@ -2,10 +2,13 @@
 
 A request never overtakes a waiting one, except when a connection that holds a shared lock requests
 another. A lock is released with its connection, or becomes an orphan that only a purge removes.
+If the holder's node was excluded, the holder may not know yet, so the lock first stays in force for
+a *lock delay* (Burrows, "The Chubby Lock Service", 2006).
+
 Timeouts and grants are totally ordered. The requests are defined in `unisono.ais._wire.lck`.
 """
 
-from collections.abc import ValuesView
+from collections.abc import Container, ValuesView
 from itertools import takewhile
 from typing import Final
 
@@ -15,6 +18,7 @@ from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais._services.arguments import check_lock_flags
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Context, Pending, RequestError
+from unisono.ais._services.deadlines import Key
 from unisono.ais._services.policy import is_same
 from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import ConnectionId, Principal, Right
@@ -23,6 +27,8 @@ from unisono.ais._wire.messages import DONE
 from unisono.ais._wire.objects import END, Done, Kind, Opened, Quota, Unlink, add_duration
 
 _TIMEOUT: Final = 0
+_DELAYED: Final = 1 << 16
+"""The flag of a lock in its lock delay, which ends at `Lock.deadline`. Clients cannot set it."""
 _RIGHTS: Final = Right.OPEN | Right.LOCK
 
 
@@ -33,7 +39,7 @@ class Lock:
     connection: ConnectionId
     principal: Principal
     handle: int
-    """The handle through which the lock was requested, or 0 for an orphan."""
+    """The handle through which the lock was requested, or 0 for an orphan or a delayed lock."""
     mode: LockMode
     flags: int
     signal: int
@@ -144,18 +150,53 @@ class Resources(Collection[Resource]):
         """Remove all orphan locks. MANAGE is needed if any has another user or group."""
         resource, _ = self.resolve_handle(connection, request.handle)
         principal = self.principal_of(connection)
-        orphans = {ident: lock for ident, lock in resource.held.items() if not lock.handle}
+        orphans = {ident: lock for ident, lock in resource.held.items() if _is_orphan(lock)}
         own = [ident for ident, lock in orphans.items() if is_same(principal, lock.principal)]
         if len(own) < len(orphans):
             self.check(connection, resource, Right.MANAGE, as_admin=request.as_admin)
         self.context.begin_mutation()
-        for ident in orphans:
-            self._drop(resource, ident)
+        for ident, lock in orphans.items():
+            if lock.flags & _DELAYED:
+                lock.flags &= ~int(LockFlag.ORPHAN)  # it is released when the delay ends
+            else:
+                self._drop(resource, ident)
         self.context.audit(principal, self.kind, "purge", resource.name, resource.ident)
         self._grant(resource)
         return Done(len(orphans))
 
     # -- Implicit release and cancellation ---------------------------------------------------------
+
+    def delay_release(self, connections: Container[ConnectionId], until: int) -> None:
+        """Detach the connections' locks from their handles, and keep them in force until then."""
+        for resource in self.objects.values():
+            for ident, lock in resource.held.items():
+                if lock.handle and lock.connection in connections:
+                    lock.handle, lock.flags, lock.deadline = 0, lock.flags | _DELAYED, until
+                    self._set_deadline(resource, ident, lock)
+
+    def end_delays(self) -> None:
+        """End all lock delays now."""
+        for resource in list(self.objects.values()):
+            for ident in [ident for ident, lock in resource.held.items() if lock.flags & _DELAYED]:
+                self._end_delay(resource, ident)
+
+    def _end_delay(self, resource: Resource, ident: int) -> None:
+        lock = resource.held[ident]
+        if lock.flags & LockFlag.ORPHAN:
+            lock.flags &= ~_DELAYED
+            self.context.deadlines.cancel(self._deadline_key(resource, ident))
+        else:
+            self._drop(resource, ident)
+            self._grant(resource)
+            self.settle(resource)
+
+    def has_holder_on(self, node: int) -> bool:
+        """Return True if a client on `node` holds a lock."""
+        return any(
+            lock.handle and lock.connection.node == node
+            for resource in self.objects.values()
+            for lock in resource.held.values()
+        )
 
     def on_close(self, resource: Resource, handle: int) -> None:
         """Abort the handle's waiting requests and release or orphan its locks."""
@@ -201,7 +242,10 @@ class Resources(Collection[Resource]):
             self.remove(resource)
 
     def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:
-        """Fail a waiting request whose timeout has expired."""
+        """Fail a waiting request whose timeout has expired, or end a lock delay."""
+        if int(name) in resource.held:
+            self._end_delay(resource, int(name))
+            return
         self.cancel(resource, int(name), CsError.TIMEOUT)
         self._grant(resource)
 
@@ -245,7 +289,7 @@ class Resources(Collection[Resource]):
         if own:
             is_same_mode = lock.mode == own[0].mode
             return LockStatus.DUPLICATE_EXCLUSIVE if is_same_mode else LockStatus.DEADLOCK
-        if lock.flags & LockFlag.ORPHAN and any(not held.handle for held in conflicts):
+        if lock.flags & LockFlag.ORPHAN and any(map(_is_orphan, conflicts)):
             return LockStatus.ORPHANED
         if is_blocked and lock.flags & LockFlag.NO_QUEUE:
             return LockStatus.NOT_QUEUED
@@ -305,12 +349,18 @@ class Resources(Collection[Resource]):
         self.context.use(lock.principal, Quota.LOCKS)
         if ident in resource.waiting:
             self._waits.setdefault(lock.connection, {})[ident] = resource
-            key = self.kind, resource.ident, _TIMEOUT, b"%d" % ident
-            self.context.deadlines.set(key, lock.deadline)
+        if ident in resource.waiting or lock.flags & _DELAYED:
+            self._set_deadline(resource, ident, lock)
+
+    def _set_deadline(self, resource: Resource, ident: int, lock: Lock) -> None:
+        self.context.deadlines.set(self._deadline_key(resource, ident), lock.deadline)
+
+    def _deadline_key(self, resource: Resource, ident: int) -> Key:
+        return self.kind, resource.ident, _TIMEOUT, b"%d" % ident
 
     def _drop(self, resource: Resource, ident: int) -> None:
         """Remove a held or waiting lock and release its quota."""
-        self.context.deadlines.cancel((self.kind, resource.ident, _TIMEOUT, b"%d" % ident))
+        self.context.deadlines.cancel(self._deadline_key(resource, ident))
         lock = resource.held.pop(ident, None) or resource.waiting.pop(ident)
         del self._by_lock[ident]
         self.context.use(lock.principal, Quota.LOCKS, -1)
@@ -336,6 +386,10 @@ class Resources(Collection[Resource]):
         for locks in (resource.held, resource.waiting):
             for ident, lock in locks.items():
                 self._index_lock(resource, ident, lock)
+
+
+def _is_orphan(lock: Lock) -> bool:
+    return not lock.handle and bool(lock.flags & LockFlag.ORPHAN)
 
 
 def _waiters_ahead(waited_on: Resource, waiter: Lock) -> set[ConnectionId]:

@@ -19,6 +19,7 @@ from unisono._base.ids import SECOND
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
+    AIS_LOCK_DELAY_NS,
     AIS_LOST_CONNECTION_TTL_NS,
     AIS_LOST_CONNECTIONS_MAX,
     AIS_REQUEST_BYTES_MAX,
@@ -92,7 +93,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
-from unisono.ais._wire.versions import LEVELS, NO_LEVEL, Levels
+from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, Levels
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -274,6 +275,8 @@ class State:
                 for process in decode(tuple[ClientProcess, ...], operation.body):
                     if process.node == origin.node:
                         self.context.absent_holders.renew(process, self._grace_deadline())
+            case OperationType.EXITED if self.level >= LOCK_DELAY_LEVEL:
+                self._on_exited(decode(tuple[int, ...], operation.body))
             case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
@@ -297,6 +300,8 @@ class State:
         self._rules = announcement.rules  # daemons with different rules exclude each other
         self.daemons.announcements[node] = announcement
         self.level = self.daemons.choose_level(self.level)
+        if self.level < LOCK_DELAY_LEVEL:
+            self.locks.end_delays()  # an older release would take them for orphans
         if not self.daemons.has_majority_announced:
             return
         self._count_outage()
@@ -345,7 +350,22 @@ class State:
             if connection.node not in members
             or (connection.node == daemon.node and connection.incarnation < daemon.incarnation)
         ]
+        excluded = {connection for connection in departed if connection.node not in members}
+        if excluded and self.level >= LOCK_DELAY_LEVEL:
+            self.locks.delay_release(excluded, add_duration(self.context.now, AIS_LOCK_DELAY_NS))
         self._disconnect(departed, may_return=True)
+
+    def _on_exited(self, nodes: Iterable[int]) -> None:
+        """Release clients without a lock delay, because they have seen their daemon exit."""
+        absent = set(nodes) - self.daemons.nodes
+        self._disconnect(
+            (each for each in self.connections if each.node in absent), may_return=True
+        )
+
+    @property
+    def locks(self) -> Resources:
+        """The lock service."""
+        return cast("Resources", self.collections[Kind.RESOURCE])
 
     def _configure(self, settings: Settings) -> None:
         previous = self.context.settings

@@ -59,6 +59,8 @@ class OperationType(IntEnum):
     """A daemon's response to COMPARE. The body is `Digest`."""
     RENEW = 10
     """A new grace period for clients that have not reconnected. The body lists `ClientProcess`."""
+    EXITED = 11
+    """A list of nodes whose daemons have exited, so that their clients need no lock delay."""
 
 
 class Announcement(NamedTuple):

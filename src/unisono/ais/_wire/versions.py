@@ -37,8 +37,10 @@ class Levels(NamedTuple):
             raise UnsupportedLevel(level, self)
 
 
-LEVELS: Final = Levels(1, 1)
+LEVELS: Final = Levels(1, 2)
 """The format levels that this release supports."""
+LOCK_DELAY_LEVEL: Final = 2
+"""The first level that has the lock delay and the EXITED operation."""
 
 
 class UnsupportedLevel(StorageError):

@@ -123,6 +123,9 @@ class Lock:
     disconnected or the node has lost quorum, the block ends with `LockLost`. In the asyncio API,
     the block is also cancelled; a thread cannot be, so it should call `check` regularly.
 
+    The locks of a node that is partitioned or hangs pass on five seconds after its exclusion. A
+    holder that is running is told at least a second before that.
+
     A suspended process may learn of the loss too late. To guard against that, pass `token` to the
     protected resource and have it reject any token lower than the highest it has seen.
 
