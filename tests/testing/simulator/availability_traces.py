@@ -8,6 +8,7 @@ from unisono.testing._simulator.checkers import Checker
 from unisono.testing._simulator.checkers.availability import (
     BackOff,
     BoundedOutage,
+    ClientIsolation,
     DegradedService,
     NoFalseExclusion,
     QuorumKept,
@@ -40,6 +41,7 @@ ALL = (1, 2, 3)
 SERVING = [healthy(ALL, 0), *(commit(node, 0) for node in ALL)]
 THIRD_SICK = [*SERVING, healthy((1, 2), 1, 1)]
 RECOVERED = [*THIRD_SICK, healthy(ALL, 2, 2)]
+GREEDY = [*SERVING, healthy(ALL, 0)._replace(has_only_bad_clients=True)]
 
 VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("gap counts from the fault", BoundedOutage(), [*THIRD_SICK, commit(1, 6), commit(2, 6)]),
@@ -49,6 +51,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("recovered node is still out", NoFalseExclusion(), [*RECOVERED, ring((1, 2), 3)]),
     ("doubling intervals", BackOff(), [*THIRD_SICK, *(ring((1, 2), 2**n) for n in range(1, 12))]),
     ("node returns", Readmission(), [*RECOVERED, commit(3, 9), healthy(ALL, 99, 2)]),
+    ("gap has another cause", ClientIsolation(), [*THIRD_SICK, commit(1, 2)]),
     ("no usable majority", DegradedService(), [healthy((), at, viable=False) for at in (0, 99)]),
 ]
 INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
@@ -63,5 +66,6 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("a ring every second", BackOff(), [*THIRD_SICK, *(ring((1, 2), at) for at in range(2, 30))]),
     ("a few long stalls", BackOff(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13))]),
     ("node stays out", Readmission(), [*RECOVERED, healthy(ALL, 99, 2)]),
+    ("other group waits", ClientIsolation(), [*GREEDY, commit(1, 1)]),
     ("usable majority is down", DegradedService(), [healthy((), 0), healthy((), 99)]),
 ]

@@ -540,6 +540,8 @@ class HealthKnown(NamedTuple):
     """Whether a majority could serve if it accepted degraded nodes and paths."""
     tolerates_stalls: bool
     """Whether a node keeps pausing, but the settings forbid excluding it for that."""
+    has_only_bad_clients: bool = False
+    """Whether some clients misbehave while all nodes and paths are sound."""
 
 
 Fact: TypeAlias = (

@@ -14,6 +14,7 @@ from unisono.testing._simulator.checkers.availability import (
     BackOff,
     BoundedOutage,
     Bounds,
+    ClientIsolation,
     DegradedService,
     NoFalseExclusion,
     QuorumKept,
@@ -142,7 +143,7 @@ def cut_checkers() -> list[Checker]:
 def availability_checkers(bounds: Bounds = BOUNDS) -> list[Checker]:
     """Return new checkers for the service of a healthy majority under gray faults."""
     kinds = (QuorumKept, NoFalseExclusion, BoundedOutage, BackOff, Readmission, DegradedService)
-    return [kind(bounds) for kind in kinds]
+    return [kind(bounds) for kind in (*kinds, ClientIsolation)]
 
 
 def all_checkers() -> list[Checker]:

@@ -279,3 +279,29 @@ class DegradedService(_Availability):
                 f"no node has committed for {gap_ns // MS} ms although a majority is usable "
                 f"(limit {limit_ns // MS} ms)",
             )
+
+
+class ClientIsolation(_Availability):
+    """Detects a probe that is held up by the backlog of a client in another group."""
+
+    name = "client isolation"
+    properties = ((name, "a client's backlog delays no other group"),)
+
+    def __init__(self, bounds: Bounds = BOUNDS) -> None:
+        super().__init__(bounds)
+        self._complete_at = 0
+        """The last commit before the check applied."""
+
+    def _on_commit(self, node: NodeId, time: int) -> None:
+        health, limit_ns = self._health, 3 * self._bounds.poll_ns // 2
+        # Until all nodes are back, a readmission can cause a gap.
+        if health.has_only_bad_clients and self._established.keys() == health.healthy:
+            gap_ns = time - max(self._established[node], self._complete_at)
+            if gap_ns > limit_ns:
+                raise self.fail(
+                    time,
+                    f"another group on node {node} waited {gap_ns // MS} ms between commits "
+                    f"(limit {limit_ns // MS} ms)",
+                )
+        else:
+            self._complete_at = time

@@ -14,9 +14,9 @@ from unisono.testing._simulator.messages import PayloadGenerator
 PROBE_BYTES: Final = 2_000
 """The size of a probe, which needs full-sized packets and therefore a correct path MTU."""
 BULK_BYTES: Final = 16 * KIB
-BULK_MESSAGES: Final = 15
-"""The length of a greedy burst, which exceeds `READER_BOUNDS.far_bytes` but fits the queue."""
-BULK_POLLS: Final = 5
+BULK_MESSAGES: Final = 48
+"""The length of a greedy burst, which far exceeds the backlog that `READER_BOUNDS` allows."""
+BULK_POLLS: Final = 20
 """The number of polls between two bursts, which limits the cost of a run."""
 FOREVER_NS: Final = 86_400 * SECOND
 

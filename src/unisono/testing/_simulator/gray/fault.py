@@ -8,18 +8,10 @@ from unisono._base.ids import NodeId
 from unisono.testing._simulator.network import Link
 
 NETWORK_KINDS: Final = {"delay": 1, "loss": 1, "mtu": 1, "cut": 0, "neighbours": 0, "flap": 2}
-NODE_KINDS: Final = {
-    "pause": 1,
-    "stutter": 2,
-    "crash": 0,
-    "stop": 0,
-    "slow_disk": 1,
-    "stale": 0,
-    "greedy_client": 0,
-    "stopped_client": 0,
-}
+NODE_KINDS: Final = {"pause": 1, "stutter": 2, "crash": 0, "stop": 0, "slow_disk": 1, "stale": 0}
+CLIENT_KINDS: Final = {"greedy_client": 0, "stopped_client": 0}
 """The kinds of fault, each with the number of values that it takes."""
-_KINDS: Final = NETWORK_KINDS | NODE_KINDS
+_KINDS: Final = NETWORK_KINDS | NODE_KINDS | CLIENT_KINDS
 
 
 class GrayFault(NamedTuple):

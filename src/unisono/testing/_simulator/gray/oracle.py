@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers.availability import Bounds
-from unisono.testing._simulator.gray.fault import NETWORK_KINDS, GrayFault
+from unisono.testing._simulator.gray.fault import CLIENT_KINDS, NETWORK_KINDS, GrayFault
 
 DELAY_MS: Final = (5, 100)
 LOSS: Final = (0.01, 0.1)
@@ -78,6 +78,7 @@ class Oracle:
                 healthy=self._healthy(faults),
                 is_viable=self._suspects(faults, Severity.BROKEN) is not None,
                 tolerates_stalls=any(map(self._is_tolerated_stall, faults)),
+                has_only_bad_clients=bool(faults) and all(f.kind in CLIENT_KINDS for f in faults),
             )
         return self._known._replace(time=now)
 
@@ -126,7 +127,7 @@ class Oracle:
 
     def _severity(self, fault: GrayFault) -> Severity:
         match fault.kind:
-            case "greedy_client" | "stopped_client":
+            case kind if kind in CLIENT_KINDS:
                 return Severity.HARMLESS
             case "slow_disk":
                 return Severity.DEGRADED
