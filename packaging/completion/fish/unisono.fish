@@ -51,7 +51,7 @@ function _shtab_unisono_using
 end
 
 set -g _shtab_unisono_commands demo run send listen lock status view doctor reload keygen keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --conflict-exit-code --count --daemon --data-dir --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --multicast-address --namespace --nodes --peers --profile --random-file --restart --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --conflict-exit-code --count --daemon --data-dir --failover --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --multicast-address --namespace --nodes --peers --profile --random-file --restart --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -332,7 +332,8 @@ complete -c unisono -n '_shtab_unisono_using sim' -l seed -x -d 'first seed (def
 complete -c unisono -n '_shtab_unisono_using sim' -l seeds -x -d 'number of seeds (default 1)'
 complete -c unisono -n '_shtab_unisono_using sim' -l nodes -x -d 'number of nodes (default 0: derived from the seed)'
 complete -c unisono -n '_shtab_unisono_using sim' -l stack -xka "clear knet ring secure services" -d 'protocol layers to run with the ring (default: derived from the seed)'
-complete -c unisono -n '_shtab_unisono_using sim' -l profile -xka "assault byzantine calm clogs crashes endurance everything keys knet knet_keys large links lossy partitions pauses regroups reloads replays secure_attacks slow slumber replication" -d 'fault profile, listed below (default: derived from the seed)'
+complete -c unisono -n '_shtab_unisono_using sim' -l profile -xka "assault byzantine calm clogs crashes endurance everything gray keys knet knet_keys large links lossy partitions pauses regroups reloads replays secure_attacks slow slumber replication" -d 'fault profile, listed below (default: derived from the seed)'
+complete -c unisono -n '_shtab_unisono_using sim' -l failover -x -d 'failover timeout on ust and knet, at most the run'"'"'s token timeout; 0 selects Corosync'"'"'s timers (default: 0, or derived from the seed for --profile gray)'
 complete -c unisono -n '_shtab_unisono_using sim' -l jobs -x -d 'number of parallel processes (default 0: one per CPU)'
 complete -c unisono -n '_shtab_unisono_using sim' -l verbose -d 'print event counters for each seed'
 complete -c unisono -n '_shtab_unisono_using sim' -l trace -d 'print every trace event'

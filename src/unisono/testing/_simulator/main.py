@@ -29,6 +29,7 @@ from unisono.testing._simulator.trace import Record, format_record
 SEEDS_MAX: Final = 1_000_000
 SECONDS_MAX: Final = 86_400
 JOBS_MAX: Final = 256
+FAILOVER_MS_MAX: Final = 10_000
 EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "invalid arguments"}
 
 
@@ -71,6 +72,13 @@ def build_parser() -> argparse.ArgumentParser:
         default="",
         metavar="NAME",
         help="fault profile, listed below (default: derived from the seed)",
+    )
+    parser.add_argument(
+        "--failover",
+        type=between(0, FAILOVER_MS_MAX, int),
+        metavar="MS",
+        help="failover timeout on ust and knet, at most the run's token timeout; 0 selects "
+        "Corosync's timers (default: 0, or derived from the seed for --profile gray)",
     )
     parser.add_argument(
         "--jobs",
@@ -133,8 +141,7 @@ def _run(options: argparse.Namespace) -> int:
     if options.html is not None or options.shrink is not None:
         return _inspect_seed(options)
     requests = [
-        Request(seed, options.nodes, options.stack, options.profile)
-        for seed in range(options.seed, options.seed + options.seeds)
+        _request(seed, options) for seed in range(options.seed, options.seed + options.seeds)
     ]
     jobs = min(options.jobs or os.cpu_count() or 1, len(requests))
     begin = time.perf_counter()
@@ -151,13 +158,17 @@ def _run(options: argparse.Namespace) -> int:
     return 1 if tally.failed else 0
 
 
+def _request(seed: int, options: argparse.Namespace) -> Request:
+    return Request(seed, options.nodes, options.stack, options.profile, options.failover)
+
+
 def _ignore_sigint() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 def _inspect_seed(options: argparse.Namespace) -> int:
     """Run a single seed, then render it as a page or shrink it as requested."""
-    plan = draw_plan(Request(options.seed, options.nodes, options.stack, options.profile))
+    plan = draw_plan(_request(options.seed, options))
     recorder = Recorder()
     outcome = run_plan(plan, recorder)
     print(describe(outcome))
@@ -198,6 +209,7 @@ def _reproduce_command(outcome: Outcome, options: argparse.Namespace) -> str:
     command += f" --nodes {options.nodes}" if options.nodes else ""
     command += f" --stack {options.stack}" if options.stack else ""
     command += f" --profile {options.profile}" if options.profile else ""
+    command += f" --failover {options.failover}" if options.failover is not None else ""
     commit = f"   (commit {options.commit})" if options.commit else ""
     return f"{command} --trace{commit}"
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
+from unisono._base.config.failover import TIMEOUT_NS_MIN
 from unisono._base.config.settings import UST, QuorumSettings, RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
@@ -64,6 +65,8 @@ class Request:
     """One of `STACKS`, or "" to let the seed decide."""
     profile: str = ""
     """The name of a fault profile, or "" to let the seed decide."""
+    failover_ms: int | None = None
+    """`totem.failover_timeout` for ust and knet. By default, only gray runs have fast failover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +131,9 @@ def draw_plan(request: Request) -> Plan:
         secure_options, settings = _draw_secure_options(
             Random(f"{request.seed}/armour"), settings, len(nodes)
         )
+    failover_ns = min((request.failover_ms or 0) * MS, settings.token_timeout_ns)
+    secure_options = replace(secure_options, failover_ns=failover_ns)
+    knet_options = replace(knet_options, failover_ns=failover_ns)
     is_stream, votequorum = random.random() < 0.7, random.random() < 0.5
     length = random.randint(*profile.length_tokens) * settings.token_timeout_ns
     starts = tuple((_draw_start(random, length), node) for node in nodes)
@@ -188,6 +194,9 @@ def _draw_gray_plan(random: Random, request: Request) -> Plan:
         link_mode=random.choice(("passive", "passive", "active", "rr")),
         token_ms=token_ms,
     )
+    if request.failover_ms is not None:
+        failover_ms = request.failover_ms and max(request.failover_ms, TIMEOUT_NS_MIN // MS)
+        deployment = replace(deployment, failover_ms=min(failover_ms, token_ms))
     return Plan(
         seed=request.seed,
         profile=profile.name,
