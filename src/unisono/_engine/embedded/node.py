@@ -22,6 +22,12 @@ from unisono._client.member_options import (
 )
 from unisono._engine.embedded.addresses import Peer, parse_peers
 from unisono._engine.embedded.peer_table import PeerTable
+from unisono._engine.embedded.preload import (
+    MEMBER_MODULES,
+    METRICS_MODULES,
+    STORAGE_MODULES,
+    preload,
+)
 from unisono._engine.embedded.running_member import (
     NO_KEY_FILE,
     MemberSpec,
@@ -153,6 +159,7 @@ class EmbeddedNode(Node):
             raise UsageError("the node is already open")
         if self._stop_task is not None:  # the previous member still holds the address
             await self._stop_task
+        await preload(*MEMBER_MODULES, *(STORAGE_MODULES if self._member_options.data_dir else ()))
         start = starter.get() or start_member
         self._ring_member = await start(self._spec, now() + self._timeout)
         self._owner_pid = os.getpid()
@@ -161,6 +168,16 @@ class EmbeddedNode(Node):
         except BaseException:
             await self._stop()
             raise
+
+    async def metrics(self) -> str:
+        """Return the member's metrics in the Prometheus text format.
+
+        Raises:
+            ClusterError: For the same reasons as `status`.
+            UsageError: If the node is not open, or the prometheus-client package is not installed.
+        """
+        await preload(*METRICS_MODULES)
+        return await super().metrics()
 
     async def _stop(self) -> None:
         """Leave all groups and then the ring, so that the other members see a clean departure."""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
+from unisono._base.inline_calls import run_inline
 from unisono.replicated._admin.status import StoreMember, StoreStatus
 from unisono.replicated._admin.voters import change_voters
 from unisono.replicated._admin.waiting import catch_up, observe, time_limit
@@ -183,6 +186,8 @@ class StoreAdmin:
             StorageError: If this member's data is damaged, or `path` cannot be written or is an
                 existing file that is not a backup.
         """
+        if not run_inline.get():  # an embedded member's ring must not wait for the import
+            await asyncio.to_thread(import_module, "unisono.replicated._admin.backup")
         from unisono.replicated._admin import backup  # lazy: avoids loading SQLite
 
         member = await self._get_member()

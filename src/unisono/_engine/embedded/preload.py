@@ -1,0 +1,44 @@
+"""Imports that would otherwise happen on first use, while the ring depends on the event loop.
+
+An import reads files and can take hundreds of milliseconds, which is enough for the other members
+to exclude this one.
+"""
+
+import sys
+from contextlib import suppress
+from importlib import import_module
+from typing import Final
+
+from unisono._runtime.blocking_calls import BlockingCalls
+
+MEMBER_MODULES: Final = (
+    "unisono._engine.driver.secure_network",
+    "unisono.replicated._admin.live",
+    "unisono.replicated._aio.locks",
+    "unisono.replicated._aio.member",
+    "unisono.replicated._aio.objects",
+)
+"""The modules that every member may need."""
+STORAGE_MODULES: Final = (
+    "unisono.replicated._admin.requests",
+    "unisono.replicated._admin.socket_server",
+    "unisono.replicated._aio.store",
+)
+"""The modules that a data directory needs. They load SQLite."""
+METRICS_MODULES: Final = (
+    "unisono._client.metrics.exposition",
+    "unisono._client.metrics.metric_table",
+)
+
+
+async def preload(*modules: str) -> None:
+    """Import modules in a worker thread. Failures are left for the real import to report."""
+    if all(module in sys.modules for module in modules):
+        return
+    calls = BlockingCalls("unisono-import", 1)
+    try:
+        with suppress(ImportError, RuntimeError):  # RuntimeError: cannot create another thread
+            for module in modules:
+                await calls.run(import_module, module)
+    finally:
+        calls.close()
