@@ -31,8 +31,8 @@ RELOAD: Final = (
         "Settings are applied even if some nodes report an invalid file.",
         Reload,
         "_decide",
-        "or not all(",
-        "or not any(",
+        "if decision.vetoes:",
+        "if len(decision.vetoes) == len(proposal.reports):",
         profile=WINDOW,
     ),
     Mutant(

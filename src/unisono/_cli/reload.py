@@ -28,7 +28,7 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "reload",
         "Reload the configuration file on every node. The changes are applied on all nodes or on "
-        "none: if any node's file is invalid, the reload is rejected.",
+        "none: if any node's file is invalid or has different votes, the reload is rejected.",
         {0: "the changes were applied", 1: "nothing was changed on any node"},
     )
     add_instance(parser)
@@ -79,6 +79,15 @@ def describe(outcome: Outcome) -> Iterator[str]:
     """Yield lines that describe the outcome on each node."""
     verb = "changed" if outcome["is_applied"] else "would change"
     for node, report in outcome["nodes"].items():
+        if int(node) in outcome["removed"]:
+            yield f"node {node}: removed from the nodelist; its daemon stops"
+            continue
+        if node in outcome["vetoes"] and not report["problems"]:
+            yield f"node {node}: veto: {outcome['vetoes'][node]}"
+            continue
+        if report.get("is_unlisted") and node not in outcome["vetoes"]:
+            yield f"node {node}: would be removed from the nodelist"
+            continue
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
         yield from (f"node {node}: {verb} {_format_change(change)}" for change in report["applied"])
         for change in report["refused"]:

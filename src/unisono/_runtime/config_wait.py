@@ -69,10 +69,17 @@ def await_configuration(
 
 
 async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:
-    """Wait up to a second for the local node's newly configured addresses to become bindable."""
+    """Wait up to a second for one of the local node's addresses to become bindable."""
     local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
-    addresses = [socket_address(address, 0) for address in local_node.addresses if address]
+    addresses = [address for address in local_node.addresses if address]
     for _ in range(ADDRESS_ATTEMPTS_MAX):
-        if stopped.done() or all(map(is_bindable, addresses)):
+        if stopped.done() or any(map(_is_usable, addresses)):
             return
         await asyncio.sleep(ADDRESS_RETRY_SECONDS)
+
+
+def _is_usable(address: str) -> bool:
+    try:
+        return is_bindable(socket_address(address, 0))
+    except OSError:  # the interface of a link-local address does not exist
+        return False

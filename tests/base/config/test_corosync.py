@@ -167,6 +167,14 @@ SAME_VERDICT = {
     "member key": build_config(link("member {", "address: 127.0.0.1", "}")),
     "ipc type": build_config(more="system {\nqb_ipc_type: tcp\n}"),
     "sched_rr": build_config(more="system {\nsched_rr: on\n}"),
+    "neither yes nor no": build_config("block_unlisted_ips: maybe"),
+    "secauth false": build_config("secauth: false"),
+    "broadcast off": build_config(link("broadcast: off")),
+    "priority 0 with udpu": build_config(link("knet_link_priority: 0")),
+    "watchdog timeout": build_config(more="resources {\nwatchdog_timeout: 0\n}"),
+    "invalid tie breaker": build_config(
+        more="quorum {\nauto_tie_breaker: 1\nauto_tie_breaker_node: foo\n}"
+    ),
     "link mode": build_config("link_mode: fast"),
     "two_node beyond a byte": build_config(more="quorum {\ntwo_node: 256\n}"),
 }
@@ -196,6 +204,9 @@ SAME_VERDICT |= {
         ("secauth without hash", f"secauth: on\ncrypto_hash: none{KNET_KEY}", LOCAL_NODE),
         ("short key", "secauth: on\nkey: abc", LOCAL_NODE),
         ("cipher of ust", f"crypto_cipher: chacha20\ncrypto_hash: sha256{KNET_KEY}", LOCAL_NODE),
+        ("unused short key", "key: abc", LOCAL_NODE),
+        ("secauth yes", "secauth: yes", LOCAL_NODE),
+        ("short ping timeout", link("knet_ping_timeout: 500"), LOCAL_NODE),
         ("ttl", link("ttl: 2"), LOCAL_NODE),
         ("broadcast", link("broadcast: yes"), LOCAL_NODE),
         ("priority 0", link("knet_link_priority: 0"), LOCAL_NODE),
@@ -211,9 +222,6 @@ STRICTER = {
         "knet_compression_model: lzo2", transport="knet"
     ),
     "sctp": build_config(link("knet_transport: sctp"), transport="knet"),
-    "silence shorter than the pause between pings": build_config(
-        link("knet_ping_interval: 100", "knet_ping_timeout: 50"), transport="knet"
-    ),
     "one address for two nodes": build_config(
         nodes=LOCAL_NODE + node("127.0.0.1", 2), transport="knet"
     ),
@@ -222,13 +230,9 @@ STRICTER = {
     "NUL at the start of a line": build_config("\0token: x"),
     "empty key": build_config(": 5"),
     "config_version -1": build_config("config_version: -1"),
-    "neither yes nor no": build_config("block_unlisted_ips: maybe"),
     "unknown quorum provider": build_config(more="quorum {\nprovider: foo\n}"),
     "two_node beside a device": build_config(
         more="quorum {\nprovider: corosync_votequorum\ntwo_node: 1\ndevice {\nmodel: net\n}\n}"
-    ),
-    "tie breaker that is none": build_config(
-        more="quorum {\nauto_tie_breaker: 1\nauto_tie_breaker_node: foo\n}"
     ),
 }
 

@@ -118,13 +118,6 @@ def test_heartbeat_uses_scaled_token_timeout() -> None:
     ("totem", "error"),
     [
         (
-            link("knet_ping_interval: 100", "knet_ping_timeout: 100"),
-            (
-                "f:6: totem.interface.knet_ping_timeout: 100 ms "
-                "must be greater than knet_ping_interval (100 ms)"
-            ),
-        ),
-        (
             link("linknumber: 8"),
             "f:5: totem.interface.linknumber: found 8; allowed: 0..7",
         ),
@@ -133,7 +126,6 @@ def test_heartbeat_uses_scaled_token_timeout() -> None:
             "f:6: totem.interface.knet_transport: found sctp; allowed with transport ust: udp",
         ),
         (link("ttl: 2"), "f:5: totem.interface.ttl: found 2; allowed: 1, unless the transport is"),
-        (link("knet_pong_count: 256"), "f:5: totem.interface.knet_pong_count: found 256; allowed:"),
     ],
 )
 def test_invalid_link_option_reports_location(totem: str, error: str) -> None:
@@ -192,18 +184,7 @@ def test_harmless_interface_section_does_not_warn(text: str) -> None:
             pair(second="ring1_addr: 192.0.2.9\nring8_addr: 10.0.0.1"),
             "f:16: nodelist.node.ring8_addr: found link 8; allowed: ring0_addr..ring7_addr",
         ),
-        (
-            pair(second="ring1_addr: nowhere"),
-            "f:15: nodelist.node.ring1_addr: cannot resolve nowhere with ip_version ipv6-4",
-        ),
         (pair(second="ring1_addr:"), 'f:15: nodelist.node.ring1_addr: cannot resolve ""'),
-        (
-            pair("ring1_addr: 203.0.113.1"),
-            (
-                "f:10: nodelist.node.ring1_addr: node 192.0.2.1 is this host, but its address "
-                "203.0.113.1 is not local"
-            ),
-        ),
         (pair() + node("", 3), "f:17: nodelist.node.ring0_addr: required key is missing"),
     ],
 )

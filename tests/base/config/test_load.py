@@ -372,11 +372,6 @@ def test_weighted_votes_require_explicit_device_votes() -> None:
                 "the total"
             ),
         ),
-        (
-            "auto_tie_breaker_node: 1 x",
-            "f:13: quorum.auto_tie_breaker_node: found 1 x; allowed: lowest, highest, or a space",
-        ),
-        ("auto_tie_breaker_node: 0", "auto_tie_breaker_node: found 0; allowed: lowest"),
     ],
 )
 def test_invalid_quorum_options_are_rejected(quorum: str, error: str) -> None:

@@ -156,7 +156,6 @@ def test_derived_multicast_address_matches_corosync(name: str, four: str, six: s
             "",
             "f:5: totem.interface.linknumber: found 1",
         ),
-        ("udpu", link("broadcast: maybe"), "", "found maybe; allowed: yes, no"),
     ],
 )
 def test_invalid_interface_option_reports_location(

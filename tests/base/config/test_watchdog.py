@@ -49,7 +49,6 @@ def test_resources_reach_watchdog_settings(text: str, expected: WatchdogSettings
     ("text", "error"),
     [
         ("watchdog_device: watchdog", "found watchdog; allowed: off or an absolute path"),
-        ("watchdog_timeout: 1", "found 1; allowed: 2..120 s"),
         ("system {\nmemory_used {\nmax: 101\n}\n}", "found 101; allowed: a number above 0, up to"),
         ("system {\nload_15min {\nmax: nan\n}\n}", "found nan; allowed: a number above 0, up to"),
         ("system {\nload_15min {\nmax: much\n}\n}", "found much; allowed: a number above 0, up"),

@@ -67,7 +67,9 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
     ring.files = {1: with_ring(FASTER), 2: broken}
     ring.nodes[1].on_sighup()
     await ring.nodes[1].until(lambda: ring.nodes[1].texts(LogEvent.RELOAD_ENDED) != [])
-    assert ring.nodes[1].texts(LogEvent.RELOAD_ENDED) == ["failed; nothing was changed on any node"]
+    assert ring.nodes[1].texts(LogEvent.RELOAD_ENDED) == [
+        "failed; vetoed by node 2; nothing was changed on any node"
+    ]
     assert ring.nodes[2].texts(LogEvent.CONFIGURATION_REFUSED) == ["f:3: totem.token: found x"]
     assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == []
 
@@ -97,7 +99,7 @@ async def test_reload_command_reports_each_node(ring):
     assert "node 1: needs a restart: totem.cluster_name: (unset) -> other" in output
     assert "totem.cluster_name must be the same on all nodes: stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
-    assert errors == "unisono reload: nothing was changed on any node\n"
+    assert errors == "unisono reload: vetoed by node 2; nothing was changed on any node\n"
     status, output, _ = await run_cli("reload", "--json", "--instance", str(ring.path(1)))
     assert status == 1
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
@@ -185,7 +187,10 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
         ring.files = {1: renamed, 2: renamed}
         before = ring.nodes[1].status_report()["ring"]
         status, output, errors = await run_cli("reload", "--instance", str(ring.path(1)))
-        assert (status, errors) == (1, "unisono reload: nothing was changed on any node\n")
+        assert (status, errors) == (
+            1,
+            "unisono reload: vetoed by node 1, node 2; nothing was changed on any node\n",
+        )
         assert output.count("is running and would become node 7") == 4
         assert "needs a restart" not in output
         ring.files = dict.fromkeys(

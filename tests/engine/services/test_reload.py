@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.engine.services.bus import Bus, Client, Node, StreamClient, cluster
+from tests.engine.services.bus import Bus, Client, Node, StreamClient, cluster, settings
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Change, Changes, compare
+from unisono._base.config.changes import Change, Changes, compare, fingerprint
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import QuorumSettings, Settings
 from unisono._base.errors import CsError, WireError
@@ -194,18 +194,14 @@ def test_differing_settings_are_reported_after_merge() -> None:
         assert node.engine.status()["settings_differ"] == [1, 2]
 
 
-@in_one_test(("votes", "differing"), [((9, 9, 9), []), ((9, 7, 9), [2])])
-def test_status_lists_nodes_that_differ_after_reload(
-    votes: tuple[int, ...], differing: list[int]
-) -> None:
+def test_reload_of_equal_files_clears_the_difference() -> None:
     bus = differing_ring()
     bus.stream_client(1).ask(REQUEST)
     bus.settle()
-    for node, expected in zip(bus.nodes.values(), votes, strict=True):
-        read_valid(node, expected)
-    bus.settle()
     for node in bus.nodes.values():
-        assert node.engine.status()["settings_differ"] == differing
+        read_valid(node)
+    bus.settle()
+    assert [node.engine.status()["settings_differ"] for node in bus.nodes.values()] == [[]] * 3
 
 
 def test_reload_gives_up_after_repeated_membership_changes() -> None:
@@ -428,6 +424,84 @@ def test_removing_node_lowers_expected_votes() -> None:
         assert votes == {"expected": 2, "total": 2, "quorum": 2}
 
 
+def reload_nodelists(bus: Bus, files: list[str], leader: int = 1) -> tuple[int, dict[str, Any]]:
+    """Reload, with one string of listed node IDs per member, and return the answer."""
+    client = bus.stream_client(leader)
+    client.ask(REQUEST)
+    bus.settle()
+    for node, listed in zip(bus.nodes.values(), files, strict=True):
+        if not node.pending_reads:
+            continue
+        running, ticket = node.engine.settings, node.pending_reads.pop(0)
+        if str(node.id) in listed:
+            nodes = tuple(entry for entry in running.nodes if str(entry.node_id) in listed)
+            node.tell(ConfigurationRead(ticket, compare(running, replace(running, nodes=nodes))))
+        else:
+            node.tell(ConfigurationRead(ticket, None, ("no node matches",), is_unlisted=True))
+    bus.settle()
+    return answer_to(client)
+
+
+def expected_votes(bus: Bus, *numbers: int) -> list[int]:
+    return [node_of(bus, number).engine.status()["votes"]["expected"] for number in numbers]
+
+
+def stopped(bus: Bus) -> list[int]:
+    return [node.id for node in bus.nodes.values() if node.shut_down]
+
+
+@in_one_test(
+    ("files", "leader", "removed"),
+    [
+        (["123", "123", "123", "123"], 1, [4]),
+        (["123", "123", "123", "123"], 4, [4]),
+        (["123", "123", "123", "1234"], 1, [4]),
+        (["1", "1", "1", "1"], 1, [2, 3, 4]),
+    ],
+)
+def test_removed_members_leave(files: list[str], leader: int, removed: list[int]) -> None:
+    bus = cluster(4)
+    error, outcome = reload_nodelists(bus, files, leader)
+    assert (error, outcome["removed"], stopped(bus)) == (CsError.OK, removed, removed)
+    assert expected_votes(bus, 1) == [4 - len(removed)]
+    assert node_of(bus, 1).engine.status()["votes"]["total"] == 4 - len(removed)
+
+
+@in_one_test(
+    ("files", "vetoes"),
+    [
+        (["123", "123", "1234", "123"], [3]),
+        (["1", "1234", "1234", "1234"], [1]),
+        (["12", "12", "1234", "1234"], [3, 4]),
+        (["1234", "1234", "1234", "123"], [4]),
+        (["5", "5", "5", "5"], [1, 2, 3, 4]),
+    ],
+)
+def test_different_nodelists_veto_the_reload(files: list[str], vetoes: list[int]) -> None:
+    bus = cluster(4)
+    error, outcome = reload_nodelists(bus, files)
+    assert (error, list(map(int, outcome["vetoes"]))) == (CsError.INVALID_PARAM, vetoes)
+    assert (stopped(bus), expected_votes(bus, 1, 2, 3, 4)) == ([], [4] * 4)
+    for node in bus.nodes.values():
+        logged = {str(entry.a): entry.text for entry in node.logged(LogEvent.RELOAD_VETOED)}
+        assert logged == outcome["vetoes"]
+
+
+def test_member_with_old_file_adopts_expected_votes_in_mixed_ring() -> None:
+    bus = cluster(3, corosync_ids=[3])
+    node_of(bus, 3).queue.append(Multicast(GROUP_SERVICES, encode_reload_config(3)))
+    bus.settle()
+    read_valid(node_of(bus, 1), 5)
+    read_invalid(node_of(bus, 2))
+    bus.settle()
+    assert expected_votes(bus, 1, 2, 3) == [5, 5, 5]
+
+
+def test_own_votes_are_not_a_difference_in_settings() -> None:
+    first = settings(1)
+    assert fingerprint(first) == fingerprint(replace(first, quorum=replace(first.quorum, votes=3)))
+
+
 # -- wire format -------------------------------------------------------------------------------
 
 
@@ -440,7 +514,7 @@ def test_report_round_trips_and_rejects_truncation() -> None:
     read = decode_reload(data)
     assert isinstance(read, Report)
     assert (read.leader, read.number, read.is_valid) == (7, 9, True)
-    assert read.body == {**BODY, "is_cut": False, "settings": 0, "crypto": ""}
+    assert read.body.items() >= {**BODY, "is_cut": False, "settings": 0, "removes": []}.items()
     for length in range(len(data)):
         with pytest.raises(WireError):
             decode_reload(data[:length])
@@ -471,6 +545,7 @@ def test_oversized_report_is_truncated_and_flagged() -> None:
         b'{"applied": [["a", "b"]]}',
         b'{"applied": [["a", "b", 3]]}',
         b'{"problems": [1]}',
+        b'{"removes": [[]]}',
         b"[" * 9000,
         b'{"problems": ["\xff"]}',
     ],

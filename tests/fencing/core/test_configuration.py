@@ -108,7 +108,10 @@ def test_last_duplicate_section_wins_with_warning() -> None:
     (listener,) = settings.listeners
     assert isinstance(listener, TcpSettings)
     assert (listener.port, listener.address) == (3, "127.0.0.1")
-    assert warnings == ["f:2: listeners: section is overridden by the one on line 2"]
+    assert warnings == [
+        "f:2: listeners: section is overridden by the one on line 2",
+        "f:2: listeners.tcp.port: set twice, on lines 2 and 2; the value on line 2 (3) wins",
+    ]
 
 
 def test_multiple_listeners_and_backends_are_loaded() -> None:

@@ -75,6 +75,7 @@ def fingerprint(settings: Settings) -> int:
             (field.name, value)
             for field in fields(part)
             if "directive" in field.metadata
+            and field.name != "votes"  # the local node's own, which the first item covers
             and (value := getattr(part, field.name)) != field.default
         ]
     return crc32(repr(shared).encode()) or 1
@@ -89,6 +90,9 @@ class _Comparison:
         self._refused: dict[Change, None] = {}
 
     def settings(self, running: Settings, reloaded: Settings) -> Changes:
+        if running.transport.linked is not None:  # each link has its own address
+            transport = replace(reloaded.transport, bind_address=running.transport.bind_address)
+            reloaded = replace(reloaded, transport=transport)
         merged = self._merge(running, reloaded)
         fixed = {name: value for name, value in running.keys.items() if not value.reload}
         keys = {name: value for name, value in reloaded.keys.items() if value.reload} | fixed
@@ -172,11 +176,31 @@ class _Comparison:
             # Our sockets are bound to the local addresses. For knet, see config.running_nodes.
             else:
                 is_bound = node_id == running.node_id and not self._is_knet
-                fixed = _ADDRESS_DIRECTIVE if is_bound else ""
-                merged.append(self._merge(old_node, node, str(node_id), fixed))
+                fixed = _ADDRESS_DIRECTIVE if is_bound and _moves(old_node, node) else ""
+                resolved = _with_known_addresses(node, old_node)
+                merged.append(self._merge(old_node, resolved, str(node_id), fixed))
         if running.node_id not in new:  # the changed node ID is already reported as refused
             merged.append(old[running.node_id])
         return tuple(merged)
+
+
+def _moves(before: NodeSettings, after: NodeSettings) -> bool:
+    """Return True if the node's addresses differ in more than which names are resolved."""
+    pairs = zip(before.addresses, after.addresses, strict=False)
+    return (
+        before.names != after.names
+        or before.links != after.links
+        or any(old and new and old != new for old, new in pairs)
+    )
+
+
+def _with_known_addresses(node: NodeSettings, running: NodeSettings) -> NodeSettings:
+    """Keep the address in use for each name that has stopped resolving."""
+    addresses = list(node.addresses)
+    for link in node.unresolved_links:
+        if running.names[link : link + 1] == (node.names[link],):
+            addresses[link] = running.addresses[link]
+    return replace(node, addresses=tuple(addresses))
 
 
 def _format_value(name: str, value: object) -> str:

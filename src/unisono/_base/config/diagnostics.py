@@ -17,22 +17,35 @@ class ConfigErrors(ConfigError):
         errors: One message per error. There is at least one.
         is_temporary: True if all errors may go away without editing the file, because they concern
             an address or host name that is not available yet.
+        is_host_unlisted: True if the only error is that this host is not in the nodelist.
     """
 
-    def __init__(self, errors: list[str], *, is_temporary: bool = False) -> None:
+    def __init__(
+        self, errors: list[str], *, is_temporary: bool = False, is_host_unlisted: bool = False
+    ) -> None:
         super().__init__("\n".join(errors))
         self.errors = errors
         self.is_temporary = is_temporary
+        self.is_host_unlisted = is_host_unlisted
 
 
 class Diagnostics:
     """A collector for the errors and warnings about one configuration file."""
 
-    __slots__ = ("_warnings", "_omitted_warnings", "_temporary_errors", "errors", "file")
+    __slots__ = (
+        "_warnings",
+        "_omitted_warnings",
+        "_temporary_errors",
+        "errors",
+        "file",
+        "is_host_unlisted",
+    )
 
     def __init__(self, file: str) -> None:
         self.file = file
         self.errors: list[str] = []
+        self.is_host_unlisted = False
+        """Whether one of the errors is that this host is not in the nodelist."""
         self._warnings: list[str] = []
         self._omitted_warnings = 0
         self._temporary_errors = 0
@@ -84,4 +97,8 @@ class Diagnostics:
         lines = self.errors[:CONFIG_ERRORS_MAX]
         if omitted > 0:
             lines.append(f"{self.file}: {omitted} more errors are not shown")
-        raise ConfigErrors(lines, is_temporary=self._temporary_errors == len(self.errors) > 0)
+        raise ConfigErrors(
+            lines,
+            is_temporary=self._temporary_errors == len(self.errors) > 0,
+            is_host_unlisted=self.is_host_unlisted and len(self.errors) == 1,
+        )

@@ -60,6 +60,11 @@ class Directive(NamedTuple):
     choices: tuple[str, ...] = ()
     unimplemented_choice: str = ""
     """A value that is planned but not implemented yet. It is rejected with a specific message."""
+    if_invalid: str = ""
+    """The consequence of an invalid value, if Corosync ignores such values instead of failing.
+
+    A file that works with Corosync must then load here too, with the same effect and a warning.
+    """
     zero_is_default: bool = False
     checks_effective_value: bool = False
     """Whether the lower bound applies to the effective value, after scaling and derivation."""

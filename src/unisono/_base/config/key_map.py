@@ -2,7 +2,7 @@
 
 `read_key_map` checks each entry and stores it under its CMAP name. The resulting `KeyMap` builds
 settings objects and the values that CMAP publishes. If a key is repeated, the last value wins.
-Unknown keys are kept and reported. Checks that involve several keys belong in config.timers,
+Repeated and unknown keys are reported. Checks that involve several keys belong in config.timers,
 config.nodes and config.network.
 
 Compare main_config_parser_cb in Corosync's exec/coroparse.c, and exec/icmap.c.
@@ -23,6 +23,7 @@ from unisono._base.config.grammar import (
     join_truncated,
     printable,
 )
+from unisono._base.config.repeated_keys import RepeatedKeys
 from unisono._base.config.schema import SECTIONS, find
 from unisono._base.wire.ipc.cmap import KEY_BYTES_MAX
 
@@ -206,6 +207,8 @@ class KeyMap:
         """Merge `block` into the section at the CMAP prefix `prefix`, overwriting existing keys."""
         existing = self.blocks.setdefault(prefix, Block(block.path, self.report))
         existing.location = existing.location or block.location
+        for name in block.locations.keys() - block.explicit.keys():  # set to an ignored value
+            existing.explicit.pop(name, None)
         existing.explicit.update(block.explicit)
         existing.locations.update(block.locations)
         existing.invalid |= block.invalid
@@ -223,12 +226,14 @@ def read_key_map(parsed: ParsedFile, report: Diagnostics) -> KeyMap:
     position = members = 0
     link = "totem.interface"
     reported: set[str] = set()
+    repeats = RepeatedKeys(report)
     for section in parsed.sections:
         path = section.path
         if path not in SECTIONS:
             _store_unknown_section(section, keys, reported)
             continue
         block = _read_block(section, keys)
+        repeats.check(section, _merged_name(section, block))
         match path:
             case "nodelist":
                 position = 0
@@ -256,6 +261,15 @@ def read_key_map(parsed: ParsedFile, report: Diagnostics) -> KeyMap:
             case _:
                 keys.add(path, block)
     return keys
+
+
+def _merged_name(section: Section, block: Block) -> str:
+    """Return a name that is equal for the occurrences of a section whose keys are merged."""
+    if section.path == "totem.interface":
+        return f"{section.path}.{block.number('linknumber')}"
+    if section.path == "logging.logger_subsys":
+        return f"{section.path}.{block.text('subsys')}"
+    return str(section.location) if SECTIONS[section.path].repeated else section.path
 
 
 def runtime_directive(name: str) -> Directive | None:
@@ -302,6 +316,9 @@ def _read_block(section: Section, keys: KeyMap) -> Block:
             continue
         is_commented = " #" in entry.value or "\t#" in entry.value
         value = row.parse(entry.value)
+        if value is None and row.if_invalid and entry.value != (row.unimplemented_choice or None):
+            _ignore_value(block, entry, row)
+            continue
         if value is None:
             block.invalid.add(entry.key)
             unimplemented = (
@@ -326,6 +343,20 @@ def _read_block(section: Section, keys: KeyMap) -> Block:
             reason = f"` #` and the text after it are part of the value; {_COMMENT_HINT}"
             block.warning(entry.key, reason)
     return block
+
+
+def _ignore_value(block: Block, entry: Entry, row: Directive) -> None:
+    """Reset a key to its default because of an invalid value that Corosync tolerates."""
+    block.explicit.pop(entry.key, None)
+    block.locations[entry.key] = entry.location
+    if row.kind is STRING:
+        block.unknown[entry.key] = entry.value  # CMAP shows what the file says
+    comment = f"; {_COMMENT_HINT}" if "#" in entry.value else ""
+    block.warning(
+        entry.key,
+        f"found {printable(entry.value)}; allowed: {row.allowed}{comment}; the value is ignored, "
+        f"as in Corosync, so {row.if_invalid}",
+    )
 
 
 def _add_logging_block(keys: KeyMap, block: Block) -> None:

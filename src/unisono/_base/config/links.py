@@ -56,8 +56,11 @@ def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
             keys.report.warning(block.location_of("linknumber"), block.path, reason)
         if kind in LINKED and (protocol := block.text("knet_transport")) != "udp":
             block.error("knet_transport", f"found {protocol}; allowed with transport {kind}: udp")
-        for name, supported_by in (("knet_link_priority", LINKED), ("ttl", (UDP,))):
-            if kind not in supported_by and (value := block.number(name)) != 1:
+        for name, supported_by, allowed in (
+            ("knet_link_priority", LINKED, (0, 1)),
+            ("ttl", (UDP,), (1,)),
+        ):
+            if kind not in supported_by and (value := block.number(name)) not in allowed:
                 transports = " or ".join(supported_by)
                 block.error(
                     name, f"found {value}; allowed: 1, unless the transport is {transports}"
@@ -73,8 +76,7 @@ def _build_link(keys: KeyMap, link: int, token_ms: int, heartbeat: _HeartbeatRul
     block = keys.link(link)
     interval, timeout = heartbeat(block, token_ms)
     if timeout <= interval:
-        reason = f"{timeout} ms must be greater than knet_ping_interval ({interval} ms)"
-        block.error("knet_ping_timeout", reason)
+        interval, timeout = _repair_heartbeat_ms(block, interval, timeout)
     return keys.settings(
         LinkSettings,
         block,
@@ -84,6 +86,17 @@ def _build_link(keys: KeyMap, link: int, token_ms: int, heartbeat: _HeartbeatRul
         ping_timeout_ns=timeout * MS,
         idle_interval_ns=timeout * MS,
     )
+
+
+def _repair_heartbeat_ms(block: Block, interval: int, timeout: int) -> tuple[int, int]:
+    """Make room for two pings per timeout. Corosync accepts timers with which the link flaps."""
+    problem = f"{timeout} ms is not greater than knet_ping_interval ({interval} ms)"
+    if not block.number("knet_ping_interval"):
+        interval = max(1, timeout // 2)
+    timeout = max(timeout, 2 * interval)
+    remedy = f"using an interval of {interval} ms and a timeout of {timeout} ms"
+    block.warning("knet_ping_timeout", f"{problem}; {remedy}")
+    return interval, timeout
 
 
 def _knet_heartbeat_ms(block: Block, token_ms: int) -> tuple[int, int]:

@@ -1,8 +1,8 @@
 """Identification of the local node in the node list.
 
 The search order is the one described under nodelist in corosync.conf(5); see find_local_node and
-generate_nodeid in Corosync's exec/totemconfig.c. The configuration is rejected unless the local
-node's addresses can be bound on this host.
+generate_nodeid in Corosync's exec/totemconfig.c. The configuration is rejected unless at least one
+of the local node's addresses can be bound on this host.
 """
 
 from collections.abc import Iterator, Sequence
@@ -68,8 +68,12 @@ class Candidate:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether all configured addresses have been resolved."""
-        return all(link in self.addresses for link in self.links)
+        """Whether enough of the configured addresses are resolved to identify and reach the node.
+
+        One address is enough, but it must be the first one if the node ID is derived from that.
+        """
+        needed = self.links if self.block.has("nodeid") else self.links[:1]
+        return not needed or any(link in self.addresses for link in needed)
 
     def configured_address(self, link: int) -> str:
         """Return the `ringN_addr` of a link as written in the file, or "" if it is not set."""
@@ -132,16 +136,19 @@ def find_local(
 
 
 def _check_local(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
+    has_usable_link = any(is_local(address, local) for address in local_node.addresses.values())
     for link, address in local_node.addresses.items():
         key = f"ring{link}_addr"
         others = [node.addresses.get(link, address) for node in candidates]
         if not is_local(address, local):
-            local_node.block.error(
-                key,
+            problem = (
                 f"node {printable(local_node.name)} is this host, but its address {address} is "
-                f"not local (local addresses: {_format_addresses(local.addresses)})",
-                is_temporary=True,
+                f"not local (local addresses: {_format_addresses(local.addresses)})"
             )
+            if has_usable_link:
+                local_node.block.warning(key, f"{problem}; link {link} is down until it appears")
+            else:
+                local_node.block.error(key, problem, is_temporary=True)
         elif is_loopback(address) and not all(map(is_loopback, others)):
             configured = local_node.configured_address(link)
             resolution = "" if is_loopback(configured) else f"{printable(configured)} resolves to "
@@ -154,9 +161,16 @@ def _check_local(local_node: Candidate, candidates: list[Candidate], local: Loca
 
 
 def add_zones(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
-    """Append the local interface (`%eth0`) to IPv6 link-local addresses, as sockets require."""
-    for link, address in local_node.addresses.items():
+    """Append the local interface (`%eth0`) to IPv6 link-local addresses, as sockets require.
+
+    If that interface is missing, the link's addresses count as unresolved.
+    """
+    for link, address in list(local_node.addresses.items()):
         zones = local_zones(address, local)
+        if needs_zone(address) and not zones and len(local_node.addresses) > 1:
+            for candidate in candidates:
+                candidate.addresses.pop(link, None)
+            continue
         if needs_zone(address) and len(zones) > 1:
             allowed = " or ".join(f"{address}%{zone}" for zone in sorted(zones))
             reason = f"{address} is assigned to several interfaces; use {allowed}"
@@ -176,6 +190,7 @@ def _find_by_node_id(keys: KeyMap, candidates: list[Candidate], node_id: int) ->
             return candidate
     reason = f"requested node ID {node_id} is not in the nodelist ({', '.join(map(str, ids))})"
     keys.report.error(None, "nodelist.node.nodeid", reason)
+    keys.report.is_host_unlisted = True
     return None
 
 
@@ -260,6 +275,7 @@ def _report_no_local(candidates: list[Candidate], local: LocalHost) -> None:
         for candidate in candidates
         for text in list(candidate.addresses.values()) or [candidate.name]
     ]
+    candidates[0].block.report.is_host_unlisted = True
     candidates[0].block.error(
         "",
         f"no node matches this host (nodelist: {_format_addresses(node_addresses)}; local "

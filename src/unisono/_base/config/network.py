@@ -94,16 +94,18 @@ def linked_settings(
     """Return the settings of ust or knet. `key_file` is used unless `totem.key` holds the key."""
     totem, kind = keys.section("totem"), choice.kind
     addresses = node_list.local.addresses if node_list else ()
+    numbers = node_list.local.links if node_list else []
     if node_list:
-        used = {link for node in node_list.nodes for link in _link_numbers(node.addresses)}
+        used = {link for node in node_list.nodes for link in node.links}
         check_interfaces(keys, kind, used)
-    links = link_settings(keys, _link_numbers(addresses), token_ms(keys), kind)
+    links = link_settings(keys, numbers, token_ms(keys), kind)
     mtu = totem.number("knet_mtu")
     if mtu and not _MTU_MIN <= mtu <= _MTU_MAX:
         used = min(max(mtu, _MTU_MIN), _MTU_MAX)
         totem.warning("knet_mtu", f"{mtu} is outside {_MTU_MIN}..{_MTU_MAX} bytes; using {used}")
     secure, knet = None, None
-    common = {"key_file": key_file, "key": inline_key(totem), "links": links}
+    needs_key = kind == UST or knet_crypto(totem).hash != "none"
+    common = {"key_file": key_file, "key": inline_key(totem, is_used=needs_key), "links": links}
     if kind == UST:
         private_key_file = node_list.private_key_file if node_list else ""
         secure = keys.settings(
@@ -114,17 +116,13 @@ def linked_settings(
         knet = keys.settings(KnetSettings, secret=b"", **crypto, **common)
     return TransportSettings(
         kind=kind,
-        bind_address=addresses[links[0].number] if links else "",
+        bind_address=next(filter(None, addresses), ""),
         port=links[0].port if links else 0,
         block_unlisted_ips=totem.is_enabled("block_unlisted_ips"),
         secure=secure,
         knet=knet,
         reason=choice.reason,
     )
-
-
-def _link_numbers(addresses: tuple[str, ...]) -> list[int]:
-    return [link for link, address in enumerate(addresses) if address]
 
 
 def transport_settings(

@@ -57,8 +57,7 @@ def read_nodes(keys: KeyMap, kind: str, resolver: Resolver, local: LocalHost) ->
         report.error(None, "nodelist.node", problem if candidates else _NO_NODES_MESSAGE)
         return None
     for candidate in candidates:
-        for link in _allowed_links(candidate, kind):
-            _resolve(candidate, link, ip_version, resolver)
+        _resolve(candidate, _allowed_links(candidate, kind), ip_version, resolver)
     local_node = find_local(keys, kind, candidates, resolver, local)
     if local_node is not None:
         add_zones(local_node, candidates, local)
@@ -84,7 +83,7 @@ def read_nodes(keys: KeyMap, kind: str, resolver: Resolver, local: LocalHost) ->
 def _node_settings(
     keys: KeyMap, candidates: list[Candidate], public: Sequence[bytes]
 ) -> tuple[NodeSettings, ...]:
-    links = range(1 + max(link for candidate in candidates for link in candidate.addresses))
+    links = range(1 + max(link for node in candidates for link in (*node.links, *node.addresses)))
     return tuple(
         keys.settings(
             NodeSettings,
@@ -118,18 +117,22 @@ def _allowed_links(candidate: Candidate, kind: str) -> list[int]:
     return [link for link in candidate.links if link < count]
 
 
-def _resolve(candidate: Candidate, link: int, ip_version: str, resolver: Resolver) -> None:
-    configured = candidate.configured_address(link)
-    address = resolve_address(configured, ip_version, resolver)
-    if address is not None:
-        candidate.addresses[link] = address
-        return
-    candidate.block.error(
-        f"ring{link}_addr",
-        f"cannot resolve {printable(configured)} with ip_version {ip_version}; expected an IP "
-        "address or a resolvable host name",
-        is_temporary=is_host_name(configured),
-    )
+def _resolve(candidate: Candidate, links: list[int], ip_version: str, resolver: Resolver) -> None:
+    """Resolve a node's addresses. An unknown host name is no error if another link works."""
+    for link in links:
+        address = resolve_address(candidate.configured_address(link), ip_version, resolver)
+        if address is not None:
+            candidate.addresses[link] = address
+    for link in links:
+        if link in candidate.addresses:
+            continue
+        key, configured = f"ring{link}_addr", candidate.configured_address(link)
+        problem = f"cannot resolve {printable(configured)} with ip_version {ip_version}"
+        if is_host_name(configured) and candidate.is_resolved:
+            candidate.block.warning(key, f"{problem}; link {link} is down until the name resolves")
+        else:
+            reason = f"{problem}; expected an IP address or a resolvable host name"
+            candidate.block.error(key, reason, is_temporary=is_host_name(configured))
 
 
 # -- node IDs and cross-node checks ----------------------------------------------------------------

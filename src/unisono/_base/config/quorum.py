@@ -4,6 +4,8 @@ Incompatible options are errors, and an option that is disabled by another produ
 Compare votequorum_readconfig in Corosync's exec/votequorum.c.
 """
 
+import re
+from itertools import takewhile
 from typing import Final
 
 from unisono._base.config.directive import U32_MAX
@@ -53,8 +55,9 @@ def quorum_settings(keys: KeyMap, node_list: NodeList | None) -> QuorumSettings:
         two_node=two_node,
         wait_for_all=wait_for_all,
         last_man_standing=_last_man_standing(quorum, nodes, wait_for_all=wait_for_all),
-        auto_tie_breaker=_auto_tie_breaker(quorum, node_votes, wait_for_all=wait_for_all),
-        auto_tie_breaker_node=tie_breaker,
+        auto_tie_breaker=bool(tie_breaker)
+        and _auto_tie_breaker(quorum, node_votes, wait_for_all=wait_for_all),
+        auto_tie_breaker_node=tie_breaker or "lowest",
         allow_downscale=quorum.is_enabled("allow_downscale"),
         expected_votes_tracking=tracks_expected_votes,
         device_votes=device_votes,
@@ -163,16 +166,22 @@ def _auto_tie_breaker(quorum: Block, node_votes: int, *, wait_for_all: bool) -> 
 
 
 def _tie_breaker_nodes(quorum: Block, nodes: tuple[NodeSettings, ...]) -> str | tuple[NodeId, ...]:
-    """Parse `auto_tie_breaker_node` into `lowest`, `highest` or a tuple of node IDs."""
+    """Parse `auto_tie_breaker_node` into `lowest`, `highest` or a tuple of node IDs.
+
+    As in Corosync, the list ends at the first text that is not a node ID, and an empty list
+    disables the tie breaker.
+    """
     text = quorum.text("auto_tie_breaker_node")
     if text in ("lowest", "highest"):
         return text
-    words = text.split()
-    if not words or not all(map(_is_node_id, words)):
+    listed = re.split(r"[^0-9\s]", text, maxsplit=1)[0]
+    node_ids = tuple(NodeId(int(word)) for word in takewhile(_is_node_id, listed.split()))
+    if not node_ids or listed != text or len(node_ids) < len(text.split()):
+        used = " ".join(map(str, node_ids))
+        effect = f"using only {used}" if used else "auto_tie_breaker is disabled"
         allowed = "lowest, highest, or a space-separated list of node IDs"
-        quorum.error("auto_tie_breaker_node", f"found {printable(text)}; allowed: {allowed}")
-        return "lowest"
-    node_ids = tuple(NodeId(int(word)) for word in words)
+        reason = f"found {printable(text)}; allowed: {allowed}; {effect}"
+        quorum.warning("auto_tie_breaker_node", reason)
     known = {node.node_id for node in nodes}
     if unknown_ids := [str(node) for node in node_ids if node not in known]:
         reason = f"refers to nodes that are not in the nodelist: {', '.join(unknown_ids)}"

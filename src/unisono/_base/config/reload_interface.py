@@ -1,8 +1,8 @@
 """The events that services and the daemon exchange during a reload.
 
 Services emit the effects `ReadConfiguration`, `SettingsChanged` and `CryptoStepDue`, and receive
-the requests `ConfigurationRead` and `ReloadRequested`. Services make all decisions about a reload,
-and the daemon does all file I/O.
+the requests `ConfigurationRead`, `ReloadRequested` and `NamesResolvable`. Services make all
+decisions about a reload, and the daemon does all file I/O.
 """
 
 from collections.abc import Mapping
@@ -38,11 +38,18 @@ class ConfigurationRead:
     ticket: int
     changes: Changes | None
     problems: tuple[str, ...] = ()
+    is_unlisted: bool = False
+    """Whether the file is valid except that its nodelist does not contain this node."""
 
 
 @event
 class ReloadRequested:
     """A reload request from the local administrator. Its outcome is reported in the log."""
+
+
+@event
+class NamesResolvable:
+    """A report that an unresolved address in the running nodelist may now be available."""
 
 
 @event

@@ -37,6 +37,7 @@ _DIGITS_MAX: Final = 9
 _UNIMPLEMENTED: Final = Status.UNIMPLEMENTED
 _OBSOLETE: Final = Status.OBSOLETE
 _EXTERNAL: Final = Status.EXTERNAL
+_USES_DEFAULT: Final = "the default applies"
 _FACILITIES: Final = (
     "auth authpriv cron daemon ftp kern lpr mail news syslog user uucp "
     "local0 local1 local2 local3 local4 local5 local6 local7"
@@ -57,7 +58,13 @@ def _resource(path: str, description: str) -> SectionSchema:
         path,
         description,
         number(
-            "poll_period", 3000, "Interval between checks.", _UNIMPLEMENTED, kind=U64, unit="ms"
+            "poll_period",
+            3000,
+            "Interval between checks.",
+            _UNIMPLEMENTED,
+            kind=U64,
+            unit="ms",
+            if_invalid=_USES_DEFAULT,
         ),
         text("max", "Upper limit for the resource.", _UNIMPLEMENTED),
         text(
@@ -73,11 +80,11 @@ def _host_resource(path: str, description: str, limit_description: str) -> Secti
         path,
         description,
         number("poll_period", 3000, "Interval between checks.", kind=U64, unit="ms", low=500,
-            high=120_000),
+            high=120_000, if_invalid=_USES_DEFAULT),
         text("max", f"Upper limit for the resource, {limit_description}."),
         keyword("recovery", "none", "none watchdog quit reboot",
             "Action to take when the limit is exceeded. With any value except none, the watchdog "
-            "resets the node.", unimplemented_choice="shutdown"),
+            "resets the node.", unimplemented_choice="shutdown", if_invalid="no action is taken"),
     )  # fmt: skip
 
 
@@ -127,9 +134,10 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             f"(knet, default {KNET_FRAME_BYTES_MAX}). Transport ust discovers the MTU "
             "automatically.", low=256, high=65_536, unit="bytes", zero_is_default=True),
         keyword("clear_node_high_bit", "no", "yes no",
-            "Clear the most significant bit of generated node IDs."),
+            "Clear the most significant bit of generated node IDs.", if_invalid=_USES_DEFAULT),
         keyword("block_unlisted_ips", "yes", "yes no",
-            "Drop datagrams from addresses that are not in the node list (udpu)."),
+            "Drop datagrams from addresses that are not in the node list (udpu).",
+            if_invalid="unlisted addresses stay blocked"),
         timer("token", 3000, "Time without receiving the token after which it is considered lost."),
         number("failover_timeout", None,
             "Time after which a silent node is excluded (ust, knet): from 200 ms up to the token "
@@ -170,7 +178,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         count("max_messages", 17,
             "Maximum number of messages that one node sends per token visit."),
         keyword("cancel_token_hold_on_retransmit", "no", "yes no",
-            "Do not hold the token while retransmissions are requested.", reload=True),
+            "Do not hold the token while retransmissions are requested.", reload=True,
+            if_invalid=_USES_DEFAULT),
         number("heartbeat_failures_allowed", 0,
             "Number of missed heartbeats to tolerate. 0 disables heartbeats.", _UNIMPLEMENTED),
         timer("max_network_delay", 50, "Maximum one-way network delay, used for heartbeat timing.",
@@ -190,7 +199,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         keyword("secauth", None, "on off",
             "Shorthand for crypto_cipher aes256 and crypto_hash sha256 (knet). Transport ust is "
             "always encrypted.", derived_default="on (ust), off (knet, udpu, udp)", must_match=True,
-            knet_reload=True),
+            knet_reload=True, if_invalid="this line does NOT enable encryption; only `on` does"),
         text("keyfile", "Path of the cluster key file (ust, knet).",
             default="/etc/corosync/authkey", knet_reload=True),
         text("key", "The cluster key as an inline value (ust, knet). Ignored if keyfile is set.",
@@ -235,7 +244,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         text("mcastaddr", "Multicast address (udp). The default is derived from cluster_name.",
             must_match=True),
         keyword("broadcast", "no", "yes no", "Use broadcast instead of multicast (udp, IPv4).",
-            must_match=True),
+            must_match=True, if_invalid=_USES_DEFAULT),
         number("mcastport", 5405,
             "UDP port. Transport udp also sends from this port minus one. With ust and knet, the "
             "default for link N is 5405 + N.", kind=U16, zero_is_default=True, must_match=True),
@@ -256,10 +265,11 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             zero_is_default=True),
         number("knet_pong_count", 2,
             "Number of consecutive heartbeat replies before a link is considered up (ust, knet).",
-            high=255, zero_is_default=True, reload=True),
+            high=255, zero_is_default=True, reload=True, if_invalid=_USES_DEFAULT),
         keyword("knet_transport", "udp", "udp sctp",
             "Transport protocol of the link. Only udp is supported."),
-        number("ringnumber", 0, "Corosync 2.x name of linknumber.", _OBSOLETE),
+        number("ringnumber", 0, "Corosync 2.x name of linknumber.", _OBSOLETE,
+            if_invalid=_USES_DEFAULT),
         repeated=True,
     ),
     section(
@@ -430,7 +440,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         text("watchdog_device", "Path of the watchdog device, or off to disable it.",
             default="off"),
         number("watchdog_timeout", 6, "Timeout after which the watchdog resets the node.", low=2,
-            high=120, unit="s"),
+            high=120, unit="s", if_invalid=_USES_DEFAULT),
     ),
     _resource("resources.system", "Resources of the host."),
     _host_resource("resources.system.memory_used", "Memory usage, excluding caches.",

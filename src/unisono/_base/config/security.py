@@ -124,13 +124,13 @@ def ust_cipher(totem: Block) -> str:
     return cipher if cipher in CIPHERS else CIPHERS[0]
 
 
-def inline_key(totem: Block) -> str:
+def inline_key(totem: Block, *, is_used: bool) -> str:
     """Return `totem.key`, or "" if it is not set or is overridden by `totem.keyfile`."""
     if "key" not in totem.explicit or totem.explicit_text("keyfile"):
         return ""
     secret = totem.text("key")
     size = len(secret.encode("utf-8", "surrogateescape"))
-    if not KEY_BYTES_MIN <= size <= KEY_BYTES_MAX:
+    if is_used and not KEY_BYTES_MIN <= size <= KEY_BYTES_MAX:
         totem.error("key", f"found {size} bytes; allowed: {KEY_BYTES_MIN}..{KEY_BYTES_MAX}")
     return secret
 

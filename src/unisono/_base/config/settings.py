@@ -11,6 +11,7 @@ The field names of `RingSettings`, `Failover` and `QuorumSettings` are part of
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
 from unisono._base.config.directive import KeyValue
@@ -108,6 +109,17 @@ class NodeSettings:
     """The UDP port of an embedded member on all links, or 0 to use each link's port."""
 
     @property
+    def links(self) -> list[int]:
+        """The links that are configured for the node, including those that are unresolved."""
+        pairs = zip_longest(self.names, self.addresses)
+        return [link for link, pair in enumerate(pairs) if any(pair)]
+
+    @property
+    def unresolved_links(self) -> list[int]:
+        """The links whose `ringN_addr` could not be converted to an address yet."""
+        return [link for link in self.links if not self.addresses[link]]
+
+    @property
     def address_summary(self) -> str:
         """The node's addresses, separated by spaces."""
         return " ".join(filter(None, self.addresses))
@@ -141,7 +153,7 @@ class LinkedSettings:
     link_mode: str = _set_by("totem.link_mode")
     """The link selection policy: `passive`, `active` or `rr`."""
     links: tuple[LinkSettings, ...] = ()
-    """The links on which the local node has an address, in ascending order."""
+    """The links that are configured for the local node, in ascending order."""
     mtu_bytes: int = _set_by("totem.knet_mtu")
     """The maximum IP packet size, or 0 for path MTU discovery."""
     mtu_interval_ns: int = _set_by("totem.knet_pmtud_interval")

@@ -13,7 +13,11 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import Any, Final, Protocol
 
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    NamesResolvable,
+    ReloadRequested,
+)
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     ClientBehind,
@@ -70,6 +74,7 @@ _SERVICE_REQUESTS: Final = frozenset(
         ExpectedVotesStored,
         KeysChanged,
         ConfigurationRead,
+        NamesResolvable,
         ReloadRequested,
         ReadersBehind,
         Leave,

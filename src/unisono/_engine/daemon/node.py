@@ -9,12 +9,13 @@ import errno
 import os
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
-from unisono._base.config.reload_interface import ReloadRequested, SettingsChanged
-from unisono._base.config.settings import Settings
+from unisono._base.config.reload_interface import NamesResolvable, ReloadRequested, SettingsChanged
+from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Nanos
 from unisono._base.ipc_interface import (
@@ -31,7 +32,7 @@ from unisono._base.ipc_interface import (
 )
 from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave, Left, Log, StoreRingSeq
+from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
 from unisono._engine.daemon.absent_nodes import AbsentNodes
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
@@ -40,6 +41,7 @@ from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
+from unisono._engine.daemon.unresolved_names import retry_unresolved_names
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.config_reloader import Load, no_config_file
 from unisono._engine.driver.observer_driver import ObserverDriver
@@ -60,6 +62,8 @@ BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
 BACKLOG_REPORT_CLIENTS_MAX: Final = 16
 """Maximum number of backlogged clients listed in the status report."""
+DEPARTURE_SECONDS: Final = 1.0
+"""The time that a member has to leave after a reload has removed it."""
 EXIT_RING_ID_FILE = 21
 """Exit status if the ring sequence cannot be stored at start-up. It matches Corosync's."""
 
@@ -80,9 +84,8 @@ class Node:
     __slots__ = (
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
-        "_settings", "_totem", "_votes_file",
-        "blackbox", "counters", "end_batch", "formed", "on_log", "stopped",
-        "submit",
+        "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
+        "formed", "on_log", "stopped", "submit",
     )  # fmt: skip
 
     def __init__(
@@ -115,6 +118,7 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._leaving = False
         self._exit_status = 0
+        self._name_retries: asyncio.Task[None] | None = None
         self.counters = Counters()
         self._pauses = PauseStatistics()
         self._ipc = IpcServers(instance, self, ipc_type=settings.ipc_type, log_events=self._on_log)
@@ -209,6 +213,7 @@ class Node:
             raise
         self._absent_nodes.start()
         self._observer.start()
+        self._retry_unresolved_names()
         self._host.start()
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
@@ -233,6 +238,8 @@ class Node:
         self._reloader.close()
         self._absent_nodes.close()
         self._observer.close()
+        if self._name_retries is not None:
+            self._name_retries.cancel()
         self._ipc.close()
         self._network.close()
         self._ring_seq.close()
@@ -292,7 +299,8 @@ class Node:
     def _on_settings(self, effect: SettingsChanged) -> None:
         """Apply reloaded settings to the log, ring and network. The services already have them."""
         changes = effect.changes
-        settings = self._settings = changes.settings
+        previous, settings = self._settings, changes.settings
+        self._settings = settings
         for change in changes.applied:
             self.on_log(Log(LogEvent.SETTING_CHANGED, text=change.summary))
         for change in changes.refused:
@@ -300,9 +308,39 @@ class Node:
             self.on_log(Log(LogEvent.SETTING_KEPT, text=change.summary + advice))
         if changes.applied:
             self._log.configure(settings.logging)
-            nodes = [node.node_id for node in settings.nodes]
-            self._driver.submit(Reconfigure(settings.ring, nodes))
-            self._network.reconfigure(settings)
+            removed = set(self._totem.members) - {node.node_id for node in settings.nodes}
+            self._reconfigure_ring(
+                tuple(node for node in previous.nodes if node.node_id in removed)
+            )
+            self._retry_unresolved_names()
+
+    def _reconfigure_ring(self, departing: tuple[NodeSettings, ...] = ()) -> None:
+        """Pass the settings to the ring and the network.
+
+        Removed members stay reachable for a moment, so that they learn the outcome of the reload
+        and leave cleanly. Cutting them off would stall the ring until it detects their failure.
+        """
+        settings = replace(self._settings, nodes=self._settings.nodes + departing)
+        self._driver.submit(Reconfigure(settings.ring, [node.node_id for node in settings.nodes]))
+        self._network.reconfigure(settings)
+        if departing:
+            self._loop.call_later(DEPARTURE_SECONDS, self._drop_removed_nodes)
+
+    def _drop_removed_nodes(self) -> None:
+        if self.stopped.done():
+            return
+        listed = {node.node_id for node in self._settings.nodes}
+        for node in set(self._totem.members) - listed:
+            self._driver.submit(NodeDown(node))
+        self._reconfigure_ring()
+
+    def _retry_unresolved_names(self) -> None:
+        if self._name_retries is None or self._name_retries.done():
+            self._name_retries = self._loop.create_task(
+                retry_unresolved_names(
+                    lambda: self._settings, lambda: self._driver.submit(NamesResolvable())
+                )
+            )
 
     # -- client admission --------------------------------------------------------------------------
 

@@ -129,7 +129,8 @@ class _RunningHost(SystemResolver, LocalHost):
         self._hosts: dict[str, list[str]] = {}
         for node in running.nodes:
             for name, address in zip(node.names, node.addresses, strict=False):
-                self._hosts.setdefault(name, []).append(address)
+                if address:
+                    self._hosts.setdefault(name, []).append(address)
             if node.node_id == running.node_id:
                 self.addresses = [*filter(None, node.addresses), *self.addresses]
 

@@ -34,6 +34,7 @@ It may raise ConfigErrors, UnisonoError or OSError.
 class _LoadResult(NamedTuple):
     loaded: LoadedConfig | None
     problems: tuple[str, ...]
+    is_unlisted: bool = False
 
 
 class ConfigReloader:
@@ -128,7 +129,7 @@ class ConfigReloader:
         try:
             result = _LoadResult(self._load(request), ())
         except ConfigErrors as error:
-            result = _LoadResult(None, tuple(error.errors))
+            result = _LoadResult(None, tuple(error.errors), error.is_host_unlisted)
         except (UnisonoError, OSError) as error:
             result = _LoadResult(None, (str(error),))
         except Exception as error:  # noqa: BLE001  report it without stopping the ring
@@ -163,7 +164,7 @@ class ConfigReloader:
             for warning in result.loaded.warnings:
                 self._warn(warning)
         for effect in requests:
-            self._on_result(ConfigurationRead(effect.ticket, changes, problems))
+            self._on_result(ConfigurationRead(effect.ticket, changes, problems, result.is_unlisted))
         self._start()
 
 

@@ -57,6 +57,8 @@ def _find_port_errors(settings: Settings) -> Iterator[str]:
         local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
         ports = [(local_node.addresses[link.number], link.port) for link in transport.linked.links]
     for address, port in ports:
+        if not address:  # the name of this link does not resolve yet
+            continue
         if needs_privileges(port):
             yield f"port {port} requires privileges; choose a mcastport of 1026 or higher"
         # multicast ports can be shared

@@ -2,11 +2,13 @@
 
 A node shuts down if the first peers that it meets have a higher version, even if it is merged into
 their ring. A node that has already been part of a cluster keeps running next to newer peers, so
-that a new version can be rolled out one node at a time.
+that a new version can be rolled out one node at a time. Unlike in Corosync, a node also stays if a
+majority runs its version: otherwise one node with a newer file would stop every node that restarts.
 
 See config_version in corosync.conf(5) and cmap_sync_* in Corosync's exec/cmap.c.
 """
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from unisono._base.event import event
@@ -29,6 +31,18 @@ class MemberRecord:
     join_count: int
     is_member: bool
     config_version: int
+
+
+def log_older_versions(context: ServiceContext, versions: Mapping[NodeId, int]) -> None:
+    """Log each node whose version is older than another's. Version 0 is never compared."""
+    newest = max(sorted(versions), key=versions.__getitem__, default=context.node_id)
+    for node, version in sorted(versions.items()):
+        if 0 < version < versions[newest]:
+            text = (
+                f"its config_version {version} is older than version {versions[newest]} on node "
+                f"{newest}; copy the newest file to all nodes"
+            )
+            context.on_log(LogEvent.NODE_MISCONFIGURED, node, newest, text)
 
 
 class ConfigVersion(Service):
@@ -98,21 +112,21 @@ class ConfigVersion(Service):
         highest = max(self._versions.values(), default=0)
         is_first = not self._has_met_peers
         self._has_met_peers = self._has_met_peers or len(self.context.members) > 1
-        if self._version and highest > self._version:
-            self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, highest)
-            if not is_first:
-                return
+        log_older_versions(self.context, self._versions)
+        if not 0 < self._version < highest:
+            return
+        self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, highest)
+        if is_first and not self._is_version_of_majority():
             reason = (
                 f"local config_version {self._version} is older than the cluster's {highest}: "
                 "update the configuration file"
             )
-            shut_down = ShutDown(reason=reason, clean=True, status=EXIT_KILLED)
-            self.context.effects.append(shut_down)
-        elif self._version and any(
-            0 < version < self._version for version in self._versions.values()
-        ):
-            lowest = min(version for version in self._versions.values() if version)
-            self.context.on_log(LogEvent.CONFIG_VERSION_MISMATCH, self._version, lowest)
+            self.context.effects.append(ShutDown(reason=reason, clean=True, status=EXIT_KILLED))
+
+    def _is_version_of_majority(self) -> bool:
+        """Return True if most of the configured nodes are present and run this node's version."""
+        count = list(self._versions.values()).count(self._version)
+        return 2 * count > len(self.context.settings.nodes)
 
     def sync_abort(self) -> None:
         """Discard the versions announced in the aborted synchronisation."""

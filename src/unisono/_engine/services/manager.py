@@ -11,7 +11,11 @@ from collections.abc import Callable, Sequence
 from struct import error as StructError
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    NamesResolvable,
+    ReloadRequested,
+)
 from unisono._base.config.settings import AccessSettings, Settings
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, ClientId, Nanos
@@ -60,6 +64,7 @@ Request: TypeAlias = (
     | KeysChanged
     | ReadersBehind
     | ConfigurationRead
+    | NamesResolvable
     | ReloadRequested
     | RingLost
     | Leave

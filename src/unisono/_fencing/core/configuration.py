@@ -15,6 +15,7 @@ from unisono._base.config.directive import Directive, Status
 from unisono._base.config.grammar import Entry, Location, ParsedFile, Section, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
+from unisono._base.config.repeated_keys import describe_repeat
 from unisono._base.config.settings import LoggingSettings
 from unisono._fencing.core.grammar import Node, Value, parse
 from unisono._fencing.core.schema import (
@@ -47,6 +48,8 @@ _UUID_CHARACTERS: Final = 36
 _Settings = TypeVar("_Settings")
 Resolve = Callable[[str, int], str]
 """Returns the address of a host name for IP version 4 or 6, or the name itself if it has none."""
+_GROUP_SECTION: Final = "groups.group"
+"""The section in which each line adds an item, so that keys may repeat."""
 _LENIENT_KEYS: Final = ("fence_virtd.foreground", "fence_virtd.debug")
 """Keys for which fence_virtd reads any text that is not a number as 0."""
 
@@ -101,6 +104,10 @@ class _Block:
             else:
                 self.report.error(value.location, subject, reason)
             return
+        if value.name in self.given and self.path != _GROUP_SECTION:
+            shown = None if row.is_secret else value.text
+            reason = describe_repeat(self._locations[value.name], value.location, shown)
+            self.report.warning(value.location, subject, reason)
         self.given[value.name] = found
         self.all.append((value.name, value.text, value.location))
         self._locations[value.name] = value.location

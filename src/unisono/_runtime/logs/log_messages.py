@@ -206,6 +206,12 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.RELOAD_DROPPED: LogMessage(
         _WARNING, "CFG", "Config reload requested by node {a} was aborted; nothing was changed"
     ),
+    LogEvent.RELOAD_VETOED: LogMessage(
+        _ERROR, "CFG", "Config reload vetoed by node {a}: {text}", per_subject=True
+    ),
+    LogEvent.NODE_MISCONFIGURED: LogMessage(
+        _WARNING, "CFG", "Node {a} is misconfigured: {text}", per_subject=True
+    ),
     LogEvent.CONFIGURATION_REFUSED: LogMessage(
         _ERROR, "CFG", "Unable to reload the configuration: {text}", per_subject=True
     ),
@@ -350,6 +356,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         per_subject=True,
     ),
     LogEvent.LINK_NOT_OPENED: LogMessage(_WARNING, "TOTEM", "Cannot open link {a} yet: {text}"),
+    LogEvent.LINK_OPENED: LogMessage(_NOTICE, "TOTEM", "Opened link {a}: its address is available"),
     LogEvent.ADDRESS_CHANGED: LogMessage(
         _NOTICE, "TOTEM", "Node {a} on link {b}: {text}", per_subject=True
     ),

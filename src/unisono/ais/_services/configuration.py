@@ -7,6 +7,7 @@ from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.grammar import Location, ParsedFile, Section, parse, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
 from unisono._base.config.logs import logging_settings
+from unisono._base.config.repeated_keys import describe_repeat
 from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.context import RequestError
@@ -19,6 +20,7 @@ from unisono.ais._wire.objects import Limit, Namespace, Quota, Settings
 
 LOGGING: Final = "logging"
 ROOT_ONLY: Final = (Entry(0, uid=0),)
+_REPEATABLE: Final = frozenset(("admit", "create", "policy"))
 _EVERYBODY: Final = (Entry(0, everybody=True),)
 
 
@@ -70,6 +72,10 @@ class _Block:
                 reason = f"found {printable(entry.value)}; allowed: {row.allowed}"
                 self._report.error(entry.location, key_path, reason)
             else:
+                if entry.key in self._values and entry.key not in _REPEATABLE:
+                    first = self._occurrences[entry.key][-1][1]
+                    reason = describe_repeat(first, entry.location, entry.value)
+                    self._report.warning(entry.location, key_path, reason)
                 self._values[entry.key] = value
                 self._occurrences.setdefault(entry.key, []).append((entry.value, entry.location))
 

@@ -24,6 +24,15 @@ assert _REPORT.size == 12
 _KIND_PROPOSAL: Final = 1
 _KIND_REPORT: Final = 64
 _LISTS: Final = ("applied", "refused", "problems")
+_SCALARS: Final = {
+    "settings": 0,
+    "crypto": "",
+    "votes": 0,
+    "votes_summary": "",
+    "config_version": 0,
+    "is_unlisted": False,
+}
+"""The other fields of a report, with the values that they have if they are absent."""
 
 
 @event
@@ -46,6 +55,9 @@ class Report:
     `applied` and `refused` are lists of [directive, old value, new value], and `problems` is a list
     of error messages. `settings` is the fingerprint of the resulting settings, or 0 if absent.
     `crypto` is the fingerprint of the resulting knet ciphers and key, or empty if absent.
+    `votes` is the fingerprint of everything that determines quorum, or 0 if absent, and
+    `votes_summary` describes it. `removes` lists the members that are missing from the node's file,
+    and `is_unlisted` is true if the node itself is missing from it.
     """
 
 
@@ -98,10 +110,11 @@ def _decode_body(data: bytes) -> dict[str, Any]:
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
             raise WireError(f"reload report has a malformed {name!r} list")
         validated[name] = entries
-    settings = body.get("settings")
-    validated["settings"] = settings if isinstance(settings, int) else 0
-    crypto = body.get("crypto")
-    validated["crypto"] = crypto if isinstance(crypto, str) else ""
+    for name, absent in _SCALARS.items():
+        validated[name] = body[name] if type(body.get(name)) is type(absent) else absent
+    removes = validated["removes"] = body.get("removes", [])
+    if not isinstance(removes, list) or not all(isinstance(node, int) for node in removes):
+        raise WireError("reload report has a malformed 'removes' list")
     return validated
 
 

@@ -44,7 +44,11 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 POLL_INTERVAL_SECONDS: Final = 10.0
-"""How often interface MTUs are checked and unopened links are retried."""
+"""How often interface MTUs are checked."""
+RETRY_INTERVAL_SECONDS: Final = 1.0
+"""How often links that could not be opened are retried."""
+_NO_INTERFACE: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENODEV, errno.ENXIO, None))
+"""The errors for a missing address or interface. if_nametoindex() sets no error number."""
 _NEVER: Final = 1 << 63
 Route: TypeAlias = tuple[Sender, list[SocketAddress]]
 
@@ -89,7 +93,7 @@ class LinkedTransport:
         "_handlers", "_links", "_loop", "_machine", "_me", "_nodes", "_on_failure", "_on_log",
         "_on_peer_exit", "_pause_ns", "_poll_timer", "_receive", "_routes", "_timer", "_wanted",
         "_is_failover_suspended", "_link_config",
-        "counters",
+        "counters", "_open_errors", "_retry_timer",
     )  # fmt: skip
 
     def __init__(
@@ -130,6 +134,9 @@ class LinkedTransport:
         self._timer: asyncio.Handle | None = None
         self._armed_ns = _NEVER
         self._poll_timer: asyncio.TimerHandle | None = None
+        self._retry_timer: asyncio.TimerHandle | None = None
+        self._open_errors: dict[int, str] = {}
+        """The last logged error of each link that is not open."""
         self._deferred: list[Any] = []
         self._routes: dict[tuple[Path, ...], list[Route]] = {}
         self._handlers: dict[type, Callable[[Any], None]] = {
@@ -252,7 +259,7 @@ class LinkedTransport:
 
     def close(self) -> None:
         self._closed = True
-        for timer in (self._timer, self._poll_timer):
+        for timer in (self._timer, self._poll_timer, self._retry_timer):
             if timer is not None:
                 timer.cancel()
         for link in self._links.values():
@@ -276,10 +283,10 @@ class LinkedTransport:
         errors = self._open_links()
         for error in errors.values():
             cause = error.__cause__
-            is_absent = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
+            is_absent = isinstance(cause, OSError) and cause.errno in _NO_INTERFACE
             if not (is_absent and self._links):
                 raise error
-        self._log_open_errors(errors)
+        self._retry_later(errors)
 
     def _open_links(self) -> dict[int, ConfigError]:
         """Open the links that are not open yet, and return the errors by link number."""
@@ -293,12 +300,22 @@ class LinkedTransport:
                 errors[config.number] = error
                 continue
             self._routes.clear()
+            if self._open_errors.pop(config.number, ""):
+                self._on_log(Log(LogEvent.LINK_OPENED, config.number))
             self._machine.submit(PathLimit(config.number, link.max_payload), Nanos(self._clock()))
         return errors
 
-    def _log_open_errors(self, errors: Mapping[int, ConfigError]) -> None:
+    def _retry_later(self, errors: Mapping[int, ConfigError]) -> None:
+        """Log the errors that are new, and schedule another attempt to open those links."""
         for number, error in errors.items():
-            self._on_log(Log(LogEvent.LINK_NOT_OPENED, number, text=str(error)))
+            if self._open_errors.get(number) != str(error):
+                self._open_errors[number] = str(error)
+                self._on_log(Log(LogEvent.LINK_NOT_OPENED, number, text=str(error)))
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+        if errors:
+            retry = self._open_missing_links
+            self._retry_timer = self._loop.call_later(RETRY_INTERVAL_SECONDS, retry)
 
     def _open(self, config: LinkSettings) -> Link:
         own = _endpoint(self._nodes[self._me], config.number)
@@ -324,7 +341,7 @@ class LinkedTransport:
     def _open_missing_links(self) -> None:
         """Open the links that failed earlier or were added since."""
         if len(self._links) < len(self._wanted):
-            self._log_open_errors(self._open_links())
+            self._retry_later(self._open_links())
             self._call_guarded(self._drain)
 
     def _poll(self) -> None:

@@ -1,10 +1,11 @@
 """Cluster-wide reload of the configuration.
 
 If all members run Unisono, a reload is atomic. One node proposes it (see `wire.service.reload`),
-and every member reads its file and multicasts a report. If all reports are good, each member
-applies the new settings when the last report is delivered; otherwise nothing changes anywhere. The
-requester receives every member's report. When a ring forms, the members compare fingerprints and
-either converge on the same settings or log which nodes differ.
+and every member reads its file and multicasts a report. When the last report is delivered, each
+member applies the new settings, or leaves if they no longer list it. If any report amounts to a
+veto (see `reload_reports`), nothing changes anywhere. The requester receives every member's report.
+When a ring forms, the members compare fingerprints and either converge on the same settings or log
+which nodes differ.
 
 With Corosync members, its reload_config message is used instead (exec/cfg.c): each node reloads
 independently and failures are not reported to the others.
@@ -12,21 +13,21 @@ independently and failures are not reported to the others.
 The daemon reads the files, so that disk I/O never blocks the ring.
 """
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.config.changes import Change, Changes, compare, fingerprint
+from unisono._base.config.changes import Changes, compare, fingerprint
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoStep,
     ReadConfiguration,
     SettingsChanged,
 )
-from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
+from unisono._base.ipc_interface import ShutDown
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered, Guarantee, Multicast
 from unisono._base.wire.service import extension
@@ -35,11 +36,12 @@ from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
 from unisono._engine.agreement import Agreement, select_version
 from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
+from unisono._engine.services.cfg.reload_reports import Decision, Reports, decide, make_report
+from unisono._engine.services.config_version import log_older_versions
 from unisono._engine.services.service import ServiceContext
 
 UNCOORDINATED_READS_MAX: Final = 2
-_CRYPTO_SALT: Final = b"unisono/reload/knet"
-_CRYPTO_BYTES: Final = 8
+_NO_DECISION: Final = Decision({}, frozenset())
 _UNCHANGED: Final = "nothing was changed on any node"
 ReloadCallback: TypeAlias = Callable[[CsError, dict[str, Any]], None]
 """A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
@@ -73,10 +75,9 @@ class _ReloadRequest:
 
 
 class _Write(NamedTuple):
-    """A write to a CMAP key that backs a setting. A `text` of None deletes the key."""
+    """A write to the CMAP keys that back settings. A value of None deletes the key."""
 
-    name: str
-    text: str | None
+    values: dict[str, str | None]
     callback: Callable[[CsError], None]
 
 
@@ -161,10 +162,18 @@ class Reload:
         else:
             self._propose()
 
-    def _finish(self, request: _ReloadRequest, error: CsError, text: str) -> None:
+    def _finish(
+        self, request: _ReloadRequest, error: CsError, text: str, decision: Decision = _NO_DECISION
+    ) -> None:
         self._request = None
         nodes = {node: report.body for node, report in sorted(request.reports.items())}
-        outcome = {"is_applied": error is CsError.OK, "text": text, "nodes": nodes}
+        outcome = {
+            "is_applied": error is CsError.OK,
+            "text": text,
+            "nodes": nodes,
+            "vetoes": decision.vetoes,
+            "removed": [] if decision.vetoes else sorted(decision.removed),
+        }
         for callback in request.callbacks:
             callback(error, outcome)
         self._propose()
@@ -178,22 +187,28 @@ class Reload:
         configuration file. If it is invalid, the callback receives INVALID_PARAM and the reason is
         logged.
         """
-        self._writes.append(_Write(name, text, callback))
+        self._writes.append(_Write({name: text}, callback))
         self._write_next()
+
+    def resolve_names(self) -> None:
+        """Derive the running settings again, to add the addresses that have become available."""
+        if all(write.values for write in self._writes):
+            self._writes.append(_Write({}, lambda _error: None))
+            self._write_next()
 
     def _write_next(self) -> None:
         if self._writes and not self._write_ticket:
-            name, text, _ = self._writes[0]
-            self._write_ticket = self._request_read(self._overrides | {name: text})
+            self._write_ticket = self._request_read(self._overrides | self._writes[0].values)
 
     def _finish_write(self, result: ConfigurationRead) -> None:
-        name, text, callback = self._writes.popleft()
+        values, callback = self._writes.popleft()
         self._write_ticket = 0
         if result.changes is None:
             callback(CsError.INVALID_PARAM)
         else:  # changes that need a restart were already reported when the files were read
             changes = replace(result.changes, refused=())
-            self._apply(changes, self._overrides | {name: text})
+            if values or changes.applied:
+                self._apply(changes, self._overrides | values)
             callback(CsError.OK)
         self._write_next()
 
@@ -229,7 +244,12 @@ class Reload:
             node for node, value in fingerprints.items() if active not in (value.active, value.next)
         )
         if self.differing:
-            self._context.on_log(LogEvent.SETTINGS_DIFFER, text=", ".join(map(str, self.differing)))
+            self._context.on_log(
+                LogEvent.SETTINGS_DIFFER,
+                self.differing[0],
+                len(self.differing),
+                ", ".join(map(str, self.differing)),
+            )
         return active
 
     # -- messages ----------------------------------------------------------------------------------
@@ -254,31 +274,45 @@ class Reload:
         is_own = leader == node_id and request is not None and request.number == proposal.number
         if is_own and request is not None:
             request.reports = proposal.reports
-        mismatch = _crypto_mismatch(proposal.reports)
-        if mismatch or not all(report.is_valid for report in proposal.reports.values()):
-            if mismatch:
-                self._context.on_log(LogEvent.CONFIGURATION_REFUSED, text=mismatch)
+        decision = decide(leader, proposal.reports)
+        if decision.vetoes:
+            for node, reason in decision.vetoes.items():
+                self._context.on_log(LogEvent.RELOAD_VETOED, node, leader, reason)
             self._context.on_log(LogEvent.RELOAD_DROPPED, leader)
             if is_own and request is not None:
-                text = f"{mismatch}; {_UNCHANGED}" if mismatch else _UNCHANGED
-                self._finish(request, CsError.INVALID_PARAM, text)
+                nodes = ", ".join(f"node {node}" for node in decision.vetoes)
+                text = f"vetoed by {nodes}; {_UNCHANGED}"
+                self._finish(request, CsError.INVALID_PARAM, text, decision)
             return
         # Concurrent proposals may have read older files, so they have to start over.
         is_superseded = node_id in self._proposals
         self._proposals.clear()
-        if proposal.changes is not None:
+        if node_id in decision.removed:
+            self._leave()
+        elif proposal.changes is not None:
             self._apply(proposal.changes)
-        self._compare(
-            {
-                node: extension.SettingsFingerprints(report.body["settings"])
-                for node, report in proposal.reports.items()
-                if report.body["settings"]
-            }
-        )
+            self._compare_reports(proposal.reports, decision.removed)
         if is_own and request is not None:
-            self._finish(request, CsError.OK, "")
+            self._finish(request, CsError.OK, "", decision)
         elif is_superseded and request is not None:
             self._retry(request)
+
+    def _compare_reports(self, reports: Reports, removed: frozenset[NodeId]) -> None:
+        """Log the members whose files differ in ways that do not justify a veto."""
+        bodies = {node: report.body for node, report in reports.items() if node not in removed}
+        self._compare(
+            {
+                node: extension.SettingsFingerprints(body["settings"])
+                for node, body in bodies.items()
+            }
+        )
+        log_older_versions(
+            self._context, {node: body["config_version"] for node, body in bodies.items()}
+        )
+
+    def _leave(self) -> None:
+        reason = "this node has been removed from the nodelist: leaving the cluster"
+        self._context.effects.append(ShutDown(reason=reason, clean=True, status=0))
 
     def on_reload_config(self, origin: NodeId) -> None:
         """Handle Corosync's reload_config by reloading this node independently."""
@@ -311,18 +345,23 @@ class Reload:
         is_write = ticket == self._write_ticket
         if not matching and ticket not in self._uncoordinated_reads and not is_write:
             return  # superseded by a membership change or a newer proposal from the same node
-        for problem in result.problems:
+        # Whether a nodelist without this node is an error depends on the files of the others.
+        for problem in () if result.is_unlisted and not is_write else result.problems:
             self._context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
         if is_write:
             self._finish_write(result)
             return
         for leader, proposal in matching:
             proposal.changes = result.changes
-            self._multicast(encode_report(_report(leader, proposal.number, result)))
+            self._multicast(
+                encode_report(make_report(leader, proposal.number, result, proposal.members))
+            )
         if ticket in self._uncoordinated_reads:
             self._uncoordinated_reads.remove(ticket)
             if result.changes is not None:
                 self._apply(result.changes)
+            elif result.is_unlisted:
+                self._leave()
             self._finish_uncoordinated(result)
 
     def _finish_uncoordinated(self, result: ConfigurationRead) -> None:
@@ -331,10 +370,13 @@ class Reload:
         if request is None or not request.number or self._context.all_unisono:
             return
         node_id = self._context.node_id
-        request.reports = {node_id: _report(node_id, request.number, result)}
-        valid = result.changes is not None
+        request.reports = {node_id: make_report(node_id, request.number, result, ())}
+        valid = result.changes is not None or result.is_unlisted
+        removed = frozenset((node_id,) if result.is_unlisted else ())
         text = "some members do not run Unisono; see their logs for the result on those nodes"
-        self._finish(request, CsError.OK if valid else CsError.INVALID_PARAM, text)
+        self._finish(
+            request, CsError.OK if valid else CsError.INVALID_PARAM, text, Decision({}, removed)
+        )
 
     def _apply(self, changes: Changes, overrides: dict[str, str | None] | None = None) -> None:
         # Recompute the difference: a client may have changed settings since the read.
@@ -362,48 +404,3 @@ class Reload:
         previous = fingerprints.active if active != fingerprints.active else fingerprints.previous
         in_doubt = fingerprint(self._in_doubt.settings) if self._in_doubt is not None else 0
         self._context.settings_held = extension.SettingsFingerprints(active, in_doubt, previous)
-
-
-def _crypto_mismatch(reports: Mapping[NodeId, Report]) -> str:
-    """Return an error that names the nodes whose knet crypto settings differ, or "" if none do."""
-    crypto = {node: value for node, report in reports.items() if (value := report.body["crypto"])}
-    if len(set(crypto.values())) < 2:
-        return ""
-    most_common = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__)
-    nodes = ", ".join(str(node) for node in sorted(crypto) if crypto[node] != most_common)
-    return (
-        "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster on "
-        f"nodes {nodes}"
-    )
-
-
-def _crypto_fingerprint(settings: Settings) -> str:
-    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
-    knet = settings.transport.knet
-    if knet is None:
-        return ""
-    from unisono._base.crypto.hashing import hmac_sha256  # needs `cryptography`, as knet does
-
-    return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
-
-
-def _report(leader: NodeId, number: int, result: ConfigurationRead) -> Report:
-    applied: list[list[str]] = []
-    refused: list[list[str]] = []
-    settings, crypto = 0, ""
-    if result.changes is not None:
-        applied, refused = _as_lists(result.changes.applied), _as_lists(result.changes.refused)
-        settings = fingerprint(result.changes.settings)
-        crypto = _crypto_fingerprint(result.changes.settings)
-    body = {
-        "applied": applied,
-        "refused": refused,
-        "problems": list(result.problems),
-        "settings": settings,
-        "crypto": crypto,
-    }
-    return Report(leader, number, result.changes is not None, body)
-
-
-def _as_lists(changes: tuple[Change, ...]) -> list[list[str]]:
-    return [list(change) for change in changes]

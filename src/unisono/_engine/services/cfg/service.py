@@ -12,6 +12,7 @@ from unisono._base.config.reload_interface import (
     ConfigurationRead,
     CryptoStep,
     CryptoStepDue,
+    NamesResolvable,
     ReloadRequested,
 )
 from unisono._base.config.settings import NodeSettings
@@ -90,6 +91,7 @@ class Cfg(Service):
         }
         self.reports = {
             ConfigurationRead: self.reload.on_configuration_read,
+            NamesResolvable: lambda _: self.reload.resolve_names(),
             ReloadRequested: lambda _: self.reload.start(self._log_reload),
         }
 

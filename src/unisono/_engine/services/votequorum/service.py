@@ -204,9 +204,27 @@ class Votequorum(Service):
     def reconfigure(self) -> None:
         """Apply new settings, announce this node's votes and publish the result."""
         if self.has_phase:
+            before = self.state.configured_votes
             self.state.reconfigure(self.context.settings)
             self.announce()
+            if self.state.configured_votes != before:
+                self._announce_expected_votes()
             self._publish_changes()
+
+    def _announce_expected_votes(self) -> None:
+        """Make all members expect the configured votes, as Corosync does after a reload.
+
+        Their own settings may not have changed, because they started with the new file or, in a
+        ring with Corosync members, reloaded an old one.
+        """
+        state = self.state
+        self.commands.change(Parameter.EXPECTED_VOTES, state.configured_votes, state.node_id)
+
+    def resumed(self) -> None:
+        """Lower the expected votes once removed nodes have left; some members counted them."""
+        if departed := self.state.removed - self.state.members:
+            self.state.removed -= departed
+            self._announce_expected_votes()
 
     def _on_leave(self, leave: Leave) -> None:
         """Leave the ring, first announcing it if allow_downscale lets peers expect fewer votes."""

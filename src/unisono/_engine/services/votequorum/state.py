@@ -62,6 +62,8 @@ class QuorumState:
         self.expected_votes = 0
         self.voters = {node_id: Voter(self._own_votes(), 0, 0, NodeState.MEMBER)}
         self.members: frozenset[NodeId] = frozenset((node_id,))
+        self.removed: set[NodeId] = set()
+        """The members that a reload has removed from the nodelist. Their votes no longer count."""
         self.last_man_deadline: Nanos | None = None
         """The time at which last_man_standing lowers the expected votes, or None."""
         self._is_first = True
@@ -177,12 +179,13 @@ class QuorumState:
         voter.votes, voter.flags = info.votes, info.flags
         # Ignore a claim that this node is leaving: it is forged or from a duplicate node id.
         is_leaving = bool(info.flags & _LEAVING) and origin != self.node_id
-        voter.state = NodeState.LEAVING if is_leaving else NodeState.MEMBER
+        is_removed = origin in self.removed
+        voter.state = NodeState.LEAVING if is_leaving or is_removed else NodeState.MEMBER
         if self.is_collecting:
             voter.has_announced = True
             voter.expected_votes = info.expected_votes
             return True
-        if is_leaving and self.options.allow_downscale and self.verdict.quorate:
+        if is_leaving and not is_removed and self.options.allow_downscale and self.verdict.quorate:
             self._update_expected(max(self.configured_votes, self.expected_votes - info.votes))
         self._recalculate()
         return True
@@ -258,13 +261,16 @@ class QuorumState:
         old_expected = self.configured_votes
         self.settings, self.options = settings, settings.quorum
         self.device.reconfigure(settings.quorum)
+        listed = {node.node_id for node in settings.nodes}
+        self.removed = (self.removed | (self.members & old_votes.keys())) - listed
+        for removed in self.removed & self.voters.keys():
+            self.voters[removed].state = NodeState.LEAVING
         for node in settings.nodes:
             if node.node_id in self.voters and node.votes != old_votes.get(node.node_id):
                 self.voters[node.node_id].votes = node.votes
         if self.configured_votes != old_expected:
             self._update_expected(max(self.configured_votes, self.highest_expected), for_all=True)
-        nodes = {node.node_id for node in settings.nodes} | self.members
-        self._had_third_node = len(nodes) > _TWO_NODES
+        self._had_third_node = len(listed | (self.members - self.removed)) > _TWO_NODES
         self._recalculate()
 
     def _recalculate(self, *, must_wait: bool | None = None) -> None:

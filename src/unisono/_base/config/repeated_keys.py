@@ -1,0 +1,52 @@
+"""Warnings about keys that are set more than once in a section.
+
+As in Corosync, the last value wins. Corosync does not report this, so an edit of the first line
+appears to have no effect.
+"""
+
+from typing import Final
+
+from unisono._base.config.diagnostics import Diagnostics
+from unisono._base.config.grammar import Entry, Location, Section, printable
+from unisono._base.config.schema import find
+
+_ACCUMULATING: Final = frozenset(("uidgid", "totem.interface.member"))
+"""The sections in which each line adds an item."""
+_SELECTORS: Final = frozenset(("linknumber", "subsys"))
+"""Keys that say which instance a section describes, and so appear in each of its occurrences."""
+
+
+class RepeatedKeys:
+    """The keys that a file has set so far, by section."""
+
+    __slots__ = ("_entries", "_report")
+
+    def __init__(self, report: Diagnostics) -> None:
+        self._report = report
+        self._entries: dict[tuple[str, str], Entry] = {}
+
+    def check(self, section: Section, merged_name: str) -> None:
+        """Warn about each key of `section` that overrides an earlier line.
+
+        Occurrences of a section that have the same `merged_name` count as one section.
+        """
+        if section.path in _ACCUMULATING:
+            return
+        for entry in section.entries:
+            scope = str(section.location) if entry.key in _SELECTORS else merged_name
+            earlier = self._entries.get((scope, entry.key))
+            self._entries[scope, entry.key] = entry
+            if earlier is not None:
+                row = find(entry.path, entry.key)
+                value = None if row is None or row.is_secret else entry.value
+                reason = describe_repeat(earlier.location, entry.location, value)
+                self._report.warning(entry.location, f"{entry.path}.{printable(entry.key)}", reason)
+
+
+def describe_repeat(first: Location, last: Location, value: str | None) -> str:
+    """Describe a key that is set twice. `value` is the last one, or None if it may be secret."""
+    shown = "" if value is None else f" ({printable(value)})"
+    return (
+        f"set twice, on lines {first.line} and {last.line}; the value on line {last.line}{shown} "
+        "wins"
+    )
