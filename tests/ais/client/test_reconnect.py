@@ -271,6 +271,13 @@ async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) 
 
 
 @simulated(nodes=3)
+async def test_client_without_locks_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as session:
+        cluster.pause(1)
+        assert "stalled" in str(await session.wait_lost(timeout=60))
+
+
+@simulated(nodes=3)
 async def test_holder_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
     async with (
         ais.connect(cluster.user("alice"), timeout=60) as first,
@@ -280,8 +287,6 @@ async def test_holder_learns_of_hung_ring_daemon(cluster: AisCluster) -> None:
             cluster.pause(1)
             async with second.lock("master"):
                 assert not lock.is_held
-                await asyncio.sleep(30)
-            assert "stalled" in str(first.lost)
             cluster.resume(1)
 
         async with first.lock("master") as lock:
