@@ -270,3 +270,16 @@ def test_transport_defaults_to_knet_when_invoked_as_corosync(
         in lab.run(1, "/run/corosync", "-t").stdout
     )
     assert "transport ust: no totem.transport\n" in lab.run(1, f"{UNISONO}d", "-t").stdout
+
+
+def test_corosync_is_unaware_of_control_messages(make_lab: Callable[..., Lab]) -> None:
+    """The marker in Unisono's pings must not disturb libknet's log or its latency figures."""
+    lab = knet(make_lab, "uuc")
+    wait_mtu(lab)
+    logged = len(lab.log(3).read_text())
+    lab.run(1, UNISONO, "doctor")  # asks the other Unisono node for its reports
+    statistics = lab.run(3, "/usr/sbin/corosync-cmapctl", "-m", "stats").stdout
+    latencies_us = re.findall(r"knet\.node[12]\.link0\.latency_max \(u32\) = (\d+)", statistics)
+    assert [0 < int(each) < 60_000_000 for each in latencies_us] == [True, True]
+    lines = lab.log(3).read_text()[logged:].splitlines()
+    assert not [line for line in lines if "[KNET" in line and "pmtud" not in line]
