@@ -316,13 +316,13 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.PATH_MTU_LOWERED: LogMessage(
         _WARNING,
         "TOTEM",
-        "Path MTU of link {b} to node {a} lowered: the largest UDP payload fell {text}",
+        "Path MTU of link {b} to node {a} lowered: the largest UDP payload is {text}",
         per_subject=True,
     ),
     LogEvent.PATH_MTU_RAISED: LogMessage(
         _NOTICE,
         "TOTEM",
-        "Path MTU of link {b} to node {a} raised: the largest UDP payload grew {text}",
+        "Path MTU of link {b} to node {a} raised: the largest UDP payload is {text}",
         per_subject=True,
     ),
     LogEvent.PEER_GONE: LogMessage(

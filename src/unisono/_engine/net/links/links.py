@@ -435,7 +435,7 @@ class Links:
             self._logs.append((LogEvent.LINK_TOO_NARROW, number, str(PAYLOAD_BYTES_MIN)))
         else:
             event = LogEvent.PATH_MTU_LOWERED if payload < previous else LogEvent.PATH_MTU_RAISED
-            self._logs.append((event, number, f"from {previous} to {payload} bytes"))
+            self._logs.append((event, number, f"{payload} bytes, was {previous or 'too small'}"))
 
     def take_effects(self, node: NodeId) -> list[Log | Transmit]:
         """Remove and return the log entries about `node`, and the packets to send to it again."""

@@ -13,7 +13,7 @@ from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
 
 STEP_BYTES: Final = 16
-"""The resolution of the search."""
+"""The resolution of the search. Its multiples include 1,472 and suit knet's cipher blocks."""
 PROBE_ATTEMPTS: Final = 3
 """The number of lost probes after which a size is too large (MAX_PROBES in RFC 8899)."""
 MINIMUM_ATTEMPTS: Final = 10
@@ -271,7 +271,8 @@ class PathMtu:
                 return guess
         if not low:
             return PAYLOAD_BYTES_MIN if high > PAYLOAD_BYTES_MIN else 0
-        return (low + high) // 2 if high - low > STEP_BYTES else 0
+        first, last = low // STEP_BYTES + 1, (high - 1) // STEP_BYTES
+        return (first + last) // 2 * STEP_BYTES if first <= last else 0
 
 
 def _clamp(payload: int) -> int:
