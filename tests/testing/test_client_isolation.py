@@ -8,14 +8,15 @@ import pytest
 import unisono
 from tests.testing.programs import collect
 from unisono import Message
-from unisono._base.limits import KIB, MIB
+from unisono._base.limits import KIB
 from unisono._engine.services.readers import Bounds
+from unisono.replicated._aio.driver import _replica_group
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long
 MakeCluster = Callable[..., Cluster]
-BOUNDS = Bounds(slow_bytes=256 * KIB, stalled_bytes=16 * MIB, all_bytes=32 * MIB)
-SIZE, COUNT = 50_000, 100
+BOUNDS = Bounds(slow_bytes=256 * KIB)
+SIZE, COUNT = 50_000, 250
 
 
 @pytest.fixture(autouse=True)
@@ -26,6 +27,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 async def send_all(group: unisono.Group) -> None:
     for number in range(COUNT):
         await group.send(bytes([number]) * SIZE)
+        await asyncio.sleep(0.001)  # the simulated network has no bandwidth limit
 
 
 async def read_all(group: unisono.Group, pause: float = 0) -> None:
@@ -77,38 +79,26 @@ def test_slow_reader_delays_no_other_group_of_its_process(cluster: MakeCluster) 
         async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one, b.group("x") as two:
             own = asyncio.create_task(collect(one, []))
             sending = asyncio.create_task(send_all(one))
-            reading = asyncio.create_task(read_all(two, pause=0.5))
+            reading = asyncio.create_task(read_all(two, pause=0.2))
             assert await longest_round_trip(c, b, asyncio.sleep(2)) < 0.05
             c.crash(3)
             await asyncio.sleep(10)
             status = await a.status()
             assert (status["members"], status["groups_held"]) == ([1, 2], ["x"])
+            assert not sending.done()
             await asyncio.gather(sending, reading)
             own.cancel()
 
     c.run(main())
 
 
-def test_processes_that_wait_for_each_other_in_two_groups_finish(cluster: MakeCluster) -> None:
-    """Each reads the other's group only after it has sent everything to its own."""
+def test_hung_replica_holds_its_group_for_less_than_a_second(cluster: MakeCluster) -> None:
+    """The groups of unisono-aisd and unisono-fenced can have any name."""
     c = cluster(2)
 
-    async def exchange(own: unisono.Group, other: unisono.Group) -> None:
-        echo = asyncio.create_task(read_all(own))
-        await send_all(own)
-        await read_all(other)
-        await echo
-
     async def main() -> None:
-        async with (
-            c.connect(1) as a,
-            c.connect(2) as b,
-            a.group("x") as ax,
-            a.group("y") as ay,
-            b.group("x") as bx,
-            b.group("y") as by,
-        ):
-            async with asyncio.timeout(5):
-                await asyncio.gather(exchange(ax, ay), exchange(by, bx))
+        async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one:
+            async with _replica_group(b, "x"), asyncio.timeout(1):
+                await asyncio.gather(send_all(one), read_all(one))
 
     c.run(main())

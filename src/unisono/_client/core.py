@@ -163,7 +163,7 @@ class Core(ABC):
     def start_handshake(self) -> None:
         """Queue the handshake. The response sets the state to READY or sets `rejection`."""
 
-    def join(self, name: bytes, *, rings: bool) -> None:
+    def join(self, name: bytes, *, rings: bool, is_replica: bool = False) -> None:
         """Queue a request to join the group `name`.
 
         The state becomes JOINED when a view includes this process. If the daemon rejects the
@@ -177,6 +177,8 @@ class Core(ABC):
         self.name, self._rings = name, rings
         self.rejection = None
         self.state = State.JOINING
+        if is_replica:
+            self._declare_replica()
         self._queue_join()
 
     def leave(self) -> None:
@@ -336,6 +338,9 @@ class Core(ABC):
             raise ClusterTimeout(text)
 
     # -- for subclasses ----------------------------------------------------------------------------
+
+    def _declare_replica(self) -> None:  # noqa: B027  libcpg's protocol has no such request
+        """Tell the daemon that the group must not wait long for this client if it hangs."""
 
     @abstractmethod
     def _queued_count(self) -> int:

@@ -119,6 +119,10 @@ class StreamCore(Core):
         self.unsent_bytes += length
         self._output.append(frame)
 
+    def _declare_replica(self) -> None:
+        # The ID is not registered, so the answer is ignored.
+        self._queue_frame(stream_protocol.encode_query(0, stream_protocol.QueryType.REPLICA))
+
     def _queue_join(self) -> None:
         self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
 

@@ -101,11 +101,11 @@ No single client may exceed this either.
 CLIENT_STALL_SECONDS: Final = 30
 """Time without reading after which a lagging client no longer holds up senders.
 
-This is generous because the client library buffers up to 1 MiB, and an application that is working
+This is generous because the client library buffers up to 4 MiB, and an application that is working
 through that buffer does not read from the daemon.
 """
 REPLICA_STALL_MS: Final = 500
-"""Stall timeout for a replica of objects and locks, which must not hold up a healthy majority."""
+"""Stall timeout for a replica, which must not hold up a healthy majority."""
 CLIENT_PROGRESS_BYTES_MIN: Final = 64 * KIB
 """Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
 RING_SHARE_BYTES: Final = MIB

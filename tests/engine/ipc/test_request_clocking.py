@@ -38,7 +38,7 @@ class Recorder:
 
 async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110  the server offers no event to wait for
+        while not condition():
             await asyncio.sleep(0.001)
 
 

@@ -52,6 +52,20 @@ def test_lagging_sender_is_paused_and_reported_as_blocked() -> None:
     assert [reader and reader.is_blocked for reader in readers] == [True, False]
 
 
+def test_process_counts_as_blocked_in_all_of_its_groups() -> None:
+    """Two processes may each wait to send to the group that the other one is not reading."""
+    bus = cluster(2)
+    sender, reader = members(bus, (1, b"a"), (2, b"a"))
+    sibling = bus.stream_client(1, pid=sender.pid)
+    sibling.join(b"b")
+    report_lagging(bus, reader)
+    sender.send(b"text")
+    assert sender.node.held == {sender.id}
+    found = sibling.node.engine.reader(sibling.id)
+    assert found is not None
+    assert found.is_blocked
+
+
 def test_hold_lasts_through_membership_change() -> None:
     """Otherwise every change would let each sender add to the backlog."""
     bus = cluster(3)

@@ -19,7 +19,7 @@ class Client:
     client: ClientId
     output_bytes: int = 0
     taken_bytes: int = 0
-    group: bytes = b"orders"
+    is_replica: bool = False
     can_hold_senders: bool = True
     is_blocked: bool = False
 
@@ -40,7 +40,8 @@ class Node:
 
     def _find(self, number: ClientId) -> Reader:
         client = self.clients[number]
-        return Reader(NodeId(3), Pid(70), client.group, client.can_hold_senders, client.is_blocked)
+        flags = client.can_hold_senders, client.is_blocked, client.is_replica
+        return Reader(NodeId(3), Pid(70), b"orders", *flags)
 
     def poll(self, after_ns: int = 0) -> set[int]:
         """Let time pass, update the monitor and return the lagging clients."""
@@ -86,7 +87,7 @@ def test_only_clients_without_real_progress_stall() -> None:
 def test_replica_stalls_in_under_a_second_and_catches_up_without_holding_its_group() -> None:
     node = Node(9_000)
     (replica,) = node.clients
-    replica.group = b"unisono/default"
+    replica.is_replica = True
     assert node.poll() == {0}
     assert not node.poll(900 * MS)
     replica.read(2_000)

@@ -61,6 +61,11 @@ class QueryType(IntEnum):
     """Dump the blackbox. Only root and the daemon's user may request this."""
     RELOAD = 4
     """Reload the configuration on all members. Privileged like DUMP; the result is JSON."""
+    REPLICA = 5
+    """Declare that this connection is a replica, for which its group waits only briefly.
+
+    This is not a flag of JOIN, so that a daemon that does not know it still accepts the client.
+    """
 
 
 class Verb(IntEnum):

@@ -98,6 +98,7 @@ class Group:
         "__weakref__",
         "_add",
         "_connection",
+        "_is_replica",
         "_me",
         "_name",
         "_node",
@@ -112,6 +113,7 @@ class Group:
         self._node = node
         self._name = name
         self._rings = rings
+        self._is_replica = False
         self._connection: Connection | None = None
         self._add: Callable[[Buffer, bool], AddResult] = _raise_not_joined
         self._me: Member | None = None
@@ -455,7 +457,7 @@ class Group:
         try:
             await retry_while_busy(
                 connection,
-                lambda: core.join(self._name, rings=self._rings),
+                lambda: core.join(self._name, rings=self._rings, is_replica=self._is_replica),
                 lambda: core.state is State.JOINED,
                 deadline,
             )

@@ -30,6 +30,7 @@ from unisono._base.ipc_interface import (
     ReadersBehind,
     Reply,
 )
+from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -276,6 +277,7 @@ class ServiceManager:
             connection.name,
             can_hold_senders=bool(connection.name) and context.all_unisono,
             is_blocked=context.find(Cpg).held.is_blocked(pid),
+            is_replica=connection.is_replica or connection.name.startswith(REPLICA_GROUP_PREFIX),
         )
 
     def provide_diagnosis(self, source: "Callable[[], Diagnosis]") -> None:

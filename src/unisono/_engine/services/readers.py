@@ -19,7 +19,6 @@ from typing import Final, NamedTuple, Protocol
 
 from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
 from unisono._base.ipc_interface import Disconnect
-from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.limits import (
@@ -70,6 +69,7 @@ class Reader(NamedTuple):
     """Whether holding the group stops the client's queue from growing."""
     is_blocked: bool = False
     """Whether this or another connection of the process is waiting for a held group."""
+    is_replica: bool = False
 
 
 class Bounds(NamedTuple):
@@ -201,7 +201,7 @@ class Readers:
 
     def _classify(self, backlog: _Backlog, threshold: int, now: Nanos) -> None:
         bounds, size = self._bounds, backlog.size
-        is_replica = backlog.reader.group.startswith(REPLICA_GROUP_PREFIX)
+        is_replica = backlog.reader.is_replica
         timeout_ns = bounds.replica_stall_timeout_ns if is_replica else bounds.stall_timeout_ns
         backlog.is_stalled = now - backlog.read_at >= timeout_ns
         if backlog.is_stalled or now - backlog.waiting_since >= self._deadlock_wait_ns(size):

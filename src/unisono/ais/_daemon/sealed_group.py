@@ -105,6 +105,7 @@ class SealedGroup:
     def __init__(self, owner: SealedNode, group: unisono.Group) -> None:
         self._owner = owner
         self._group = group
+        group._is_replica = True
         self._on_lost: Callable[[], object] = lambda: None
         group._on_lost = lambda: self._on_lost()  # noqa: PLW0108  # the replica replaces it
         self._members: SealedMembers

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final
 
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
+from unisono._client.aio.group import Group
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
 from unisono.replicated._aio.envelope import unwrap, wrap
@@ -184,7 +185,7 @@ class ReplicaDriver:
                 await self._load(self._store)
             async with asyncio.TaskGroup() as tasks:
                 writer = self._store and tasks.create_task(self._write(self._store))
-                async with node.group(name, rings=True) as group:
+                async with _replica_group(node, name) as group:
                     self.me = group.me
                     group._on_lost = self.on_daemon_lost
                     running = [
@@ -370,3 +371,13 @@ class ReplicaDriver:
                     self.storage_error = None
                     self.on_status()
                 return True
+
+
+def _replica_group(
+    node: GroupProvider, name: str | bytes
+) -> AbstractAsyncContextManager[OrderedGroup]:
+    """Return the group to join, marked so that the other replicas do not wait if this one hangs."""
+    group = node.group(name, rings=True)
+    if isinstance(group, Group):
+        group._is_replica = True
+    return group

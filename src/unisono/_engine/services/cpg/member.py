@@ -72,6 +72,7 @@ class LocalMember(Connection, ABC):
         "context",
         "headers",
         "is_closed",
+        "is_replica",
         "leave_reason",
         "name",
         "pid",
@@ -96,6 +97,8 @@ class LocalMember(Connection, ABC):
         self.leave_reason: int | None = None
         """The reason code of a leave that is deferred until `batches` is empty."""
         self.is_closed = False
+        self.is_replica = False
+        """Whether the client has declared itself a replica."""
 
     def reset(self) -> None:
         """Return to the UNJOINED state, in which the client may join any group."""

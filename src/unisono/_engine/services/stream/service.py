@@ -71,6 +71,7 @@ class Stream(Service):
         self._queries: dict[int, tuple[_Query, Role]] = {
             stream.QueryType.STATUS: (self._on_status, Role.READ),
             stream.QueryType.MEMBERS: (self._on_members, Role.READ),
+            stream.QueryType.REPLICA: (self._on_replica, Role.READ),
             stream.QueryType.DUMP: (self._on_dump, Role.ADMIN),
             stream.QueryType.RELOAD: (self._on_reload, Role.ADMIN),
         }
@@ -309,6 +310,10 @@ class Stream(Service):
         group = self._cpg.groups.by_name.get(query.argument)
         members = group.members if group is not None else []
         return stream.view_body([stream.Member(*member) for member in members])
+
+    def _on_replica(self, client: StreamClient, _query: stream.Query) -> bytes:
+        client.is_replica = True
+        return b""
 
     def on_dumped(self, connection: StreamClient, report: DumpReport) -> None:
         """Send the response to a DUMP query."""
