@@ -276,8 +276,7 @@ def no_leaked_resources() -> Iterator[None]:
 def _blocking_calls() -> BlockBuster:
     """Return the detector for blocking calls in our coroutines.
 
-    File I/O is allowed: the ring sequence number has to be on disk before the next datagram is
-    sent, so small local files are written synchronously on purpose.
+    File I/O is allowed, since start-up needs it. test_loop_io.py checks the running ring.
     """
     buster = BlockBuster("unisono")
     buster.functions = {

@@ -637,6 +637,27 @@ def test_duplicate_commit_token_creates_only_one_regular_token() -> None:
     assert len({srp.encode_token(token) for token in initial}) == 1
 
 
+def test_commit_token_filled_in_by_an_earlier_incarnation_is_ignored() -> None:
+    ring = Ring(2)
+    held: list[CommitToken] = []
+
+    def lose(_source: int, target: int, message: RingMessage) -> bool:
+        if isinstance(message, CommitToken) and target == 2 and message.memb_index == 2:
+            held.append(message)
+            return True
+        return False
+
+    ring.lose = lose
+    ring.run_until(lambda: bool(held))
+    machine, commit = ring.machines[2], held[0]
+    genuine = srp.encode_commit(commit)
+    commit.entries[1].ring = RingId(NodeId(2), RingSeq(77))
+    machine.receive(srp.encode_commit(commit), NodeId(1), ring.now)
+    states = [machine.state]
+    machine.receive(genuine, NodeId(1), ring.now)
+    assert [*states, machine.state] == [State.COMMIT, State.RECOVERY]
+
+
 def test_commit_token_lost_in_second_rotation_is_retransmitted() -> None:
     """A duplicate from the first rotation must not be mistaken for the second."""
     ring = Ring(3)

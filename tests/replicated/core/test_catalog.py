@@ -297,6 +297,33 @@ def test_image_is_adopted_only_if_it_is_complete() -> None:
     assert dormant.attach(cls).count == 3
 
 
+def test_open_object_is_replayed_as_its_snapshot_arrives() -> None:
+    """Replaying everything in `finish` would block the event loop."""
+    calls: list[int] = []
+
+    class Recorder(Replicated):
+        def __init__(self) -> None:
+            self.last = 0
+
+        @command
+        def record(self, number: int) -> None:
+            calls.append(number)
+            self.last = number
+
+    log = Log(2)
+    donor, recipient = log.replicas
+    log.open(ANN, Recorder)
+    recorder = recipient.attach(Recorder)
+    log.replicas.remove(recipient)
+    log.call(ANN, ("record", 1), ("record", 2))
+    receiver = recipient.catalog.begin_restore()
+    for record in donor.catalog.snapshot():
+        receiver.add(record)
+    assert (calls, recorder.last) == ([1, 2], 0)
+    receiver.finish()
+    assert (calls, recorder.last) == ([1, 2], 2)
+
+
 @pytest.mark.parametrize("cls", [Dict, Capitals])
 def test_snapshot_is_as_of_the_call_and_restore_keeps_identity(cls: type[Dict]) -> None:
     log = Log(2)

@@ -8,7 +8,9 @@ from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._runtime.logs import daemon_log
 from unisono._runtime.logs.log_messages import Level
+from unisono._runtime.logs.targets import LogFile
 
 
 def to_file(path, **changes) -> LoggingSettings:
@@ -219,3 +221,21 @@ def test_repeated_reconfiguration_leaks_no_threads_or_lines(make_log, tmp_path):
     log.close()
     found = [line for path in tmp_path.glob("log*") for line in log.lines(path)]
     assert sorted(numbers(found)) == list(range(times))
+
+
+def test_hanging_target_is_reported_once(make_log, monkeypatch):
+    entered, released = threading.Event(), threading.Event()
+    log = make_log()
+    assert log.flush()
+    stalls: list[Log] = []
+    log.on_stall = stalls.append
+    monkeypatch.setattr(LogFile, "emit", lambda *_: entered.set() or released.wait(30))
+    write(log, "hangs")
+    assert entered.wait(30)
+    monkeypatch.setattr(daemon_log, "SLOW_SECONDS", 0)
+    log.on_log(Log(LogEvent.TOKEN_LOST))
+    log.on_log(Log(LogEvent.CONSENSUS_TIMEOUT))
+    released.set()
+    assert [(each.event, each.text) for each in stalls] == [
+        (LogEvent.DISK_WRITE_PENDING, str(log.path))
+    ]

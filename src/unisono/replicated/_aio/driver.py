@@ -17,6 +17,7 @@ from unisono._linux.wall_clock import wall_time
 from unisono.replicated._aio.envelope import unwrap, wrap
 from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.executor import StateMachine
@@ -27,8 +28,6 @@ from unisono.replicated._protocol.storage import Contents, Transaction
 
 LOG: Final = logging.getLogger("unisono")
 WRITE_RETRY_SECONDS: Final = 1.0
-LOAD_STEPS_PER_ITERATION: Final = 16
-"""The number of chunks or entries that are loaded before the event loop gets control again."""
 FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
 """The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
 CLOSE_SECONDS_MAX: Final = 30.0
@@ -230,9 +229,7 @@ class ReplicaDriver:
 
     async def _load(self, store: Store) -> None:
         contents = await store.open()
-        for step, _ in enumerate(self.core.state.load(contents), 1):
-            if step % LOAD_STEPS_PER_ITERATION == 0:
-                await asyncio.sleep(0)
+        await run_in_slices(self.core.state.load(contents))
         self._check_contents(contents, store.location)
 
     def _check_contents(self, contents: Contents, location: str) -> None:
@@ -337,6 +334,7 @@ class ReplicaDriver:
         core = self.core
         while not self._is_closing:
             self._may_write.clear()
+            await run_in_slices(core.state.prepare_transaction())
             if transaction := core.take_transaction():
                 if not await self._write_with_retries(store, transaction):
                     return

@@ -15,6 +15,7 @@ from unisono.replicated._aio.batcher import Batcher, fail_all, raise_in
 from unisono.replicated._aio.change_stream import ChangeStream
 from unisono.replicated._aio.driver import LOG
 from unisono.replicated._aio.events import Synced, Waiting, Watch
+from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._aio.session import CLOSED, Session
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
@@ -31,7 +32,6 @@ from unisono.replicated._core.replicated_object import Change, Replicated, set_f
 
 S = TypeVar("S", bound=Replicated)
 
-REPLAY_STEPS_PER_ITERATION: Final = 64
 IMAGE_REQUESTS_MAX: Final = 3
 IMAGE_POLL_SECONDS: Final = 0.05
 IMAGE_IDLE_POLLS_MAX: Final = 20
@@ -159,9 +159,7 @@ class Handle(Generic[S]):
     async def _replay(
         self, target: CatalogObject, on_mismatch: Callable[[Diverged], object] | None
     ) -> None:
-        for count, _ in enumerate(target.attach(self._cls, self, on_mismatch), 1):
-            if count % REPLAY_STEPS_PER_ITERATION == 0:
-                await asyncio.sleep(0)
+        await run_in_slices(target.attach(self._cls, self, on_mismatch))
         self._target = target
 
     def _has_older_holders(self, target: CatalogObject) -> bool:

@@ -1,6 +1,7 @@
 """The catalog: the state machine that holds all objects of a log."""
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import chain, islice, takewhile
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +18,7 @@ from unisono.replicated._core.command_machine import (
     read_attributes,
 )
 from unisono.replicated._core.coordination import Coordination, may_have_lost_entries
-from unisono.replicated._core.history import Calls, Fork, History, decode_step
+from unisono.replicated._core.history import Calls, Fork, History, Step, decode_step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
     Batch,
@@ -207,7 +208,8 @@ class Catalog:
 
     def begin_restore(self) -> "_Receiver":
         """Return a receiver for a snapshot."""
-        return _Receiver(self._restore)
+        classes = {name: each.machine.cls for name, each in self.objects.items() if each.machine}
+        return _Receiver(self._restore, classes)
 
     def _restore(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
         self._token_base, self._clients = header.token_base, header.clients
@@ -223,7 +225,7 @@ class Catalog:
 
     def merge(self, records: Iterator[bytes]) -> None:
         """Absorb another partition's snapshot. Raises UsageError if the classes differ."""
-        receiver = _Receiver(self._merge)
+        receiver = _Receiver(self._merge, {})
         for record in records:
             receiver.add(record)
         receiver.finish()
@@ -287,10 +289,20 @@ class Catalog:
 
 
 class _Receiver:
-    """Builds a separate set of objects from a snapshot."""
+    """Builds a separate set of objects from a snapshot.
 
-    def __init__(self, install: Callable[[_Header, dict[bytes, CatalogObject]], None]) -> None:
+    The objects in `classes` are open here. Their histories are replayed as the records arrive,
+    because doing it all at the end could block the event loop for seconds.
+    """
+
+    def __init__(
+        self,
+        install: Callable[[_Header, dict[bytes, CatalogObject]], None],
+        classes: dict[bytes, type[Replicated]],
+    ) -> None:
         self._install = install
+        self._classes = classes
+        self._replay: _Replay | None = None
         self._header = _Header(FORMAT, 0, {}, ())
         self._objects: dict[bytes, CatalogObject] = {}
         self._history: History | None = None
@@ -304,8 +316,12 @@ class _Receiver:
                 self._image.add(body)
             elif tag == _IMAGE and isinstance(self._image, list):
                 self._image.append(body)
+                if self._replay is not None:
+                    self._replay.feed(body)
             elif tag == _STEP and self._history is not None:
-                self._history.steps.append(decode_step(body))
+                self._history.steps.append(step := decode_step(body))
+                if self._replay is not None:
+                    self._replay.feed(step)
             elif tag == _OBJECT:
                 self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
             elif tag == _HEADER:
@@ -327,11 +343,39 @@ class _Receiver:
             self._history = History.from_records(image_position, self._image)
         else:
             self._image, self._history = machine.load(), None
-        self._objects[state.name] = CatalogObject(state, machine, self._history)
+        target = self._objects[state.name] = CatalogObject(state, machine, self._history)
+        cls = None if machine else self._classes.get(state.name)
+        self._replay = _Replay(target, cls) if cls and cls.__name__ == state.program.name else None
 
     def finish(self) -> None:
         """Install the objects."""
         self._install(self._header, self._objects)
+
+
+class _Replay:
+    """Fills in `CatalogObject.replayed`, or leaves it None if the application's code fails.
+
+    `CatalogObject.become` then replays the history itself, and reports the error.
+    """
+
+    def __init__(self, target: CatalogObject, cls: type[Replicated]) -> None:
+        self._target = target
+        with suppress(Exception):
+            machine = CommandMachine(cls, is_verified=True)
+            self._loader = machine.load()
+            target.replayed = machine
+
+    def feed(self, item: bytes | Step) -> None:
+        """Load a record of the image, or execute a step."""
+        machine, self._target.replayed = self._target.replayed, None
+        if machine is None:
+            return
+        with suppress(Exception):
+            if isinstance(item, bytes):
+                self._loader.add(item)
+            else:
+                machine.execute(item)
+            self._target.replayed = machine
 
 
 def is_builtin(cls: type[Replicated]) -> bool:

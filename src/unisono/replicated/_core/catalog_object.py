@@ -54,6 +54,8 @@ class CatalogObject:
         self.observer: Observer | None = None
         self.replacements = 0
         """How often the state has been replaced by a state transfer or a merge."""
+        self.replayed: CommandMachine[Any] | None = None
+        """A machine that has replayed `history` while it was arriving in a state transfer."""
         self._uploads: dict[bytes, _Upload] = {}
         """Incomplete images. Snapshots omit them, since missing one only keeps a history longer."""
 
@@ -190,7 +192,8 @@ class CatalogObject:
         self.replacements += 1
         if self.machine is not None:
             try:
-                self.machine.become(other.machine or self._rebuild(self.machine.cls))
+                cls, source = self.machine.cls, other.machine or other.replayed
+                self.machine.become(source if source and source.cls is cls else self._rebuild(cls))
             except Exception as error:  # noqa: BLE001  # the other objects are not affected
                 self.fail(error)
 

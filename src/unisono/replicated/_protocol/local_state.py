@@ -230,6 +230,16 @@ class LocalState:
         latest = self._writing or self._stored
         return latest is None or latest.commit == self.commit
 
+    def prepare_transaction(self) -> Iterator[None]:
+        """Encode the next transaction's part of a checkpoint, yielding after each chunk.
+
+        This is optional, since `take_transaction` encodes whatever remains.
+        """
+        if self.writes.needs_checkpoint:
+            self.begin_checkpoint()
+        while self.writes.advance_checkpoint():
+            yield
+
     def take_transaction(self) -> Transaction | None:
         """Return the next transaction, or None if there is none or one is still being written."""
         if self._writing is not None or not self._settings.is_durable:

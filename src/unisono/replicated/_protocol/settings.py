@@ -33,7 +33,7 @@ class Tuning:
     """The size of the entries that a replica fetches per request while it catches up."""
     join_entries_max: int = 64
     """How far a replica may lag and still join a view directly, which pauses the others."""
-    execute_bytes: int = MIB
+    execute_bytes: int = 128 * KIB
     """The size of the entries that are executed before the event loop gets control again."""
     retained_bytes: int = 4 * MIB
     """The size of the executed entries kept in memory while all replicas are in sync."""

@@ -23,6 +23,7 @@ class WriteQueue:
         self.snapshot_bytes = 0
         self._changes: list[Change] = []
         self._queued_bytes = self._writing_bytes = self._staged_bytes = 0
+        self._queued_checkpoint_bytes = 0
         self._checkpoint: Iterator[StageChunk | InstallSnapshot] | None = None
 
     @property
@@ -85,16 +86,24 @@ class WriteQueue:
         self.log_bytes = 0
         self.is_dirty = True
 
+    def advance_checkpoint(self) -> bool:
+        """Queue the next part of the checkpoint. Return False if the transaction has enough."""
+        # Write as much of the checkpoint as of the log, or the log could outgrow it.
+        if self._checkpoint is None or 2 * self._queued_checkpoint_bytes > self._queued_bytes:
+            return False
+        change = next(self._checkpoint)
+        if isinstance(change, StageChunk):
+            self.stage(change)
+            self._queued_checkpoint_bytes += len(change.data)
+        else:
+            self.install(change)
+        return True
+
     def take(self) -> list[Change]:
         """Return the changes for the next transaction."""
-        # Write as much of the checkpoint as of the log, or the log could outgrow it.
-        target = 2 * self._queued_bytes
-        while self._checkpoint is not None and self._queued_bytes <= target:
-            change = next(self._checkpoint)
-            if isinstance(change, StageChunk):
-                self.stage(change)
-            else:
-                self.install(change)
+        while self.advance_checkpoint():
+            pass
+        self._queued_checkpoint_bytes = 0
         changes, self._changes = self._changes, []
         self._writing_bytes, self._queued_bytes = self._queued_bytes, 0
         self.is_dirty = self._checkpoint is not None
