@@ -54,10 +54,10 @@ def test_single_node_backs_off_only_from_rejected_proposals() -> None:
     backoff = JoinBackoff()
     for _ in range(FREE_ATTEMPTS + 1):
         backoff.proposers.add(OTHER)
-        backoff.rejected.add(NodeId(8))
+        backoff.on_rejected_proposal(NodeId(8), Nanos(0))
         backoff.on_ring_formed(RING[:1], RING[:1], SECOND, Nanos(0))
     assert not waits(backoff, 0)
-    assert backoff.should_ignore(NodeId(8), agrees=True, now=Nanos(0))
+    assert backoff.should_ignore(NodeId(8), agrees=False, now=Nanos(0))
 
 
 def test_proposal_by_a_member_ends_the_delay() -> None:
@@ -102,21 +102,29 @@ def test_forged_proposals_use_bounded_memory() -> None:
     assert len(backoff.proposals) <= NODES_MAX and len(backoff.proposals[OTHER]) < 2 * NODES_MAX
 
 
-def test_probe_interval_grows_while_nodelists_differ() -> None:
+def test_probes_are_rare_while_nodelists_differ() -> None:
     backoff = JoinBackoff()
-    fail(backoff, FREE_ATTEMPTS + 1)
-    now = 100 * SECOND
-    assert not backoff.merge_delay_ns(SECOND)
-    for doubling in (*range(DOUBLINGS_MAX + 1), DOUBLINGS_MAX):
-        assert backoff.try_probe(OTHER, SECOND, Nanos(now))
-        now += SECOND << doubling
-        assert not backoff.try_probe(OTHER, SECOND, Nanos(now - 1))
-        backoff.on_rejected_proposal(OTHER)
-        backoff.on_rejected_proposal(OTHER)  # joins are retransmitted
-        now += SECOND << doubling
-        assert backoff.merge_delay_ns(SECOND) == SECOND << min(doubling + 1, DOUBLINGS_MAX)
+    backoff.on_rejected_proposal(OTHER, Nanos(0))
+    assert backoff.merge_delay_ns(SECOND) == SECOND << DOUBLINGS_MAX
+    assert not backoff.try_probe(OTHER, SECOND, Nanos((SECOND << DOUBLINGS_MAX) - 1))
     backoff.on_proposal(OTHER, RING)
-    assert not backoff.merge_delay_ns(SECOND) and backoff.try_probe(OTHER, SECOND, Nanos(now))
+    assert not backoff.merge_delay_ns(SECOND) and backoff.try_probe(OTHER, SECOND, Nanos(SECOND))
+
+
+def test_refusing_node_is_admitted_as_soon_as_it_agrees() -> None:
+    backoff = JoinBackoff()
+    backoff.proposers.add(OTHER)
+    assert [backoff.on_refusal(OTHER, Nanos(0)) for _ in range(2)] == [True, False]
+    backoff.on_ring_formed(RING, RING, SECOND, Nanos(0))
+    assert backoff.should_ignore(OTHER, agrees=False, now=Nanos(0))
+    assert not waits(backoff, 0)
+
+
+def test_new_nodelist_ends_the_backoff_for_rejected_proposals() -> None:
+    backoff = JoinBackoff()
+    backoff.on_rejected_proposal(OTHER, Nanos(0))
+    backoff.on_nodelist_changed()
+    assert not backoff.should_ignore(OTHER, agrees=False, now=Nanos(0))
 
 
 def test_proposals_are_discarded_after_joining() -> None:
@@ -134,7 +142,7 @@ def test_forged_node_ids_use_bounded_memory() -> None:
         backoff.on_proposal(NodeId(100), [NodeId(1_000 + number)])
         backoff.proposers.add(NodeId(100 + number))
     for _ in range(FREE_ATTEMPTS + 1):
-        backoff.rejected.update(NodeId(100 + number) for number in range(3 * NODES_MAX))
+        backoff.proposers.update(NodeId(100 + number) for number in range(3 * NODES_MAX))
         backoff.on_ring_formed(RING, RING, SECOND, Nanos(0))
     assert len(backoff.proposals) == len(backoff.proposals[NodeId(100)]) == NODES_MAX
     waiting = [

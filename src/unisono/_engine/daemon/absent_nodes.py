@@ -63,6 +63,10 @@ class AbsentNodes:
         self._reported_mismatches.add((node, other))
         return True
 
+    def mark_explained(self, node: NodeId) -> None:
+        """Do not report `node`, because the reason for its absence has been logged."""
+        self._absent_seconds[node] = ABSENCE_TIMEOUT_SECONDS
+
     def close(self) -> None:
         """Stop checking."""
         if self._timer is not None:

@@ -17,7 +17,7 @@ from unisono._base.config.changes import FULL_RESTART_ADVICE, must_agree
 from unisono._base.config.reload_interface import NamesResolvable, ReloadRequested, SettingsChanged
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import Nanos
+from unisono._base.ids import Nanos, NodeId
 from unisono._base.ipc_interface import (
     CONTROL_SERVICES,
     Credentials,
@@ -359,6 +359,8 @@ class Node:
     def _record_and_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(entry.text)
+        if entry.event is LogEvent.NODE_MISCONFIGURED:
+            self._absent_nodes.mark_explained(NodeId(entry.a))
         if entry.event is LogEvent.PAUSE_DETECTED:
             self._pauses.record(entry.a)
         self.blackbox.record(entry)

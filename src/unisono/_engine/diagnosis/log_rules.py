@@ -49,6 +49,9 @@ RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.LINK_NOT_OPENED: Rule(
         Kind.INTERFACE_MISSING, _BEGINS, "cannot open link {a}: {text}", link="a"
     ),
+    LogEvent.LINK_OPENED: Rule(Kind.INTERFACE_MISSING, _ENDS, link="a"),
+    LogEvent.NODE_MISCONFIGURED: Rule(Kind.CONFIG_MISMATCH, _OCCURS, "{text}", "a"),
+    LogEvent.RELOAD_VETOED: Rule(Kind.RELOAD_FAILED, _OCCURS, "it vetoed a reload: {text}", "a"),
     LogEvent.RING_SEQ_NOT_STORED: Rule(Kind.DISK_ERROR, _BEGINS, "{text}"),
     LogEvent.RING_SEQ_STORED_AGAIN: Rule(Kind.DISK_ERROR, _ENDS),
     LogEvent.CLIENT_ASLEEP: Rule(

@@ -5,6 +5,10 @@ few attempts without penalty. After that the node is ignored for a period that d
 and is admitted only if its proposal includes all current members. Joining successfully resets the
 back-off. When the ring loses a member, the waiting periods end, because those nodes may be needed
 for quorum.
+
+A difference between nodelists needs no attempts to be recognised. A node that cannot accept a
+proposal says so (see `refusals`), and both sides stop disturbing each other until a probe
+shows that they agree. The probe serves the same purpose as Raft's Pre-Vote (Ongaro's thesis, 9.6).
 """
 
 from collections.abc import Collection
@@ -29,15 +33,14 @@ class _BackoffEntry:
     """When the node was last probed for agreement with this ring."""
     is_logged: bool = False
     """Whether the node's disagreement has been logged."""
-    refusals: int = 0
-    """Consecutive probes that the node answered with an unacceptable proposal."""
-    is_answered: bool = True
+    is_unacceptable: bool = False
+    """Whether the node's last proposal included a node that is not in our nodelist."""
 
 
 class JoinBackoff:
     """Tracks failed join attempts and decides which non-members to ignore."""
 
-    __slots__ = ("_entries", "proposers", "proposals", "rejected")
+    __slots__ = ("_entries", "proposers", "proposals")
 
     def __init__(self) -> None:
         self._entries: dict[NodeId, _BackoffEntry] = {}
@@ -45,8 +48,6 @@ class JoinBackoff:
         """Nodes whose joins were processed since the last ring formed."""
         self.proposals: dict[NodeId, set[NodeId]] = {}
         """The nodes that each non-member has included in its proposals, for logging."""
-        self.rejected: set[NodeId] = set()
-        """Nodes that have sent an unacceptable proposal."""
 
     def on_ring_formed(
         self,
@@ -65,33 +66,46 @@ class JoinBackoff:
         if not set(previous) <= set(members):
             self.end_delay(self._entries.keys(), now)
         if len(members) > 1:  # a single node has no ring to protect
-            self.rejected |= self.proposers
-        for node in self.rejected.difference(previous, members):
-            self._record_failure(node, base_delay_ns, now)
+            for node in self.proposers.difference(previous, members):
+                self._record_failure(node, base_delay_ns, now)
         self.proposers.clear()
-        self.rejected.clear()
 
-    def on_rejected_proposal(self, node: NodeId) -> None:
-        """Record that `node` has sent an unacceptable proposal."""
-        self.rejected.add(node)
-        entry = self._entries.get(node)
-        if entry is not None and not entry.is_answered:
-            entry.is_answered = True
-            entry.refusals += 1
+    def on_rejected_proposal(self, node: NodeId, now: Nanos) -> None:
+        """Record that `node` has proposed a node that is not in our nodelist."""
+        entry = self._require_agreement(node, now)
+        entry.is_unacceptable = entry.is_logged = True
+        entry.probed_at = now
+
+    def on_refusal(self, node: NodeId, now: Nanos) -> bool:
+        """Record that `node` has refused our proposal. Return True if that should be logged."""
+        entry = self._require_agreement(node, now)
+        is_new, entry.is_logged = not entry.is_logged, True
+        return is_new
+
+    def _require_agreement(self, node: NodeId, now: Nanos) -> _BackoffEntry:
+        """Ignore `node` until it agrees. It need not wait then, since the cause is known."""
+        self.proposers.discard(node)
+        entry = self._entry(node, now)
+        entry.attempts = max(entry.attempts, FREE_ATTEMPTS + 1)
+        return entry
 
     def on_proposal(self, node: NodeId, proposed: Collection[NodeId]) -> None:
         """Record a valid proposal from `node`, even if it will be ignored."""
         if (entry := self._entries.get(node)) is not None:
-            entry.refusals = 0
+            entry.is_unacceptable = False
         if node in self.proposals or len(self.proposals) < NODES_MAX:
             proposals = self.proposals.setdefault(node, set())
             if len(proposals) < NODES_MAX:  # bound the memory that forged node IDs can use
                 proposals.update(proposed)
 
+    def _entry(self, node: NodeId, now: Nanos) -> _BackoffEntry:
+        entry = self._entries.get(node) or _BackoffEntry(0, now)
+        if len(self._entries) < NODES_MAX:  # without a nodelist, node IDs can be forged freely
+            self._entries[node] = entry
+        return entry
+
     def _record_failure(self, node: NodeId, base_delay_ns: int, now: Nanos) -> None:
-        if node not in self._entries and len(self._entries) >= NODES_MAX:
-            return  # without a nodelist, node IDs can be forged freely
-        entry = self._entries.setdefault(node, _BackoffEntry(0, now))
+        entry = self._entry(node, now)
         entry.attempts += 1
         doublings = entry.attempts - FREE_ATTEMPTS - 1
         if doublings >= 0:
@@ -108,22 +122,28 @@ class JoinBackoff:
         """Return True, and record the probe, if it is time to ask `node` whether it now agrees.
 
         Each probe breaks the node's own ring if that has Corosync members, and is futile if the
-        nodelists differ, so the interval doubles with each refusal.
+        nodelists differ, so it is then sent rarely.
         """
         entry = self._entries[node]
-        interval_ns <<= min(entry.refusals, DOUBLINGS_MAX)
+        if entry.is_unacceptable:
+            interval_ns <<= DOUBLINGS_MAX
         if now < entry.until or (
             entry.probed_at is not None and now < entry.probed_at + interval_ns
         ):
             return False
         entry.probed_at = now
-        entry.is_answered = False
         return True
 
     def merge_delay_ns(self, interval_ns: int) -> int:
         """Return how long to suppress merge detects because they provoke unacceptable proposals."""
-        refusals = max((entry.refusals for entry in self._entries.values()), default=0)
-        return interval_ns << min(refusals, DOUBLINGS_MAX) if refusals else 0
+        is_futile = any(entry.is_unacceptable for entry in self._entries.values())
+        return interval_ns << DOUBLINGS_MAX if is_futile else 0
+
+    def on_nodelist_changed(self) -> None:
+        """Forget the nodes whose proposals were unacceptable under the previous nodelist."""
+        self._entries = {
+            node: entry for node, entry in self._entries.items() if not entry.is_unacceptable
+        }
 
     def should_log_refusal(self, node: NodeId, wait_ns: int, now: Nanos) -> bool:
         """Return True, only once, if `node` was probed at least `wait_ns` ago."""

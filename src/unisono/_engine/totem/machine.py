@@ -164,7 +164,7 @@ class Totem:
                 self._ring.on_member_down(request.node, now)
             case Reconfigure():
                 self._context.settings = request.settings
-                self._ring.known = None if request.known is None else frozenset(request.known)
+                self._ring.set_nodelist(None if request.known is None else frozenset(request.known))
                 self._visit.reconfigure(now)
         if self._context.to_self:
             self._run_to_self(now)
@@ -359,7 +359,7 @@ class Totem:
                 self._context.effects.append(Log(LogEvent.TOKEN_LOST, *ring.id))
                 ring.step(Input.TOKEN_LOST, now)
             case Timer.RETRANSMIT:
-                self._visit.sender.on_retransmit_timer(now)
+                self._visit.on_retransmit_timer(now)
             case Timer.HOLD:
                 self._hold.release(now)
             case Timer.BATCH:

@@ -26,6 +26,7 @@ from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.join_backoff import JoinBackoff
 from unisono._engine.totem.pause import PauseDetector
 from unisono._engine.totem.recovery import Recovery
+from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay, parse_refusal
 from unisono._engine.totem.ring_sequence import RingSequence
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.states import Input, State
@@ -199,6 +200,14 @@ class Ring:
             self._add_to_proc(node)
             self.step(Input.FOREIGN_MESSAGE, now)
 
+    def set_nodelist(self, known: frozenset[NodeId] | None) -> None:
+        """Replace the nodes that may join, and retry the peers whose nodelists differed."""
+        if known != self.known:
+            self.known = known
+            self.backoff.on_nodelist_changed()
+            self._logged_mismatches.clear()
+            self._deadlines[Timer.MERGE] = NEVER  # rescheduled without the back-off delay
+
     def _may_join(self, node: NodeId) -> bool:
         return node != NO_NODE and (self.known is None or node in self.known)
 
@@ -227,6 +236,16 @@ class Ring:
             return
         if not self._is_known_sender(join):
             return
+        if refusal := parse_refusal(join, self._me):
+            self._on_refusal(refusal, now)
+            return
+        # A failed node will not be a member, so it need not be in our nodelist.
+        unknown = [
+            node for node in join.proc if not self._may_join(node) and node not in join.failed
+        ]
+        if unknown:
+            self._refuse(join, unknown, now)
+            return
         self._raise_ring_seq(join)
         if join.system_from not in self.members:
             self.backoff.on_proposal(join.system_from, join.proc)
@@ -251,13 +270,47 @@ class Ring:
         if not self._may_join(sender):
             self._log(LogEvent.NODE_UNKNOWN, sender)
             return False
-        for node in join.proc:
-            # A failed node will not be a member, so it need not be in our nodelist.
-            if not self._may_join(node) and node not in join.failed:
-                self.backoff.on_rejected_proposal(sender)
-                self._log_nodelist_mismatch(node, sender)
-                return False
         return True
+
+    def _refuse(self, join: Join, unknown: list[NodeId], now: Nanos) -> None:
+        """Reject a proposal that includes nodes which are not in our nodelist.
+
+        Telling the sender spares it and its ring the wait for the consensus timeout.
+        """
+        sender = join.system_from
+        self._log_nodelist_mismatch(unknown[0], sender)
+        self.backoff.on_rejected_proposal(sender, now)
+        if not join.leave:
+            refusal = Refusal(self._me, unknown)
+            self._send_join(sender, make_refusal(refusal, sender, self.id.seq))
+        # Wait until the sender has given up on us. Its peers would otherwise trust our failed list
+        # and exclude the sender instead.
+        if (join.leave or self._me in join.failed) and join.ring_seq >= self.id.seq:
+            self._exclude_incompatible(sender, now)
+
+    def _on_refusal(self, refusal: Refusal, now: Nanos) -> None:
+        """Go on without a node whose nodelist lacks some of the nodes that we have proposed."""
+        node, first = refusal.node, refusal.unknown[0]
+        if not self._may_join(node) or node == self._me:
+            return
+        if self.backoff.on_refusal(node, now):
+            text = f"its nodelist does not contain node {first}; compare the nodelists"
+            self._log(LogEvent.NODE_MISCONFIGURED, node, first, text)
+        candidates = self._candidates() if self.state is State.GATHER else []
+        affected = [unknown for unknown in candidates if unknown in refusal.unknown]
+        for unknown in affected:
+            if unknown != self._me:
+                self._send_join(unknown, make_relay(self._me, node, unknown, self.id.seq))
+        if affected:
+            self._exclude_incompatible(node, now)
+
+    def _send_join(self, node: NodeId, join: Join) -> None:
+        self._counters["joins_sent"] += 1
+        self._effects.append(SendTo(node, encode_join(join)))
+
+    def _exclude_incompatible(self, node: NodeId, now: Nanos) -> None:
+        if node in self._current_members() and node not in self._failed:
+            self.step(Input.MEMBER_SILENT, now, node)
 
     def _log_nodelist_mismatch(self, node: NodeId, sender: NodeId) -> None:
         """Log a nodelist mismatch once per node, since joins are repeated every 50 ms."""
@@ -285,8 +338,7 @@ class Ring:
         if backoff.try_probe(node, self._context.settings.consensus_ns, now):
             proc = sorted({*members, *filter(self._may_join, proposed), node})
             join = Join(self._me, proc, [], RingSeq(self._token_ring_seq))
-            self._counters["joins_sent"] += 1
-            self._effects.append(SendTo(node, encode_join(join)))
+            self._send_join(node, join)
         return True
 
     def _raise_ring_seq(self, join: Join) -> None:

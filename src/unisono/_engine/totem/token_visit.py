@@ -145,6 +145,16 @@ class TokenVisit:
         else:
             self.hold.release(now)
 
+    def on_retransmit_timer(self, now: Nanos) -> None:
+        """Retransmit the token, and end a hold that outlasts our timeouts.
+
+        A representative with a longer token timeout would otherwise break every idle ring. Without
+        Corosync members, the retransmitted token itself ends the hold.
+        """
+        self.sender.on_retransmit_timer(now)
+        if not self.ordering.is_optimized:
+            self.request_token(now)
+
     def request_token(self, now: Nanos) -> None:
         """Send a hold cancel if another member may be holding the token, once per rotation."""
         ordering, sender, context = self.ordering, self.sender, self._context

@@ -83,7 +83,7 @@ def configure(env: ScenarioEnv, args: list[str]) -> None:
     `without` omits nodes from the nodelist used at the next start; an empty value restores the full
     list.
 
-    Usage: `configure N[,N] token=MS | broken | without=[M[,M]]`
+    Usage: `configure N[,N] token=MS [hold=MS] | broken | without=[M[,M]]`
     """
     options = parse_options(args[1:])
     if "without" in options:
@@ -96,6 +96,8 @@ def configure(env: ScenarioEnv, args: list[str]) -> None:
         if not host.file.is_broken:
             token_ns = int(options["token"]) * MS
             host.file.ring = replace(host.settings, token_timeout_ns=token_ns)
+            if "hold" in options:
+                host.file.ring = replace(host.file.ring, hold_ns=int(options["hold"]) * MS)
 
 
 def reload(env: ScenarioEnv, args: list[str]) -> None:

@@ -6,7 +6,7 @@ Corosync peers abort. The quorum state is never published while votes are still 
 See votequorum(5) and Corosync's exec/votequorum.c.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.directive import U8, U32
@@ -60,6 +60,10 @@ class Votequorum(Service):
         """Whether a nodeinfo sent outside synchronisation is in flight."""
         self._published_quorate = False
         self._logged_shortage = ""
+        self._overruled: set[NodeId] = set()
+        """The nodes that have claimed more votes than the nodelist gives them."""
+        self._has_corrections = False
+        """Whether the members have yet to be told about overruled votes."""
         self._published_expected = self.state.expected_votes
         self._stored_expected = context.highest_expected
         if self.has_phase:
@@ -207,6 +211,7 @@ class Votequorum(Service):
             before = self.state.configured_votes
             self.state.reconfigure(self.context.settings)
             self.announce()
+            self._announce_configured_votes(self._overruled)
             if self.state.configured_votes != before:
                 self._announce_expected_votes()
             self._publish_changes()
@@ -221,9 +226,14 @@ class Votequorum(Service):
         self.commands.change(Parameter.EXPECTED_VOTES, state.configured_votes, state.node_id)
 
     def resumed(self) -> None:
-        """Lower the expected votes once removed nodes have left; some members counted them."""
-        if departed := self.state.removed - self.state.members:
-            self.state.removed -= departed
+        """Correct the members that have counted overruled votes or those of removed nodes."""
+        state = self.state
+        if self._has_corrections:
+            self._has_corrections = False
+            self._announce_configured_votes(self._overruled)
+            self.commands.change(Parameter.EXPECTED_VOTES, state.expected_votes, state.node_id)
+        if departed := state.removed - state.members:
+            state.removed -= departed
             self._announce_expected_votes()
 
     def _on_leave(self, leave: Leave) -> None:
@@ -378,11 +388,33 @@ class Votequorum(Service):
     def sync_activate(self) -> None:
         """Calculate and publish the quorum state of the new configuration."""
         self.holds_phase = False
+        self._overrule_excess_votes()
         self.state.evaluate(self.context.now)
         self._published_quorate = (
             not self.state.verdict.quorate
         )  # force a notification on every ring
         self._publish_changes()
+
+    def _overrule_excess_votes(self) -> None:
+        """Count only the configured votes of a newcomer whose own file gives it more."""
+        context, excess = self.context, self.state.excess_votes()
+        # A Corosync member has counted the votes already, and would lose quorum in the correction.
+        if not set(context.members) - excess.keys() <= context.hellos.reports.keys():
+            return
+        for node, votes in excess.items():
+            text = (
+                f"it claims {self.state.voters[node].votes} votes, but the nodelist gives it "
+                f"{votes}; counting {votes} until a reload changes that"
+            )
+            context.on_log(LogEvent.NODE_MISCONFIGURED, node, votes, text)
+            self.state.overrule(node, votes)
+            self._overruled.add(node)
+            self._has_corrections = True
+
+    def _announce_configured_votes(self, nodes: Collection[NodeId]) -> None:
+        for node in self.context.settings.nodes:
+            if node.node_id in nodes and node.node_id in self.state.members:
+                self.commands.change(Parameter.NODE_VOTES, node.votes, node.node_id)
 
     def sync_abort(self) -> None:
         """Stop holding the phase open."""

@@ -39,6 +39,8 @@ class Voter:
     state: NodeState
     has_announced: bool = False
     """Whether the node has announced its votes in the current ring."""
+    accepted_votes: int = 0
+    """The votes that the node had when it was last in a quorate partition with this one."""
 
     @property
     def was_quorate(self) -> bool:
@@ -190,6 +192,27 @@ class QuorumState:
         self._recalculate()
         return True
 
+    def excess_votes(self) -> dict[NodeId, int]:
+        """Return the newcomers that claim too many votes, each with the votes that it may have.
+
+        Such a claim would raise the expected votes for good, and the other nodes would lose quorum
+        when the newcomer leaves. Only a quorate majority of the nodes may overrule a file.
+        """
+        if not self.verdict.quorate or 2 * len(self._survivors) <= len(self.settings.nodes):
+            return {}
+        newcomers = {node for node in self.members - self._survivors if self._has_votes_from(node)}
+        limits = {
+            node.node_id: max(node.votes, self.voters[node.node_id].accepted_votes)
+            for node in self.settings.nodes
+            if node.node_id in newcomers
+        }
+        return {node: limit for node, limit in limits.items() if self.voters[node].votes > limit}
+
+    def overrule(self, node: NodeId, votes: int) -> None:
+        """Replace what a newcomer has announced, before the new ring is evaluated."""
+        self.voters[node].votes = votes
+        self.voters[node].expected_votes = self.expected_votes
+
     def evaluate(self, now: Nanos) -> None:
         """Calculate the quorum state once all members have announced their votes."""
         announced = [self.voters[node] for node in self.members if self._has_votes_from(node)]
@@ -329,6 +352,8 @@ class QuorumState:
         members = {node: voter for node, voter in self.voters.items() if node in self.members}
         self._last_quorate_votes = {node: voter.votes for node, voter in members.items()}
         self._survivors = frozenset(members)
+        for voter in members.values():
+            voter.accepted_votes = voter.votes
 
     def _evict_one(self) -> bool:
         """Evict one node that is neither configured nor a member. Return False if there is none."""
