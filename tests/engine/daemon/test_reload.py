@@ -22,6 +22,7 @@ from unisono._base.config.reload_interface import ConfigurationRead, ReadConfigu
 from unisono._base.config.settings import AccessSettings, RingSettings, Settings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
+from unisono._engine.daemon.unresolved_names import retry_unresolved_names
 from unisono._engine.driver.config_reloader import ConfigReloader
 from unisono._engine.limits import PENDING_RELOADS_MAX
 
@@ -72,6 +73,44 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
     ]
     assert ring.nodes[2].texts(LogEvent.CONFIGURATION_REFUSED) == ["f:3: totem.token: found x"]
     assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == []
+
+
+async def test_removed_node_answers_the_reload_and_leaves(ring):
+    """The timeouts are long, so only a clean leave can shrink the ring in time."""
+
+    def unlisted(_settings: Settings) -> Settings:
+        raise ConfigErrors(["no node matches this host"], is_host_unlisted=True)
+
+    def without_node_3(settings: Settings) -> Settings:
+        return replace(settings, nodes=tuple(node for node in settings.nodes if node.node_id != 3))
+
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
+    await ring.until_agreed(1, 2, 3)
+    ring.files = {1: without_node_3, 2: without_node_3, 3: unlisted}
+    status, output, _ = await run_cli("reload", "--instance", str(ring.path(3)))
+    assert status == 0
+    assert "node 3: removed from the nodelist" in output
+    assert await asyncio.wait_for(ring.nodes[3].stopped, SECONDS_MAX) == 0
+    await ring.until_agreed(1, 2)
+
+
+async def test_unresolved_name_is_retried_until_the_settings_have_it(ring):
+    resolved = ring.settings(1)
+    peer = replace(resolved.nodes[1], names=("", "peer-1"), addresses=("192.0.2.2", ""))
+    current = [replace(resolved, nodes=(resolved.nodes[0], peer))]
+    lookups: list[str] = []
+
+    def resolve(name: str, _family: int) -> list[str]:
+        lookups.append(name)
+        if len(lookups) < 3:
+            raise OSError("unknown host")
+        return ["198.51.100.2"]
+
+    retries = retry_unresolved_names(
+        lambda: current[-1], lambda: current.append(resolved), resolve=resolve, interval_seconds=0
+    )
+    await asyncio.wait_for(retries, SECONDS_MAX)
+    assert lookups == ["peer-1"] * 3
 
 
 async def test_reload_logs_configuration_warnings(ring):

@@ -72,12 +72,13 @@ def test_key_mismatch_aborts_reload_and_names_node() -> None:
     bus.settle()
     for node in bus.nodes.values():
         assert (steps(node), node.changed) == ([], [])
-        (refused,) = node.logged(LogEvent.CONFIGURATION_REFUSED)
-        assert refused.text.endswith("rest of the cluster on nodes 2")
+        (refused,) = node.logged(LogEvent.RELOAD_VETOED)
+        assert refused.a == 2
+        assert "key would differ" in refused.text
     answer = stream.decode_to_client(memoryview(client.replies[-1]))
     assert isinstance(answer, stream.Answer)
     assert answer.error == CsError.INVALID_PARAM
-    assert b"on nodes 2; nothing was changed on any node" in bytes(answer.body)
+    assert b"vetoed by node 2; nothing was changed on any node" in bytes(answer.body)
 
 
 def test_nodes_switch_independently_in_mixed_ring() -> None:

@@ -214,6 +214,6 @@ def _format_value(name: str, value: object) -> str:
             return value.hex()
         case tuple() | frozenset():
             items = sorted(value) if isinstance(value, frozenset) else value
-            return " ".join(str(getattr(item, "subsystem", item)) for item in items)
+            return " ".join(str(getattr(item, "subsystem", item)) for item in items if item != "")
         case _:
             return str(value)
