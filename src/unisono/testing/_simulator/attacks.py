@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from unisono._base.ids import MS
-from unisono._engine.limits import PAYLOAD_BYTES_BASE
+from unisono._engine.limits import PAYLOAD_BYTES_MIN
 from unisono.testing._simulator.attacker import FORGERIES
 from unisono.testing._simulator.fault import (
     Fault,
@@ -97,7 +97,7 @@ def _link_degradation(random: Random, window: FaultWindow, begin: int) -> list[F
 
 def _narrow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Temporarily reduce the path MTU of one link."""
-    link, max_payload = _link(random), random.randint(PAYLOAD_BYTES_BASE, 1_471)
+    link, max_payload = _link(random), random.randint(PAYLOAD_BYTES_MIN, 1_471)
     return [
         Fault(begin, "narrow", (link, max_payload)),
         Fault(begin + duration(random, window, LONG_TIMEOUTS), "narrow", (link, 0)),
@@ -106,7 +106,7 @@ def _narrow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _interface(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     node = random.choice(window.nodes)
-    max_payload = random.choice((PAYLOAD_BYTES_BASE, 1_400, 1_472, 8_972))
+    max_payload = random.choice((PAYLOAD_BYTES_MIN, 1_400, 1_472, 8_972))
     return [Fault(begin, "limit_path", (node, _link(random), max_payload))]
 
 

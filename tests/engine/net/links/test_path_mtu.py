@@ -1,6 +1,7 @@
 """Tests for path MTU discovery and black hole detection."""
 
 from dataclasses import replace
+from random import Random
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -135,6 +136,16 @@ def test_black_hole_is_found_quickly_despite_slow_heartbeats(carries: int) -> No
     path.carries = 8_972
     send_for(31)
     assert world.payloads() == (8_972,) and world.events()[1:] == [(LogEvent.PATH_MTU_RAISED, 0)]
+
+
+def test_heavy_loss_is_not_mistaken_for_a_narrow_path() -> None:
+    random = Random(1)
+    path = Path(lose=lambda _count, _size: random.random() < 0.4)
+    world = World([replace(plan(0), ping_timeout_ns=5 * SECOND)], paths={0: path}).adopt()
+    world.run(5)
+    world.payloads_seen.clear()
+    world.run(60)
+    assert world.payloads_seen == {(1_472,)}
 
 
 def test_new_link_never_exceeds_a_narrow_path() -> None:

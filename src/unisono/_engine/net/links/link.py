@@ -282,7 +282,7 @@ class Link:
         is_timely = self._note_answer(sent, now)
         if sent >= self._resumed_at:
             self._measure(max(0, now - sent))
-        self.path.on_heartbeat_answered(sent, now)
+        self.path.on_heartbeat_answered(sent, self.heartbeats.loss_percent, now)
         if time_ns in self._outstanding:
             del self._outstanding[time_ns]
             self._expire_older_pings(time_ns)

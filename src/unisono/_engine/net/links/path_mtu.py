@@ -18,6 +18,8 @@ PROBE_ATTEMPTS: Final = 3
 """The number of lost probes after which a size is too large (MAX_PROBES in RFC 8899)."""
 MINIMUM_ATTEMPTS: Final = 10
 """The same for the minimum size, whose failure takes the link down and must not be chance."""
+LOSS_PERCENT_PER_ATTEMPT: Final = 5
+"""A lossy link gets one more attempt for this much loss, which is no sign of a small MTU."""
 REORDER_NS: Final = 50 * MS
 """How long a probe's reply may lag behind that of a heartbeat, in addition to one round trip."""
 CHECK_NS: Final = 190 * MS
@@ -53,11 +55,12 @@ class _Trial:
     def is_due(self, now: Nanos) -> bool:
         return self.due is not None and self.due <= now
 
-    def try_again(self, now: Nanos) -> bool:
+    def try_again(self, loss_percent: int, now: Nanos) -> bool:
         """Count the last probe as lost, and return True if another should be sent."""
         self.lost += self.sent_at is not None
         self.sent_at, self.due = now, None
-        return self.lost < (PROBE_ATTEMPTS if self.size > PAYLOAD_BYTES_MIN else MINIMUM_ATTEMPTS)
+        attempts = PROBE_ATTEMPTS if self.size > PAYLOAD_BYTES_MIN else MINIMUM_ATTEMPTS
+        return self.lost < attempts + loss_percent // LOSS_PERCENT_PER_ATTEMPT
 
 
 class PathMtu:
@@ -65,8 +68,8 @@ class PathMtu:
 
     __slots__ = (
         "_cap", "_check", "_check_at", "_confirmed", "_frames", "_guesses", "_high", "_interval_ns",
-        "_is_started", "_is_unverified", "_limit", "_polled_at", "_search_at", "_trial",
-        "is_too_narrow", "max_payload", "settled",
+        "_is_started", "_is_unverified", "_limit", "_loss_percent", "_polled_at", "_search_at",
+        "_trial", "is_too_narrow", "max_payload", "settled",
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int) -> None:
@@ -85,6 +88,8 @@ class PathMtu:
         self.is_too_narrow = False
         """Whether heartbeats get through but packets of the minimum size do not."""
         self._is_started = False
+        self._loss_percent = 0
+        """The recent loss among the link's heartbeats."""
         self._frames = 0
         self._polled_at = Nanos(0)
         """When `_frames` was last compared with the number of frames sent."""
@@ -184,8 +189,9 @@ class PathMtu:
             if self._trial is None or self._trial.size <= size:
                 self._next_trial(now)
 
-    def on_heartbeat_answered(self, sent: Nanos, now: Nanos) -> None:
+    def on_heartbeat_answered(self, sent: Nanos, loss_percent: int, now: Nanos) -> None:
         """Prepare to give up on the probes that the heartbeat of time `sent` has overtaken."""
+        self._loss_percent = loss_percent
         for trial in (self._trial, self._check):
             if trial is not None:
                 trial.on_heartbeat_answered(sent, now)
@@ -218,7 +224,7 @@ class PathMtu:
         check = self._check
         if check is None or not check.is_due(now):
             return []
-        if check.try_again(now):
+        if check.try_again(self._loss_percent, now):
             return [check.size]
         self._fall_back(now, check.size)
         return []
@@ -231,7 +237,7 @@ class PathMtu:
                 [self.ceiling, step] if self._confirmed else [PAYLOAD_BYTES_MIN, self.ceiling], now
             )
         while (trial := self._trial) is not None and trial.is_due(now):
-            if trial.try_again(now):
+            if trial.try_again(self._loss_percent, now):
                 # The first guess is nearly always right, so the plateaus wait for its failure.
                 plateaus = PLATEAUS if trial.lost and not self._confirmed else ()
                 return [*(size for size in plateaus if size < trial.size), trial.size]

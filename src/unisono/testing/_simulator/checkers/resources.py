@@ -45,8 +45,8 @@ OBJECTS_BASE: Final = {
 """The object budget of each idle component, independent of cluster size; about twice actual use."""
 OBJECTS_PER_NODE: Final = 20
 TRANSPORT: Final = "transport"
-TRANSPORT_OBJECTS_PER_NODE: Final = 400
-"""Covers sessions, keys, links with outstanding pings, and partly reassembled frames."""
+TRANSPORT_OBJECTS_PER_NODE: Final = 1_000
+"""Covers sessions, keys, links with their recent pings, and partly reassembled frames."""
 TRANSPORT_PAYLOAD: Final = 70_000
 """Allows for one large, partly reassembled frame per peer."""
 OBJECTS_PER_GROUP: Final = 1_500

@@ -1,0 +1,62 @@
+"""Simulated rings with production settings on narrow, dead, lossy and slow links."""
+
+import pytest
+
+from unisono._base.ids import MS, NodeId
+from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
+from unisono.testing._simulator.gray.deployment import Deployment
+
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("transport", ["ust", "knet"])]
+
+
+def assert_undisturbed(cluster: GrayCluster, gap_ms: int) -> None:
+    """Check that the ring has not changed, and that no node has waited longer than `gap_ms`."""
+    for node in cluster.nodes:
+        report = cluster.meter.report(node)
+        assert report.ring_changes == 0 and report.longest_gap_ns <= gap_ms * MS, (node, report)
+
+
+@pytest.mark.parametrize("fault", ["mtu 3 1124 in", "mtu all 576"])
+def test_ring_survives_shrinking_path(transport: str, fault: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport))
+    cluster.form()
+    cluster.degrade(fault)
+    cluster.wait(3)
+    assert_undisturbed(cluster, gap_ms=1_000)
+
+
+def test_newcomer_on_narrow_path_joins_without_delay(transport: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport))
+    cluster.degrade("mtu 3 576")
+    cluster.form([1, 2])
+    cluster.start(NodeId(3))
+    cluster.wait(3)
+    report = cluster.meter.report(NodeId(1))
+    assert report.members == (1, 2, 3) and report.longest_gap_ns < 400 * MS
+
+
+@pytest.mark.parametrize(
+    ("mode", "fault"),
+    [
+        ("passive", "cut 3 link=0"),
+        ("passive", "delay 3 3000 out link=0"),
+        ("rr", "cut all out link=0"),
+    ],
+)
+def test_ring_moves_to_the_other_link(transport: str, mode: str, fault: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport, links=2, link_mode=mode))
+    cluster.form()
+    cluster.degrade(fault)
+    cluster.wait(2)
+    assert_undisturbed(cluster, gap_ms=350)
+
+
+@pytest.mark.parametrize("fault", ["loss 3 0.2 link=0", "delay 3 80 link=0", "mtu 3 400 link=0"])
+def test_degraded_link_stops_delaying_the_ring(transport: str, fault: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport, links=2))
+    cluster.form()
+    cluster.degrade(fault)
+    cluster.wait(4)
+    cluster.meter.reset()
+    cluster.wait(2)
+    assert_undisturbed(cluster, gap_ms=120)
