@@ -20,7 +20,7 @@ from unisono._cli.child_process import ChildProcess, stop_all
 from unisono._cli.doctor import daemons
 from unisono._cli.doctor.command import diagnose
 from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
-from unisono._cli.doctor.report import State
+from unisono._cli.doctor.report import Commands, State
 from unisono._cli.doctor.service_rules import examine_fencing
 from unisono._cli.local_cluster import (
     await_members,
@@ -35,6 +35,7 @@ from unisono._client.discovery import ais_status_endpoint, fenced_endpoint
 from unisono._linux.process import lock_holder
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
+FENCED = Commands("unisono-fenced", "unisono-fenced")
 HEALTHY_HOST: dict[str, Any] = {
     "hypervisors": {},
     "listeners_waiting": {},
@@ -202,7 +203,7 @@ def test_fencing_daemon_that_cannot_serve_reports_each_reason(
 )
 def test_listener_without_its_interface_is_reported(key: str, expected: State) -> None:
     fencing = {**HEALTHY_HOST, key: {"multicast": "br0"}}
-    state, (finding,), _ = examine_fencing({"fencing": fencing})
+    state, (finding,), _ = examine_fencing({"fencing": fencing}, FENCED)
     assert state is expected
     assert "br0" in finding.text
 
@@ -248,7 +249,7 @@ def test_cluster_mode_status_is_classified(
         "hosts_unaccounted": 0, "hook": {"is_installed": True, "problem": ""}, **changes,
     }  # fmt: skip
     fencing = {**HEALTHY_HOST, "cluster": cluster}
-    report = examine_fencing({"fencing": fencing})
+    report = examine_fencing({"fencing": fencing}, FENCED)
     assert report.state is state
     assert [text in finding.text for finding in report.findings] == [True] * bool(text)
 

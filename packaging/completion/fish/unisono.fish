@@ -51,7 +51,7 @@ function _shtab_unisono_using
 end
 
 set -g _shtab_unisono_commands demo run send listen lock status view doctor reload keygen keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --conflict-exit-code --count --daemon --data-dir --failover --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --multicast-address --namespace --nodes --peers --profile --random-file --restart --seconds --seed --seeds --serial-device --serial-params --shrink --size --stack --timeout --ttl --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_opts_with_value --address --auth --callback-port --channel-address --cluster --commit --config --conflict-exit-code --count --daemon --data-dir --failover --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --multicast-address --namespace --nodes --peers --profile --random-file --restart --seconds --seed --seeds --serial-device --serial-params --shrink --since --size --stack --timeout --ttl --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -110,6 +110,7 @@ complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 
 complete -c unisono -n '_shtab_unisono_using doctor' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using doctor' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using doctor' -s c -xka "(__fish_complete_path (commandline -ct))" -d 'configuration file of unisonod'
+complete -c unisono -n '_shtab_unisono_using doctor' -l since -x -d 'also report faults that ended within this time; 0 checks only the present (default 15)'
 complete -c unisono -n '_shtab_unisono_using doctor' -l json -d 'print the result as JSON'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a reload -d 'reload the configuration on all nodes'
 complete -c unisono -n '_shtab_unisono_using reload' -s h -l help -d 'show this help message and exit'

@@ -28,6 +28,10 @@ class LinkStatus(TypedDict):
     """The most recent round-trip time."""
     answers: int
     """Number of answered pings."""
+    arrivals_while_down: int
+    """Number of the peer's packets that arrived although the link was down."""
+    late_handshakes: int
+    """Number of answers to a handshake that had already been abandoned."""
     lost_pings: int
     """Number of pings that have counted towards `loss_percent`."""
     recent_losses: int
@@ -283,6 +287,8 @@ class MatrixRow(TypedDict):
     node: int
     age_ms: int
     """The time since the row arrived; 0 for the local node."""
+    clock_ahead_ms: int
+    """The offset of the node's wall clock, as far as network delay cannot explain it."""
     uptime_seconds: int
     config_version: int
     paused_ms: int

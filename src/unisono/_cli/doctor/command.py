@@ -11,11 +11,14 @@ from typing import Final
 
 from unisono._cli.doctor.daemons import AIS, FENCING, RING, check_daemon
 from unisono._cli.doctor.report import Finding, Report, State
+from unisono._cli.doctor.ring_rules import RECENT_MINUTES
 from unisono._client.discovery import find_instance
+from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, add_instance
 from unisono._runtime.printable import printable
 
 EXIT_PROBLEMS_FOUND: Final = 1
+MINUTES_MAX: Final = 1_000_000
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 
 
@@ -24,25 +27,36 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "doctor",
         "Check unisonod, unisono-aisd and unisono-fenced on this host, and suggest a fix for each "
-        "problem. If a daemon is running, its status is analysed. Otherwise its configuration "
-        "file is checked. A daemon that is not configured is no problem, unless none is.",
+        "problem. If a daemon is running, its status is analysed, which for unisonod includes the "
+        "recent incidents of all nodes. Otherwise its configuration file is checked. A daemon that "
+        "is not configured is no problem, unless none is.",
         {
             0: "every configured daemon is healthy",
-            EXIT_PROBLEMS_FOUND: "a problem was found, or a daemon could not be checked",
+            EXIT_PROBLEMS_FOUND: "there is or recently was a problem, or a check failed",
         },
     )
     add_instance(parser)
     parser.add_argument(
         "-c", dest="config", type=Path, metavar="FILE", help="configuration file of unisonod"
     )
+    parser.add_argument(
+        "--since",
+        type=between(0, MINUTES_MAX, float),
+        default=RECENT_MINUTES,
+        metavar="MINUTES",
+        help="also report faults that ended within this time; 0 checks only the present "
+        f"(default {RECENT_MINUTES})",
+    )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     return parser
 
 
-def diagnose(config: Path | None, instance: Path | None) -> dict[str, Report]:
+def diagnose(
+    config: Path | None, instance: Path | None, minutes: float = RECENT_MINUTES
+) -> dict[str, Report]:
     """Return the report of each daemon, by name."""
     reports = {
-        RING.name: check_daemon(RING, instance, config),
+        RING.name: check_daemon(RING, instance, config, minutes),
         AIS.name: check_daemon(AIS, instance),
         FENCING.name: check_daemon(FENCING, instance),
     }
@@ -93,7 +107,7 @@ def _format_json(reports: Mapping[str, Report], *, is_ok: bool) -> str:
 def run(arguments: Sequence[str]) -> int:
     """Print the findings and return the exit status."""
     options = parser().parse_args(arguments)
-    reports = diagnose(options.config, find_instance(options.instance))
+    reports = diagnose(options.config, find_instance(options.instance), options.since)
     is_ok = not any(report.findings for report in reports.values())
     print(_format_json(reports, is_ok=is_ok) if options.json else "\n".join(_format_text(reports)))
     return 0 if is_ok else EXIT_PROBLEMS_FOUND

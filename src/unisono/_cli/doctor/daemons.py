@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UnisonoError
-from unisono._cli.doctor.report import Finding, Report, State
-from unisono._cli.doctor.ring_rules import examine
+from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
+from unisono._cli.doctor.ring_rules import RECENT_MINUTES, examine
+from unisono._cli.doctor.ring_status import read_ring_status
 from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
 from unisono._cli.local_config import configuration_file
 from unisono._cli.main import find_program
-from unisono._cli.status import sample
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import (
     ais_status_endpoint,
@@ -47,21 +47,18 @@ class Daemon(NamedTuple):
     """Returns the system-wide configuration file."""
     pid_files: tuple[str, ...]
     """The possible PID files of the system-wide daemon."""
-    examine: Callable[[Path | None], Report]
-    """Fetches and analyses the status of an instance. Raises UnisonoError if there is none."""
+    examine: Callable[[Commands, float], Report]
+    """Analyses the status over a number of minutes. Raises UnisonoError if there is no status."""
 
 
-def _examine_ring(instance: Path | None) -> Report:
-    status = sample(instance, 0)
-    findings = list(examine(status))
-    if not status.get("quorate", True):
-        return Report(State.NOT_SERVING, findings)
-    return Report(State.DEGRADED if findings else State.HEALTHY, findings)
+def _examine_ring(commands: Commands, minutes: float) -> Report:
+    return examine(read_ring_status(commands.instance), commands, minutes)
 
 
-def _examine_ais(instance: Path | None) -> Report:
+def _examine_ais(commands: Commands, _minutes: float) -> Report:
     """Analyse the status and send a request, because the daemon notices hung peers only later."""
-    report = examine_ais(read_status(ais_status_endpoint(instance)))
+    instance = commands.instance
+    report = examine_ais(read_status(ais_status_endpoint(instance)), commands)
     if report.state is State.NOT_SERVING:
         return report
     try:
@@ -78,16 +75,16 @@ def _examine_ais(instance: Path | None) -> Report:
     return report
 
 
-def _examine_fencing(instance: Path | None) -> Report:
+def _examine_fencing(commands: Commands, _minutes: float) -> Report:
     """Analyse the status once the daemon has tested its hypervisors, which reading it triggers."""
-    endpoint = fenced_endpoint(instance)
+    endpoint = fenced_endpoint(commands.instance)
     checks = read_status(endpoint)["fencing"]["hypervisor_checks"]
     deadline = time.monotonic() + HYPERVISOR_CHECK_SECONDS
     while time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL_SECONDS)
         status = read_status(endpoint)
         if status["fencing"]["hypervisor_checks"] != checks:
-            return examine_fencing(status)
+            return examine_fencing(status, commands)
     raise ClusterTimeout("unisono-fenced did not finish testing its hypervisors")
 
 
@@ -110,41 +107,51 @@ FENCING: Final = Daemon(
 )
 
 
-def check_daemon(daemon: Daemon, instance: Path | None, config: Path | None = None) -> Report:
+def check_daemon(
+    daemon: Daemon,
+    instance: Path | None,
+    config: Path | None = None,
+    minutes: float = RECENT_MINUTES,
+) -> Report:
     """Return the condition of a daemon. Passing `config` implies that it should be running."""
+    commands = Commands(daemon.name, daemon.unit, instance)
     try:
         try:
-            return daemon.examine(instance)
+            return daemon.examine(commands, minutes)
         except ConnectionLost:
-            return _check_absent(daemon, instance, config)
+            return _check_absent(daemon, commands, config)
     except (UnisonoError, OSError) as error:
-        return _explain_failure(daemon, error)
+        return _explain_failure(commands, error)
     except (KeyError, TypeError):
         text = f"{daemon.name} reports its status in an unknown format"
-        remedy = f"If it was upgraded, run `systemctl restart {daemon.unit}`"
+        remedy = f"If it was upgraded, {commands.restart}"
         return Report(State.UNKNOWN, [Finding(text, remedy)])
 
 
-def _explain_failure(daemon: Daemon, error: Exception) -> Report:
+def _explain_failure(commands: Commands, error: Exception) -> Report:
     code = error.code if isinstance(error, ClusterError) else None
     if code in (CsError.TIMEOUT, CsError.TRY_AGAIN):  # the latter: its listen backlog is full
-        text = f"{daemon.name} is running but does not respond"
-        remedy = f"If it remains unresponsive, run `systemctl restart {daemon.unit}`"
-        return Report(State.FROZEN, [Finding(text, remedy)])
-    remedy = f"Check `journalctl -u {daemon.unit}` for details"
+        text = f"{commands.name} is running but does not respond: it is paused or overloaded"
+        remedy = f"If it remains unresponsive, {commands.restart}"
+        return Report(State.FROZEN, [Finding(text, remedy, Cause.PAUSED)])
+    remedy = f"Check {commands.log} for details"
     if code in (CsError.ACCESS, CsError.SECURITY) or isinstance(error, PermissionError):
         remedy = _NEEDS_PRIVILEGES
-    return Report(State.UNKNOWN, [Finding(f"{daemon.name} cannot be checked: {error}", remedy)])
+    return Report(
+        State.UNKNOWN,
+        [Finding(f"{commands.name} cannot be checked: {error}", remedy, Cause.UNKNOWN)],
+    )
 
 
-def _check_absent(daemon: Daemon, instance: Path | None, config: Path | None) -> Report:
+def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Report:
     """Examine a daemon whose socket accepts no connections."""
+    instance = commands.instance
     if finding := _find_other_program(daemon, instance):
         return Report(State.UNKNOWN, [finding])
     pid_files = [str(instance / f"{daemon.name}.pid")] if instance else daemon.pid_files
     if pid := next(filter(None, map(lock_holder, pid_files)), None):
         text = f"{daemon.name} is running as process {pid}, but has not opened its socket"
-        remedy = f"Check `journalctl -u {daemon.unit}` for what it is waiting for"
+        remedy = f"Check {commands.log} for what it is waiting for"
         return Report(State.NOT_SERVING, [Finding(text, remedy)])
     default = instance / daemon.config_file().name if instance else daemon.config_file()
     config = config or (default if default.exists() else None)
@@ -152,11 +159,7 @@ def _check_absent(daemon: Daemon, instance: Path | None, config: Path | None) ->
         return Report(State.NOT_CONFIGURED)
     errors = check_file(daemon, config, instance) if config else []
     findings = [_explain_config_error(daemon, error) for error in errors]
-    start = (
-        f"{daemon.name} --instance {instance} ..." if instance else f"systemctl start {daemon.unit}"
-    )
-    log = "its log" if instance else f"`journalctl -u {daemon.unit}`"
-    remedy = f"Run `{start}`; if it exits again, check {log}"
+    remedy = f"Run {commands.start}; if it exits again, check {commands.log}"
     findings.append(Finding(f"{daemon.name} is configured but not running", remedy))
     return Report(State.NOT_RUNNING, findings)
 

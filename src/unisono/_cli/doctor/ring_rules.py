@@ -1,155 +1,126 @@
-"""Rules that explain why a cluster does not form or has no quorum, based on a daemon's status.
+"""The analysis of unisonod's status: which rules apply, and in which order findings are listed.
 
-Causes are reported before their consequences, and every finding includes a remedy. Findings rely
-only on what the daemon has reported.
+Current faults come before those that have ended, and causes before their consequences. Findings
+rely only on what the daemons have reported, and every one includes a remedy.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
-from unisono._cli.doctor.report import Finding
+from unisono._base.incidents import Kind
+from unisono._cli.doctor import link_rules, membership_rules, node_rules
+from unisono._cli.doctor.evidence import LEAD_SECONDS, Evidence, Period
+from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 
 if TYPE_CHECKING:
-    from unisono._base.status import DaemonStatus, RejectionStatus, Status, TransportStatus
+    from unisono._base.status import Status
 
-_WAIT_FOR_ALL: Final = "wait_for_all"
+RECENT_MINUTES: Final = 15
+"""How long a fault that has ended is reported by default."""
 CLOCK_OFFSET_MS_MIN: Final = 1_000
-"""Clock offset worth reporting. It exceeds network latency enough to reorder merged log lines."""
+"""Clock offset worth reporting, because it reorders merged log lines."""
+_WAIT_FOR_ALL: Final = "wait_for_all"
+_CAUSE_RULES: Final = (
+    node_rules.check_configuration,
+    node_rules.check_interfaces,
+    node_rules.check_disks,
+    node_rules.check_pauses,
+    node_rules.check_clients,
+    node_rules.check_exits,
+    link_rules.check_quality,
+    link_rules.check_direction,
+    link_rules.check_outages,
+)
+"""The rules that find causes. Each may explain the symptoms that later ones would report."""
+_REMAINDER_RULES: Final = (
+    membership_rules.check_exclusions,
+    membership_rules.check_removals,
+    membership_rules.check_absent,
+)
 
 
-def examine(status: Status) -> Iterator[Finding]:
-    """Yield the problems that `status` reveals, with causes before their consequences."""
-    daemon = status.get("daemon", {})
-    transport = daemon.get("transport", {})
-    yield from _check_configuration(status)
-    yield from _check_missing_nodes(status)
-    yield from _check_links(transport)
-    yield from _check_clocks(transport)
-    yield from _check_quorum(status)
-    yield from _check_quorum_device(status)
-    if error := daemon.get("ring_seq_trouble"):
-        yield Finding(
-            f"The ring sequence cannot be stored: {error}",
-            "Check the free space and permissions of the state directory: `df -h "
-            "/var/lib/corosync`",
-        )
-    for client in daemon.get("unread", ()):
-        if not client["reads"]:
-            yield Finding(
-                f"A client has stopped reading: {client['who']}",
-                "Restart that client; it temporarily blocks the other members of its group",
-            )
+def examine(status: Status, commands: Commands, minutes: float = RECENT_MINUTES) -> Report:
+    """Return the condition of unisonod, including faults that ended within the last `minutes`."""
+    evidence = Evidence(status, commands, 60 * minutes)
+    findings = [finding for rule in _CAUSE_RULES for finding in rule(evidence)]
+    findings = [item for item in findings if not _is_exit_after_rejection(item, findings)]
+    findings += _check_settings(evidence, findings)
+    for rule in _REMAINDER_RULES:
+        findings += list(rule(evidence, findings))
+    older = [item for item in findings if item.end is not None and item.end < evidence.since]
+    findings = [finding for finding in findings if finding not in older]
+    findings.sort(key=_rank)
+    findings += [*_check_quorum(status), *_check_quorum_device(evidence), *_check_clocks(evidence)]
+    if not status.get("quorate", True):
+        state = State.NOT_SERVING
+    elif any(finding.end is None for finding in findings):
+        state = State.DEGRADED
+    else:
+        state = State.RECOVERED if findings else State.HEALTHY
+    return Report(state, findings, list(_notes(evidence, older)))
 
 
-def _check_configuration(status: Status) -> Iterator[Finding]:
-    """Report configuration differences between nodes."""
-    if nodes := status.get("settings_differ"):
-        yield Finding(
-            "The totem or quorum settings on these nodes differ from the rest of the cluster: "
-            f"{', '.join(map(str, nodes))}",
-            "Use the same corosync.conf on all nodes, then run `unisono reload`",
-        )
-    if status.get("config_versions_differ"):
-        yield Finding(
-            "totem.config_version differs between nodes",
-            "Copy the newest corosync.conf to all nodes, then run `unisono reload`",
-        )
+def _is_exit_after_rejection(finding: Finding, findings: Sequence[Finding]) -> bool:
+    """Return True for the exit of a node that was turned away, which is a symptom or a repair."""
+    return finding.cause in (Cause.STOPPED, Cause.CRASHED) and any(
+        other.cause in (Cause.CONFIG_MISMATCH, Cause.KEY_MISMATCH)
+        and set(finding.nodes) <= set(other.nodes)
+        and _period(other).overlaps(_period(finding))
+        and _period(other).start <= _period(finding).start + LEAD_SECONDS
+        for other in findings
+    )
 
 
-def _check_missing_nodes(status: Status) -> Iterator[Finding]:
-    """Report configured nodes that are not in the ring."""
-    daemon = status.get("daemon", {})
-    transport = daemon.get("transport", {})
-    ports = ", ".join(map(str, daemon.get("ports", ())))
-    members = set(status.get("members", ()))
-    peers = {int(peer["node"]): peer for peer in transport.get("peers", ())}
-    rejections = list(transport.get("complaints", ()))
-    for node, addresses in _nodelist(daemon).items():
-        if node in members:
-            continue
-        name = f"Node {node} ({', '.join(addresses)})"
-        matching = [rejection for rejection in rejections if _is_from(rejection, node, addresses)]
-        if matching:
-            reason = matching[0]["reason"].replace("-", " ")
-            text = f"{name} cannot be authenticated: {reason}"
-            help_text = matching[0]["help"]
-            yield Finding(text, help_text[0].upper() + help_text[1:])
-            continue
-        peer = peers.get(node)
-        if peer is not None and peer.get("gone"):
-            yield Finding(
-                f"{name}: its daemon has exited",
-                "On that node, check `journalctl -u unisono` and run `systemctl start unisono`",
-            )
-        elif peer is not None and any(link["one_way"] for link in peer["links"]):
-            yield Finding(
-                f"{name} can reach this node, but does not receive its packets",
-                f"Allow UDP (port {ports}) from this node to that one in all firewalls: `nft list "
-                "ruleset`",
-            )
-        elif node in transport.get("left_out", ()):
-            yield Finding(
-                f"{name} is excluded from the ring because of partial connectivity",
-                "Run `unisono doctor` on the other nodes to find the blocked direction",
-            )
-        else:
-            yield Finding(
-                f"No packets are arriving from {name[0].lower()}{name[1:]}",
-                f"Run `unisono doctor` on that node, and allow UDP (port {ports}) in both "
-                "directions",
-            )
+def _period(finding: Finding) -> Period:
+    return Period(finding.start or 0, math.inf if finding.end is None else finding.end)
 
 
-def _nodelist(daemon: DaemonStatus) -> dict[int, list[str]]:
-    """Return the configured addresses, by node ID."""
-    return {int(node): addresses for node, addresses in daemon.get("nodelist", {}).items()}
+def _rank(finding: Finding) -> tuple[bool, bool]:
+    """Return a sort key. A completed restart is usually the repair of another finding."""
+    has_ended = finding.end is not None
+    return has_ended, finding.cause in (Cause.STOPPED, Cause.UNKNOWN)
 
 
-def _is_from(rejection: RejectionStatus, node: int, addresses: Sequence[str]) -> bool:
-    address = rejection["source"].rpartition(":")[0].strip("[]")
-    return rejection.get("node") == node or address in addresses
+def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Finding]:
+    """Report differences in configuration between the current members."""
+    status = evidence.status
+    if any(item.cause is Cause.CONFIG_MISMATCH and item.end is None for item in findings):
+        return []
+    remedy = "Copy the newest corosync.conf to all nodes, then run `unisono reload`"
+    versions = {node: row["config_version"] for node, row in evidence.rows.items()}
+    newest = max(versions.values(), default=0)
+    if nodes := [node for node, version in versions.items() if 0 < version < newest]:
+        text = f"The totem.config_version of {evidence.names(nodes)} is older than {newest}"
+    elif nodes := list(status.get("settings_differ", ())):
+        text = f"The totem or quorum settings of {evidence.names(nodes)} differ from the others'"
+    elif status.get("config_versions_differ"):
+        text = "totem.config_version differs between nodes"
+    else:
+        return []
+    return [Finding(text, remedy, Cause.CONFIG_MISMATCH, tuple(nodes))]
 
 
-def _check_links(transport: TransportStatus) -> Iterator[Finding]:
-    """Report failed redundant links, and paths whose MTU is smaller than the local device's."""
-    devices = {int(link): size for link, size in transport.get("device_bytes", {}).items()}
-    for peer in transport.get("peers", ()):
-        if peer.get("gone") or not any(link["up"] for link in peer["links"]):
-            continue
-        for link in peer["links"]:
-            link_name = f"Link {link['link']} to node {peer['node']}"
-            if not link["up"]:
-                yield Finding(
-                    f"{link_name} is down; the remaining links carry all traffic",
-                    "Check the cables, switches and firewalls of that network",
-                )
-            elif link["max_payload"] < devices.get(link["link"], 0):
-                yield Finding(
-                    f"{link_name} has a path MTU of {link['mtu']} bytes, less than the MTU "
-                    "of the local device",
-                    "Set the same MTU on all devices and switches of that network: `ip link`",
-                )
-
-
-def _check_clocks(transport: TransportStatus) -> Iterator[Finding]:
+def _check_clocks(evidence: Evidence) -> Iterator[Finding]:
     """Report wall clock offsets, which do not affect the ring but do affect logs and Pacemaker."""
     offsets = {
-        peer["node"]: offset_ms
-        for peer in transport.get("peers", ())
-        if not peer.get("gone")
-        and abs(offset_ms := peer.get("clock_ahead_ms") or 0) >= CLOCK_OFFSET_MS_MIN
+        node: row["clock_ahead_ms"]
+        for node, row in evidence.rows.items()
+        if abs(row["clock_ahead_ms"]) >= CLOCK_OFFSET_MS_MIN
     }
     if offsets:
         clocks = ", ".join(
-            f"node {node} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
+            f"{evidence.name(node)} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
             for node, ms in offsets.items()
         )
         yield Finding(
             f"The clocks are not synchronised: relative to this node, {clocks}",
             "Check each node with `timedatectl`, and enable NTP with `timedatectl set-ntp true`",
+            Cause.CLOCK_OFFSET,
+            tuple(offsets),
         )
 
 
@@ -157,31 +128,33 @@ def _check_quorum(status: Status) -> Iterator[Finding]:
     if status.get("quorate", True):
         return
     reason = status.get("quorum_shortage") or "too few votes"
-    remedy = "Bring the missing nodes back online"
+    remedy = "Bring the missing nodes back into the ring"
     if _WAIT_FOR_ALL in reason:
         remedy += (
             "; if you are sure that they are powered off, run `unisono cmapctl -s "
             "quorum.cancel_wait_for_all u8 1`"
         )
-    yield Finding(f"No quorum: {reason}", remedy)
+    yield Finding(f"No quorum: {reason}", remedy, Cause.NO_QUORUM)
 
 
-def _check_quorum_device(status: Status) -> Iterator[Finding]:
+def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
     """Report an unresponsive or abstaining quorum device, and an ambiguous cluster name."""
+    status = evidence.status
     if status.get("quorum_device") in ("absent", "silent"):
+        restart = evidence.commands._replace(name="corosync-qdevice", unit="corosync-qdevice")
         yield Finding(
             "A quorum device is configured, but corosync-qdevice is not communicating with this "
             "daemon",
-            "Run `systemctl restart corosync-qdevice`, then check `corosync-qdevice-tool -s`",
+            f"First {restart.restart}, then check `corosync-qdevice-tool -s`",
+            Cause.QUORUM_DEVICE,
         )
-    daemon = status.get("daemon", {})
-    if status.get("quorum_device") == "abstains" and _nodelist(daemon).keys() <= {
-        *status["members"]
-    }:
+    if status.get("quorum_device") == "abstains" and evidence.nodes <= evidence.members:
         yield Finding(
             "The quorum device is not voting although all nodes are present",
             "Check its connection to the arbiter with `corosync-qdevice-tool -s`",
+            Cause.QUORUM_DEVICE,
         )
+    daemon = status.get("daemon", {})
     name = daemon.get("cluster_name")
     if daemon.get("quorum_device") and name in DEFAULT_CLUSTER_NAMES:
         yield Finding(
@@ -190,4 +163,27 @@ def _check_quorum_device(status: Status) -> Iterator[Finding]:
             "vote",
             "Stop all nodes, give each cluster a unique totem.cluster_name, and regenerate the "
             "device's certificates",
+            Cause.QUORUM_DEVICE,
         )
+
+
+def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
+    """Yield what limits the analysis."""
+    status = evidence.status
+    if older:
+        yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
+    if "diagnosis" not in status:
+        yield "it predates the incident history, so only its present state was checked"
+    elif mute := evidence.members - evidence.rows.keys():
+        reason = "they did not answer"
+        if not status.get("daemon", {}).get("transport", {}).get("peers"):
+            reason = "this transport cannot carry them"
+        elif not status.get("all_unisono"):
+            reason = "Corosync sends none"
+        yield (
+            f"there are no reports from {evidence.names(mute)}, because {reason}; their pauses, "
+            "disks and clients were not checked"
+        )
+    for episode in evidence.episodes(Kind.RELOAD_FAILED):
+        if episode.period.end >= evidence.since:
+            yield f"{evidence.name(episode.node)} {episode.detail}"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from unisono._cli.doctor.report import Finding, Report, report_running
+from unisono._cli.doctor.report import Commands, Finding, Report, report_running
 
 _RECOVER_HOSTS: Final = (
     "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
@@ -14,17 +14,17 @@ _NO_HOOK: Final = (
 )
 
 
-def examine_ais(status: dict[str, Any]) -> Report:
+def examine_ais(status: dict[str, Any], commands: Commands) -> Report:
     """Return the condition of unisono-aisd."""
     ais = status["ais"]
-    problems = list(_check_ais_cluster(ais))
+    problems = list(_check_ais_cluster(ais, commands))
     if ais["serves"]:
         return report_running([], problems, [] if problems else ais["warnings"])
     text = f"unisono-aisd cannot serve requests: {ais['reason']}"
-    return report_running([Finding(text, _ais_remedy(ais["reason"]))], problems)
+    return report_running([Finding(text, _ais_remedy(ais["reason"], commands))], problems)
 
 
-def _ais_remedy(reason: str) -> str:
+def _ais_remedy(reason: str, commands: Commands) -> str:
     if "ring daemon" in reason or "no quorum" in reason:
         return "Fix the ring first: run `unisono doctor` on each node"
     if "ais.state_id" in reason:
@@ -34,16 +34,16 @@ def _ais_remedy(reason: str) -> str:
         )
     return (
         "Run `unisono ais status` on each node and start the daemons that are missing; if all are "
-        "running, compare their keys and check `journalctl -u unisono-aisd`"
+        f"running, compare their keys and check {commands.log}"
     )
 
 
-def _check_ais_cluster(ais: dict[str, Any]) -> Iterator[Finding]:
+def _check_ais_cluster(ais: dict[str, Any], commands: Commands) -> Iterator[Finding]:
     if error := ais["storage"]["error"]:
         yield Finding(
             f"The AIS state cannot be written: {error}",
-            f"Check the free space and permissions of {ais['storage']['directory']}, then run "
-            "`systemctl restart unisono-aisd`",
+            f"Check the free space and permissions of {ais['storage']['directory']}, then "
+            f"{commands.restart}",
         )
     for mismatch in ais["versions"]["mismatches"]:
         yield Finding(
@@ -58,10 +58,10 @@ def _check_ais_cluster(ais: dict[str, Any]) -> Iterator[Finding]:
         )
 
 
-def examine_fencing(status: dict[str, Any]) -> Report:
+def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     """Return the condition of unisono-fenced."""
     fencing = status["fencing"]
-    blockers = list(_check_host(fencing))
+    blockers = list(_check_host(fencing, commands))
     problems = list(_check_missing_interfaces(fencing))
     cluster = fencing.get("cluster")
     if cluster is None:
@@ -112,13 +112,13 @@ def _check_missing_interfaces(fencing: dict[str, Any]) -> Iterator[Finding]:
         )
 
 
-def _check_host(fencing: dict[str, Any]) -> Iterator[Finding]:
+def _check_host(fencing: dict[str, Any], commands: Commands) -> Iterator[Finding]:
     for location, is_connected in fencing["hypervisors"].items():
         if not is_connected:
             yield Finding(
                 f"unisono-fenced cannot reach the hypervisor at {location}",
-                "Check that libvirtd or QEMU is running and responsive; `journalctl -u "
-                "unisono-fenced` shows the error",
+                f"Check that libvirtd or QEMU is running and responsive; {commands.log} shows the "
+                "error",
             )
     for listener, interface in fencing["listeners_waiting"].items():
         yield Finding(

@@ -58,7 +58,7 @@ class Exchange:
         if self._request_at is None or now >= self._request_at:
             interval = REQUEST_INTERVAL_NS + len(self.peers) * REQUEST_INTERVAL_PER_PEER_NS
             self._request_at = now + interval
-            self._send(self.peers, [wire.encode_request(self._incarnation)])
+            self._send(self.peers, [wire.encode_request(self._incarnation, now)])
 
     def push(self, nodes: Iterable[NodeId], incidents: list[Incident], now: Nanos) -> None:
         """Send incidents to `nodes`."""
@@ -67,7 +67,7 @@ class Exchange:
         public = map(_without_private_detail, incidents)
         self._send(nodes, list(wire.encode_incidents(self._incarnation, public, now)))
 
-    def receive(self, node: NodeId, message: bytes, now: Nanos) -> None:
+    def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
         """Process a control message."""
         peer = self.peers.get(node)
         if peer is None:
@@ -78,9 +78,9 @@ class Exchange:
             self.malformed += 1
             return
         if isinstance(content, wire.Request):
-            self._answer(node, peer, now)
+            self._answer(node, content, now, wall_ns)
         elif isinstance(content, wire.RowPart):
-            peer.on_row(incarnation, content, now)
+            peer.on_row(incarnation, content, now, wall_ns)
         elif content is not None:
             shared = [item for item in content if item.subject.kind not in _LOCAL_KINDS]
             peer.on_incidents(incarnation, shared, now)
@@ -90,13 +90,15 @@ class Exchange:
         outbox, self._outbox = self._outbox, []
         return outbox
 
-    def _answer(self, node: NodeId, peer: PeerReports, now: Nanos) -> None:
+    def _answer(self, node: NodeId, request: wire.Request, now: Nanos, wall_ns: int) -> None:
+        peer = self.peers[node]
         if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
             return
         peer.answered_at = now
         shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
         self.push([node], shared, now)
-        self._send([node], list(wire.encode_row(self._incarnation, *self._read_row(now))))
+        row = wire.encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
+        self._send([node], list(row))
 
     def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
         self._outbox += [

@@ -17,6 +17,8 @@ LOSS_PERCENT_MIN: Final = 8
 LOST_PINGS_MIN: Final = 3
 LOSS_QUIET_NS: Final = 12 * SECOND
 """The time without a lost ping after which a link is no longer lossy."""
+QUIET_NS: Final = 4 * SECOND
+"""The time without a packet after which a link counts as neither slow nor one-way."""
 REJECTION_QUIET_SECONDS: Final = 10
 _READINGS_MIN: Final = {Kind.NO_CONTACT: 2, Kind.ONE_WAY: 2, Kind.LATENCY: 3, Kind.MTU: 3}
 """How many consecutive readings must show a condition, because each can also be transient."""
@@ -29,8 +31,12 @@ class _Previous:
     """A link's counters at the previous reading."""
 
     answers: int = 0
+    arrivals: int = 0
+    late_handshakes: int = 0
+    heard_at: int = 0
     lost: int = 0
     lost_at: int = 0
+    lossy_readings: int = 0
 
 
 class LinkWatch:
@@ -68,14 +74,24 @@ class LinkWatch:
                 self._track(Subject(kind, node, number), text, now, value)
 
         has_answer = link["answers"] != before.answers
-        before.answers = link["answers"]
+        has_arrival = link["arrivals_while_down"] != before.arrivals
+        is_late = link["late_handshakes"] != before.late_handshakes and not link["up"]
+        before.answers, before.arrivals = link["answers"], link["arrivals_while_down"]
+        before.late_handshakes = link["late_handshakes"]
+        if has_answer or has_arrival:
+            before.heard_at = now
+        is_quiet = now - before.heard_at >= QUIET_NS
         track(Kind.NO_CONTACT, not link["changes"], "has not come up yet")
-        track(Kind.ONE_WAY, link["one_way"] and not has_answer, "receives, but gets no replies")
-        if has_answer or not link["up"]:
+        if has_answer or has_arrival or is_quiet:
+            is_one_way = has_arrival and not (has_answer or is_late or link["up"])
+            track(Kind.ONE_WAY, is_one_way, "receives, but gets no replies")
+        if is_late and not has_answer:
+            track(Kind.LATENCY, is_late, "is too slow to complete a handshake")
+        elif has_answer or is_quiet:
             latency_us = link["last_latency_us"]
             is_slow = has_answer and latency_us >= LATENCY_US_MIN
             track(Kind.LATENCY, is_slow, "has a round-trip time of {} ms", latency_us // 1_000)
-        if link["up"]:
+        if has_answer:
             track(Kind.MTU, link["is_narrow"], "has a path MTU of {} bytes", link.get("mtu", 0))
 
     def _check_loss(self, node: int, link: "LinkStatus", before: _Previous, now: Nanos) -> None:
@@ -86,9 +102,12 @@ class LinkWatch:
         subject = Subject(Kind.LOSS, node, link["link"])
         has_grown = link["lost_pings"] > before.lost
         before.lost = link["lost_pings"]
-        if has_grown:
+        if has_grown:  # a single burst, as when the peer restarts, is not yet a lossy link
+            is_recent = now - before.lost_at < LOSS_QUIET_NS
+            before.lossy_readings = before.lossy_readings + 1 if is_recent else 1
             before.lost_at = now
-        if has_grown and percent >= LOSS_PERCENT_MIN and lost >= LOST_PINGS_MIN:
+        is_lossy = percent >= LOSS_PERCENT_MIN and lost >= LOST_PINGS_MIN
+        if has_grown and is_lossy and before.lossy_readings > 1:
             detail = f"link {link['link']} loses {percent}% of the pings"
             self._history.begin(subject, now, detail, percent)
         elif now - before.lost_at >= LOSS_QUIET_NS or percent < LOSS_PERCENT_MIN // 2:
@@ -130,4 +149,4 @@ class LinkWatch:
 
 
 def _describe_rejection(rejection: "RejectionStatus") -> str:
-    return f"its packets are rejected ({rejection['reason']}): {rejection['help']}"
+    return f"packets are rejected ({rejection['reason']}): {rejection['help']}"

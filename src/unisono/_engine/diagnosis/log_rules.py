@@ -15,13 +15,16 @@ class Action(Enum):
     OCCURS = auto()
     BEGINS = auto()
     ENDS = auto()
+    FINISHES = auto()
+    """It occurs, and ends the incident if one is ongoing."""
 
 
 class Rule(NamedTuple):
     """The incident that a log event stands for.
 
     `node`, `link` and `value` name the argument of the event that holds them: "a" or "b". The node
-    may also be "local". `detail` is a template over the event's {a}, {b} and {text}.
+    may also be "local", and the value a constant. `detail` is a template over the event's {a}, {b}
+    and {text}.
     """
 
     kind: Kind
@@ -29,7 +32,7 @@ class Rule(NamedTuple):
     detail: str = ""
     node: str = "local"
     link: str = ""
-    value: str = ""
+    value: str | int = 0
 
     def subject(self, entry: Log, local: int) -> Subject:
         """Return what `entry` is about."""
@@ -37,7 +40,7 @@ class Rule(NamedTuple):
         return Subject(self.kind, node, getattr(entry, self.link) if self.link else None)
 
 
-_OCCURS, _BEGINS, _ENDS = Action
+_OCCURS, _BEGINS, _ENDS, _FINISHES = Action
 
 RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.STOPPING: Rule(Kind.STOPPED, _OCCURS, "{text}", value="a"),
@@ -50,21 +53,30 @@ RULES: Final[dict[LogEvent, Rule]] = {
         Kind.INTERFACE_MISSING, _BEGINS, "cannot open link {a}: {text}", link="a"
     ),
     LogEvent.LINK_OPENED: Rule(Kind.INTERFACE_MISSING, _ENDS, link="a"),
-    LogEvent.NODE_MISCONFIGURED: Rule(Kind.CONFIG_MISMATCH, _OCCURS, "{text}", "a"),
-    LogEvent.RELOAD_VETOED: Rule(Kind.RELOAD_FAILED, _OCCURS, "it vetoed a reload: {text}", "a"),
     LogEvent.RING_SEQ_NOT_STORED: Rule(Kind.DISK_ERROR, _BEGINS, "{text}"),
     LogEvent.RING_SEQ_STORED_AGAIN: Rule(Kind.DISK_ERROR, _ENDS),
+    LogEvent.DISK_WRITE_PENDING: Rule(
+        Kind.SLOW_DISK, _BEGINS, "writing {text} took more than {b} ms", value="b"
+    ),
+    LogEvent.DISK_WRITE_SLOW: Rule(
+        Kind.SLOW_DISK, _FINISHES, "writing {text} took {b} ms", value="b"
+    ),
+    LogEvent.CLIENT_BACKLOG_STARTED: Rule(
+        Kind.CLIENT_BACKLOG, _BEGINS, "a client does not keep up with its messages ({text})"
+    ),
     LogEvent.CLIENT_ASLEEP: Rule(
-        Kind.CLIENT_BACKLOG, _OCCURS, "a client stopped reading its messages: {text}"
+        Kind.CLIENT_BACKLOG, _BEGINS, "a client has stopped reading its messages ({text})", value=1
     ),
     LogEvent.CLIENT_TOO_SLOW: Rule(
-        Kind.CLIENT_BACKLOG, _OCCURS, "a client was disconnected: {text}"
+        Kind.CLIENT_BACKLOG, _OCCURS, "a client was disconnected: {text}", value=1
     ),
+    LogEvent.NODE_MISCONFIGURED: Rule(Kind.CONFIG_MISMATCH, _OCCURS, "{text}", "a", value=1),
+    LogEvent.RELOAD_VETOED: Rule(Kind.RELOAD_FAILED, _OCCURS, "vetoed a reload: {text}", "a"),
     LogEvent.CONFIGURATION_REFUSED: Rule(
         Kind.RELOAD_FAILED, _OCCURS, "cannot reload its configuration: {text}"
     ),
     LogEvent.NODELIST_DIFFERS: Rule(
-        Kind.CONFIG_MISMATCH, _OCCURS, "its nodelist has a node {a}, unlike the observer's", "b"
+        Kind.CONFIG_MISMATCH, _OCCURS, "its nodelist has an unknown node {a}", "b"
     ),
     LogEvent.NODE_REFUSES: Rule(
         Kind.CONFIG_MISMATCH, _OCCURS, "it refuses to form a ring with node {b}", "a"

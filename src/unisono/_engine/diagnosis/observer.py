@@ -40,14 +40,14 @@ class Observer:
     """The incident history, link matrix and time series of one node."""
 
     __slots__ = (
-        "_changed", "_due", "_exchange", "_history", "_leaving", "_link_watch", "_me", "_members",
-        "_pauses", "_read", "_reading_at", "_series", "_started_at", "_was_quorate",
+        "_backlogs", "_changed", "_due", "_exchange", "_history", "_leaving", "_link_watch", "_me",
+        "_members", "_pauses", "_read", "_reading_at", "_series", "_started_at", "_was_quorate",
     )  # fmt: skip
 
     EVENTS: Final = frozenset(
         (
             *RULES,
-            LogEvent.CONFIG_VERSION_MISMATCH,
+            LogEvent.CLIENT_BACKLOG_ENDED,
             LogEvent.PAUSE_DETECTED,
             LogEvent.QUORUM_CHANGED,
             LogEvent.TIMER_LATE,
@@ -73,6 +73,8 @@ class Observer:
         self._members: frozenset[int] = frozenset()
         self._leaving: set[int] = set()
         """The members that have announced their departure."""
+        self._backlogs = 0
+        """The number of local clients that are lagging."""
         self._was_quorate = False
         self._reading_at = now
         self._due: Nanos | None = None
@@ -93,17 +95,20 @@ class Observer:
                 self._on_quorum(bool(entry.a), now)
             case LogEvent.NODE_LEAVING if entry.a in self._members:
                 self._leaving.add(entry.a)
-            case LogEvent.CONFIG_VERSION_MISMATCH if entry.a < entry.b:
-                detail = f"its config_version {entry.a} is older than the cluster's {entry.b}"
-                self._history.record(Subject(Kind.CONFIG_MISMATCH, self._me), now, detail)
+            case LogEvent.CLIENT_BACKLOG_STARTED:
+                self._backlogs += 1
+            case LogEvent.CLIENT_BACKLOG_ENDED:
+                self._backlogs -= 1
+                if not self._backlogs:
+                    self._history.end(Subject(Kind.CLIENT_BACKLOG, self._me), now)
             case LogEvent.STOPPING:
                 self._push_changes(now)
             case _:
                 pass
 
-    def receive(self, node: NodeId, message: bytes, now: Nanos) -> None:
+    def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
         """Process a control message with the topic DIAGNOSIS."""
-        self._exchange.receive(node, message, now)
+        self._exchange.receive(node, message, now, wall_ns)
 
     def deadline(self) -> Nanos:
         """Return when `expire` must be called next."""
@@ -131,10 +136,13 @@ class Observer:
 
         incidents = [incident_status(incident, self._me, wall) for incident in self._history]
         observations: list[IncidentStatus] = []
-        matrix = [row_status(self._me, *self._read_row(now), 0)]
+        matrix = [row_status(self._me, *self._read_row(now))]
         for node, peer in self._exchange.peers.items():
             if peer.summary is not None:
-                matrix.append(row_status(node, peer.summary, peer.cells, now - peer.received_at))
+                age_ns = now - peer.received_at
+                matrix.append(
+                    row_status(node, peer.summary, peer.cells, age_ns, peer.clock_ahead_ns)
+                )
             for incident in peer.incidents:
                 is_own = incident.subject.node == node
                 (incidents if is_own else observations).append(
@@ -161,8 +169,9 @@ class Observer:
             self._history.end(subject, now)
             return
         detail = rule.detail.format(a=entry.a, b=entry.b, text=entry.text)
-        value = getattr(entry, rule.value) if rule.value else 0
-        if rule.action is Action.BEGINS or self._history.ongoing(subject):
+        value = getattr(entry, rule.value) if isinstance(rule.value, str) else rule.value
+        is_ongoing = rule.action is Action.OCCURS and self._history.ongoing(subject)
+        if rule.action is Action.BEGINS or is_ongoing:
             self._history.begin(subject, now, detail, value)
         else:
             self._history.record(subject, now, detail, value)
@@ -196,8 +205,6 @@ class Observer:
         self._exchange.set_peers(node for node in reading.nodes if node != self._me)
         self._link_watch.update(reading.transport, now)
         self._pauses.check_stuttering(now)
-        for link in reading.transport.get("device_bytes", ()):
-            self._history.end(Subject(Kind.INTERFACE_MISSING, self._me, int(link)), now)
         self._series.update(
             reading.transport, reading.messages, self._pauses.total_ns, len(self._members), now
         )

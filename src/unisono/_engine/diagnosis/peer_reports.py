@@ -15,7 +15,7 @@ UNCONFIRMED_NS: Final = 60 * SECOND
 class PeerReports:
     """The latest reports of one peer. Its incidents are kept when it restarts."""
 
-    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "summary")
+    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "summary")
 
     def __init__(self) -> None:
         self._incarnation = 0
@@ -23,6 +23,8 @@ class PeerReports:
         """Each incident and when it was last received, by incarnation and number."""
         self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
         self.summary: Summary | None = None
+        self.clock_ahead_ns = 0
+        """The smallest offset of the peer's wall clock that network delay cannot explain."""
         self.answered_at: Nanos | None = None
         """When this node last answered a request of the peer."""
 
@@ -41,12 +43,15 @@ class PeerReports:
         """The peer's incidents, with times on the local clock."""
         return [incident for incident, _ in self._incidents.values()]
 
-    def on_row(self, incarnation: int, row: RowPart, now: Nanos) -> None:
+    def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
         """Store a part of the row, which a peer sends after its incidents."""
         self._on_incarnation(incarnation)
         self._parts = {part: item for part, item in self._parts.items() if part < row.parts}
         self._parts[row.part] = row.cells, now
         self.summary = row.summary
+        # Cristian's algorithm: the peer read its clock between our request and now.
+        earliest = wall_ns - max(0, now - row.requested_at)
+        self.clock_ahead_ns = row.wall_ns - min(max(row.wall_ns, earliest), wall_ns)
         for incident, received_at in self._incidents.values():
             if incident.end is None and now - received_at > UNCONFIRMED_NS:
                 incident.end = received_at

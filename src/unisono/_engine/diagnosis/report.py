@@ -30,11 +30,14 @@ def cells_of(transport: "TransportStatus") -> list[Cell]:
     ]
 
 
-def row_status(node: int, summary: Summary, cells: Iterable[Cell], age_ns: int) -> "MatrixRow":
+def row_status(
+    node: int, summary: Summary, cells: Iterable[Cell], age_ns: int = 0, clock_ahead_ns: int = 0
+) -> "MatrixRow":
     """Return one row of the link matrix."""
     return {
         "node": node,
         "age_ms": age_ns // MS,
+        "clock_ahead_ms": round(clock_ahead_ns / MS),
         "uptime_seconds": summary.uptime_seconds,
         "config_version": summary.config_version,
         "paused_ms": summary.paused_ms,

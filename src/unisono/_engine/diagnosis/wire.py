@@ -22,7 +22,8 @@ _ONGOING: Final = _U32_MAX
 _NO_LINK: Final = 0xFF
 _KIND: Final = re.compile(rb"[a-z_]{1,32}")
 _HEADER: Final = struct.Struct("!BI")
-_ROW: Final = struct.Struct("!BBIIIQ")
+_ROW: Final = struct.Struct("!BBqqIIIQ")
+_REQUEST: Final = struct.Struct("!q")
 _CELL: Final = struct.Struct("!IBBIBI")
 _INCIDENT: Final = struct.Struct("!IIIBIIIIIBB")
 _CELLS_PER_PART: Final = (CONTROL_BYTES_MAX - _HEADER.size - _ROW.size) // _CELL.size
@@ -60,26 +61,36 @@ class Summary(NamedTuple):
 class Request(NamedTuple):
     """A request for the recipient's row and incidents."""
 
+    sent_at: int
+    """The time on the sender's monotonic clock, which the row echoes."""
+
 
 class RowPart(NamedTuple):
     """Part `part` of the `parts` into which a row of the link matrix is split."""
 
     part: int
     parts: int
+    requested_at: int
+    wall_ns: int
+    """The time on the sender's wall clock."""
     summary: Summary
     cells: list[Cell]
 
 
-def encode_request(incarnation: int) -> bytes:
+def encode_request(incarnation: int, now: Nanos) -> bytes:
     """Encode a `Request`."""
-    return _HEADER.pack(_Type.REQUEST, incarnation)
+    return _HEADER.pack(_Type.REQUEST, incarnation) + _REQUEST.pack(now)
 
 
-def encode_row(incarnation: int, summary: Summary, cells: Sequence[Cell]) -> Iterator[bytes]:
+def encode_row(
+    incarnation: int, request: Request, wall_ns: int, summary: Summary, cells: Sequence[Cell]
+) -> Iterator[bytes]:
     """Yield the messages that carry a row."""
     starts = range(0, len(cells) or 1, _CELLS_PER_PART)
     for part, start in enumerate(starts):
-        head = _HEADER.pack(_Type.ROW, incarnation) + _ROW.pack(part, len(starts), *summary)
+        head = _HEADER.pack(_Type.ROW, incarnation) + _ROW.pack(
+            part, len(starts), request.sent_at, wall_ns, *summary
+        )
         yield head + b"".join(map(_encode_cell, cells[start : start + _CELLS_PER_PART]))
 
 
@@ -107,13 +118,15 @@ def decode(message: bytes, now: Nanos) -> tuple[int, Request | RowPart | list[In
     try:
         message_type, incarnation = _HEADER.unpack_from(message)
         body = message[_HEADER.size :]
+        if message_type == _Type.REQUEST:
+            return incarnation, Request(*_REQUEST.unpack_from(body))
         if message_type == _Type.ROW:
             return incarnation, _decode_row(body)
         if message_type == _Type.INCIDENTS:
             return incarnation, list(_decode_incidents(body, now))
     except struct.error as error:
         raise WireError(f"truncated diagnosis message: {error}") from None
-    return incarnation, Request() if message_type == _Type.REQUEST else None
+    return incarnation, None
 
 
 def _u32(value: int) -> int:
@@ -128,7 +141,7 @@ def _encode_cell(cell: Cell) -> bytes:
 
 
 def _decode_row(body: bytes) -> RowPart:
-    part, parts, *summary = _ROW.unpack_from(body)
+    part, parts, requested_at, wall_ns, *summary = _ROW.unpack_from(body)
     if not part < parts <= _PARTS_MAX:
         raise WireError(f"invalid row part {part} of {parts} (maximum {_PARTS_MAX})")
     cells = [
@@ -137,7 +150,7 @@ def _decode_row(body: bytes) -> RowPart:
     ]
     if any(cell.link >= LINKS_MAX or cell.loss_percent > 100 for cell in cells):
         raise WireError("invalid link number or loss in a row")
-    return RowPart(part, parts, Summary(*summary), cells)
+    return RowPart(part, parts, requested_at, wall_ns, Summary(*summary), cells)
 
 
 def _encode_incident(incident: Incident, now: Nanos) -> bytes:

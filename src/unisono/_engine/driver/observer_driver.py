@@ -55,7 +55,7 @@ class ObserverDriver:
     def on_control(self, message: ControlReceived) -> None:
         """Process a control message of any topic."""
         if message.topic is Topic.DIAGNOSIS:
-            self._observer.receive(message.node, message.payload, Nanos(self._clock()))
+            self._observer.receive(message.node, message.payload, Nanos(self._clock()), wall_time())
             self._flush()
 
     def status(self) -> "Diagnosis":

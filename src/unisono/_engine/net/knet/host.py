@@ -187,6 +187,7 @@ class Host:
         if not packet.seq:
             self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
+        self.links.on_contact(packet.link)
         self.links.ping_soon(packet.link, now)
         return packet._replace(host=me, is_answer=True)
 

@@ -85,6 +85,7 @@ class Heartbeats:
         if sent is None:
             return None
         self._lost.discard(time_ns)  # it was only reordered
+        is_first = not self.newest_answered  # the peer may not have been running before
         if sent >= self.newest_answered:
             self.newest_answered, self.unanswered_since = sent, None
             for later, later_sent in reversed(self._unanswered.items()):
@@ -92,7 +93,7 @@ class Heartbeats:
                     break
                 self.unanswered_since = later_sent
         pending = self._pending
-        is_outage = bool(pending) and time_ns - pending[0] >= outage_ns
+        is_outage = is_first or (bool(pending) and time_ns - pending[0] >= outage_ns)
         while pending and pending[0] <= time_ns:
             sample = pending.popleft()
             if sample == time_ns:

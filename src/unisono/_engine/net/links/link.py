@@ -36,7 +36,7 @@ class Link:
         "_pings_second", "_pong_streak", "_pongs_needed", "_probes", "_resumed_at", "_silent_since",
         "_timely_at", "_up_since", "_was_late", "answered_at", "changes", "config", "heartbeats",
         "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "quality",
-        "_answers", "_last_latency_ns",
+        "_answers", "_arrivals", "_last_latency_ns", "late_handshakes",
     )  # fmt: skip
 
     def __init__(
@@ -64,6 +64,9 @@ class Link:
         """The smoothed round-trip time, or 0 before the first measurement."""
         self._last_latency_ns = 0
         self._answers = 0
+        self._arrivals = 0
+        self.late_handshakes = 0
+        """The number of answers to a handshake that had already been abandoned."""
         self.losses = 0
         """The number of heartbeats that went unanswered."""
         self.changes = 0
@@ -182,7 +185,9 @@ class Link:
 
     def on_received(self) -> None:
         """Record an authentic packet, which by itself does not bring the link up."""
-        self.is_one_way = not self.is_up
+        if not self.is_up:
+            self.is_one_way = True
+            self._arrivals += 1
 
     def _set_down(self) -> None:
         self.is_up = False
@@ -356,6 +361,8 @@ class Link:
             "latency_us": self.latency_ns // 1_000,
             "last_latency_us": self._last_latency_ns // 1_000,
             "answers": self._answers,
+            "arrivals_while_down": self._arrivals,
+            "late_handshakes": self.late_handshakes,
             "lost_pings": self.heartbeats.total_lost,
             "recent_losses": self.heartbeats.lost,
             "is_narrow": self.path.is_narrow,

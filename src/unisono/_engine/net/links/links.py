@@ -240,6 +240,12 @@ class Links:
         if link in self._links:
             self._links[link].on_received()
 
+    def on_contact(self, link: int, *, is_late_answer: bool = False) -> None:
+        """Record, only for the status, a ping or handshake packet, which may have been replayed."""
+        if link in self._links:
+            self._links[link].on_received()
+            self._links[link].late_handshakes += is_late_answer
+
     def on_pong(self, link: int, time_ns: int, now: Nanos) -> None:
         """Process the reply to the ping identified by `time_ns`."""
         item = self._links.get(link)

@@ -128,6 +128,8 @@ class UdpTransport:
             self._open(entry.interface_index)
         except ConfigError as error:
             self._on_log(Log(LogEvent.LINK_NOT_OPENED, 0, text=str(error)))
+        else:
+            self._on_log(Log(LogEvent.LINK_OPENED, 0))
 
     def _receive_token(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
         """Pass on a token after the multicasts that are waiting on the other socket."""

@@ -177,7 +177,10 @@ class PacketInput:
             case PacketType.ANSWER:
                 answer = decode_answer(packet)
                 self._limiter.authenticate(header, packet)
-                return self._try_step(lambda: channel.peer.on_answer(answer, now))
+                is_accepted = self._try_step(lambda: channel.peer.on_answer(answer, now))
+                if not is_accepted:
+                    channel.links.on_contact(origin.link, is_late_answer=True)
+                return is_accepted
             case _:
                 cookie = decode_cookie(packet)
                 self._limiter.authenticate(header, packet)
@@ -203,6 +206,7 @@ class PacketInput:
             cookie = limiter.cookie(keys, hello, origin.source, now)
             self.effects.append(Transmit(((channel.node, origin.link),), [cookie]))
         else:
+            channel.links.on_contact(origin.link)
             return self._try_step(
                 lambda: channel.peer.on_hello(hello, keys, self._keys.granted, now)
             )

@@ -1,0 +1,108 @@
+"""Rules for changes of the ring that no finding explains, so that none passes for health."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from unisono._base.incidents import Kind
+from unisono._cli.doctor.evidence import RECOVERY_SECONDS, Evidence, Period, span
+from unisono._cli.doctor.report import Cause, Finding
+
+_HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
+"""The causes that never remove a node from the ring."""
+_DISRUPTIVE: Final = (
+    Cause.PAUSED, Cause.LATENCY, Cause.LOSS, Cause.ONE_WAY, Cause.PARTITION, Cause.LINK_FLAPPING,
+    Cause.CONFIG_MISMATCH,
+)  # fmt: skip
+"""The causes that can also remove nodes other than the faulty one."""
+_VERDICTS: Final = {
+    "silent": (Cause.SILENT, "it did not answer"),
+    "one_way": (Cause.ONE_WAY, "its links worked in one direction only"),
+    "partition": (Cause.PARTITION, "it could not reach all members"),
+    "slow": (Cause.LATENCY, "it answered too slowly"),
+    "lossy": (Cause.LOSS, "too many of its packets were lost"),
+    "stuttering": (Cause.PAUSED, "it stalled again and again"),
+}
+"""The cause and the description of each reason for which a node is excluded."""
+
+
+def _is_explained(node: int | None, at: float, findings: Sequence[Finding]) -> bool:
+    """Return True if a finding covers the time `at`, and can affect `node` if one is given."""
+    return any(
+        (node is None or node in finding.nodes or finding.cause in _DISRUPTIVE)
+        and finding.start is not None
+        and finding.start - RECOVERY_SECONDS <= at
+        and (finding.end is None or at <= finding.end + RECOVERY_SECONDS)
+        for finding in findings
+        if finding.cause not in _HARMLESS
+    )
+
+
+def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report the failure detector's own verdict where the measurements show no cause."""
+    for node, group in evidence.by_node(Kind.EXCLUDED):
+        episode = max(group, key=lambda item: (item.reporter == evidence.me, item.last))
+        if any(_is_explained(end, episode.last, findings) for end in (node, episode.reporter)):
+            continue
+        verdict = episode.detail.rpartition(" ")[2]
+        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, episode.detail))
+        if episode.reporter == evidence.me:
+            text = f"{evidence.name(node)} was excluded from the ring because {reason}"
+            remedy = "Check the load and the network of that node; `unisono view` shows its links"
+            yield evidence.finding(cause, [node], span(group), text, remedy)
+
+
+def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report members that were lost, and tokens that timed out, for no known reason."""
+    remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
+    losses: dict[int, list[float]] = {}
+    for at, ring in evidence.rings:
+        for node in set(ring["left"]).difference(ring["stopped"]):
+            if not any(_is_explained(end, at, findings) for end in (node, evidence.me)):
+                losses.setdefault(node, []).append(at)
+    for node, moments in sorted(losses.items()):
+        period = Period(moments[0], evidence.absence(node, moments[-1]).end)
+        if not evidence.status.get("daemon", {}).get("transport", {}).get("peers"):
+            text = (
+                f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
+                "so it is not known whether it crashed, was paused or was cut off"
+            )
+            yield evidence.finding(Cause.SILENT, [node], period, text, remedy)
+        else:
+            text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
+            yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
+    for episode in evidence.episodes(Kind.TOKEN_LOST):
+        if not losses and not _is_explained(None, episode.last, findings):
+            text = "The token was lost, and the cause is not known"
+            yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
+
+
+def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report the configured nodes that are outside the ring, unless a current fault says why."""
+    transport = evidence.status.get("daemon", {}).get("transport", {})
+    answering = {
+        peer["node"]
+        for peer in transport.get("peers", ())
+        if any(link["up"] for link in peer["links"])
+    }
+    explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    for node in sorted(evidence.nodes - evidence.members - explained - {evidence.me}):
+        name = evidence.name(node)
+        recent = [item for item in findings if node in item.nodes]
+        if recent and _is_explained(node, evidence.now, recent):
+            text = f"{name} has not rejoined the ring yet"
+            remedy = "Wait: a node that has failed repeatedly must first stay healthy for a while"
+            yield Finding(text, remedy, recent[0].cause, recent[0].nodes)
+        elif node in answering or node in evidence.rows:
+            text = f"{name} answers but is not in the ring, and the cause is not known"
+            remedy = f"Unless it has just started, check {evidence.commands.log} on that node"
+            yield Finding(text, remedy, Cause.UNKNOWN, (node,))
+        else:
+            yield Finding(
+                f"No packets are arriving from {name}",
+                f"Run `unisono doctor` on that node, and allow UDP (port {evidence.ports}) in both "
+                "directions",
+                Cause.SILENT,
+                (node,),
+            )

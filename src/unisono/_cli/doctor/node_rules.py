@@ -1,0 +1,206 @@
+"""Rules for faults within one node: its configuration, process, disk, interfaces or clients."""
+
+import math
+from collections.abc import Iterator
+from typing import Final
+
+from unisono._base.incidents import Kind
+from unisono._cli.doctor.evidence import (
+    LAG_SECONDS,
+    Episode,
+    Evidence,
+    Period,
+    concurrent,
+    span,
+    times,
+    worst,
+)
+from unisono._cli.doctor.link_rules import blame
+from unisono._cli.doctor.report import Cause, Finding
+
+INTERFACE_POLL_SECONDS: Final = 10.0
+"""How long a node may take to notice that an interface is gone."""
+KEY_DETECTION_SECONDS: Final = 4.0
+BACKLOG_SECONDS_MIN: Final = 5.0
+"""How long a client may lag behind a burst of messages, unless it stops reading."""
+SHUTDOWN_SECONDS: Final = 10.0
+"""How long after announcing its shutdown a daemon may exit."""
+_PAUSE_REMEDY: Final = (
+    "Look for what keeps the process from running on that node: CPU load or a CPU limit, swapping, "
+    "or a paused or migrating VM (`vmstat 1`, `/proc/pressure`)"
+)
+
+
+def check_configuration(evidence: Evidence) -> Iterator[Finding]:
+    """Report nodes whose key or configuration differs from that of the majority."""
+    for group in concurrent(evidence.episodes(Kind.KEY_MISMATCH)):
+        start, end = span(group)
+        nodes = blame(group, evidence)
+        evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
+        problem, _, remedy = group[0].detail.partition(": ")
+        text = f"{evidence.names(nodes)} cannot be authenticated: {problem}"
+        yield evidence.finding(Cause.KEY_MISMATCH, nodes, span(group), text, _capitalize(remedy))
+    for group in concurrent(evidence.episodes(Kind.CONFIG_MISMATCH)):
+        yield _misconfiguration(evidence, group)
+
+
+def _misconfiguration(evidence: Evidence, group: list[Episode]) -> Finding:
+    # A value marks a verdict of the configuration service. The rest are mutual accusations.
+    admitted = [episode for episode in group if episode.value]
+    start, end = span(group)
+    nodes = {episode.node for episode in admitted}
+    if not nodes:
+        nodes, period = blame(group, evidence), Period(start, end + SHUTDOWN_SECONDS)
+        nodes = {node for node in nodes if not evidence.was_member(node, period)} or nodes
+    if not math.isinf(end):  # a node that was turned away stays out until it is corrected
+        absent = [evidence.absence(node, end).end for node in nodes - evidence.members]
+        end = max(absent, default=end)
+    evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
+    episode = max(group, key=lambda item: (item.value, item.node in nodes))
+    detail = episode.detail
+    if episode.node not in nodes:
+        detail = f"it reports of {evidence.name(episode.node)} that {detail}"
+    return evidence.finding(
+        Cause.CONFIG_MISMATCH,
+        nodes,
+        Period(start, end),
+        f"The configuration of {evidence.names(nodes)} differs from the others': {detail}",
+        "Copy the current corosync.conf to that node, then run `unisono reload`, or restart its "
+        "daemon if it is outside the ring",
+    )
+
+
+def check_interfaces(evidence: Evidence) -> Iterator[Finding]:
+    """Report links that a node cannot open."""
+    for episode in evidence.episodes(Kind.INTERFACE_MISSING):
+        start, end = episode.period
+        evidence.claim([episode.node], Period(start - INTERFACE_POLL_SECONDS, end), episode.link)
+        yield evidence.finding(
+            Cause.INTERFACE_MISSING,
+            [episode.node],
+            episode.period,
+            f"{evidence.name(episode.node)} lacks a network interface: {episode.detail}",
+            "Check `ip address` on that node; the link opens by itself once its address is back",
+        )
+
+
+def check_disks(evidence: Evidence) -> Iterator[Finding]:
+    """Report slow and failing writes to a state directory."""
+    for node, group in evidence.by_node(Kind.SLOW_DISK):
+        yield evidence.finding(
+            Cause.SLOW_DISK,
+            [node],
+            span(group),
+            f"{evidence.name(node)} has a slow disk: {worst(group).detail}",
+            "Check the disk and its load on that node: `iostat -x 1`, `dmesg`",
+        )
+    for node, group in evidence.by_node(Kind.DISK_ERROR):
+        yield evidence.finding(
+            Cause.DISK_ERROR,
+            [node],
+            span(group),
+            f"{evidence.name(node)} cannot store its state: {worst(group).detail}",
+            "Check the free space and the permissions of that directory",
+        )
+
+
+def check_pauses(evidence: Evidence) -> Iterator[Finding]:
+    """Report processes that did not run. Short pauses count only if peers noticed them."""
+    for node, group in evidence.by_node(Kind.PAUSED, Kind.STUTTERING, Kind.SHORT_PAUSE):
+        serious = [episode for episode in group if episode.kind != Kind.SHORT_PAUSE]
+        if not serious:
+            serious = [episode for episode in group if _was_noticed(evidence, episode)]
+        if not serious:
+            continue
+        stuttering = [episode for episode in serious if episode.kind == Kind.STUTTERING]
+        episode = worst(stuttering or serious)
+        count = sum(episode.occurrences for episode in serious)
+        period = span(serious)
+        start = min(period.start, span(group).start) if stuttering else period.start
+        evidence.claim([node], Period(start, period.end))
+        what = "is stuttering" if stuttering else f"was paused {times(count)}"
+        text = f"{evidence.name(node)} {what}: {episode.detail}"
+        yield evidence.finding(Cause.PAUSED, [node], period, text, _PAUSE_REMEDY)
+
+
+def _was_noticed(evidence: Evidence, pause: Episode) -> bool:
+    """Return True if the node seemed to fail during a pause, and for no longer than it lasted."""
+    outages = [
+        outage
+        for outage in evidence.episodes(Kind.LINK_DOWN, node=pause.node)
+        if outage.period.overlaps(pause.period, 0.5)
+    ]
+    start, end = pause.period
+    if outages:
+        return all(
+            item.period.start >= start - 0.5 and item.period.end <= end + 2 for item in outages
+        )
+    left = [at for at, ring in evidence.rings if pause.node in {*ring["left"]} - {*ring["stopped"]}]
+    is_only_suspect = not evidence.episodes(Kind.LATENCY, Kind.LOSS, node=pause.node)
+    return is_only_suspect and any(pause.period.overlaps(Period(at, at), 0.5) for at in left)
+
+
+def check_clients(evidence: Evidence) -> Iterator[Finding]:
+    """Report clients that do not keep up with their messages."""
+    for node, group in evidence.by_node(Kind.CLIENT_BACKLOG):
+        start, end = span(group)
+        if not worst(group).value and min(end, evidence.now) - start < BACKLOG_SECONDS_MIN:
+            continue
+        remedy = "Make that client read its messages, also while it is sending, or restart it"
+        if node != evidence.me:
+            remedy = "Run `unisono doctor` on that node to see which client it is"
+        text = f"On {evidence.name(node)}, {worst(group).detail}"
+        yield evidence.finding(Cause.CLIENT_BACKLOG, [node], span(group), text, remedy)
+
+
+def check_exits(evidence: Evidence) -> Iterator[Finding]:
+    """Report daemons that were stopped or have crashed."""
+    commands = evidence.commands
+    for node in sorted(evidence.nodes - {evidence.me}):
+        name = evidence.name(node)
+        stops = evidence.episodes(Kind.STOPPED, node=node)
+        for at in _instants(stops):
+            period = evidence.absence(node, at)
+            evidence.claim([node], period)
+            own = [item for item in stops if item.reporter == node and abs(item.last - at) < 2]
+            if own and own[0].value:
+                text = f"{name} exited with status {own[0].value}: {own[0].detail}"
+                remedy = f"On that node, check {commands.log}"
+                yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+                continue
+            remedy = f"If that is not intended, run {commands.start} on that node"
+            if not period.is_ongoing:
+                remedy = f"If that was not intended, check {commands.log} on that node"
+            text = f"{name} was shut down cleanly"
+            yield evidence.finding(Cause.STOPPED, [node], period, text, remedy)
+        yield from _check_crashes(evidence, node, stops)
+
+
+def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Iterator[Finding]:
+    commands = evidence.commands
+    outages = evidence.episodes(Kind.LINK_DOWN, node=node)
+    for at in _instants(evidence.episodes(Kind.EXITED, node=node)):
+        instant = Period(at, at)
+        was_up = any(
+            abs(at - start) < LAG_SECONDS
+            for outage in outages
+            for start in (outage.period.start, outage.last)
+        )
+        if was_up and not any(stop.period.overlaps(instant, SHUTDOWN_SECONDS) for stop in stops):
+            period = evidence.absence(node, at)
+            evidence.claim([node], period)
+            remedy = f"On that node, check {commands.log} and `unisono blackbox`"
+            if period.is_ongoing:
+                remedy += f", then run {commands.start}"
+            text = f"{evidence.name(node)} crashed or was killed: its daemon has exited unannounced"
+            yield evidence.finding(Cause.CRASHED, [node], period, text, remedy)
+
+
+def _instants(episodes: list[Episode]) -> list[float]:
+    """Return the distinct moments that several observers report, each at its first report."""
+    reports = sorted(at for episode in episodes for at in (episode.period.start, episode.last))
+    return [at for index, at in enumerate(reports) if not index or at - reports[index - 1] > 2]
+
+
+def _capitalize(text: str) -> str:
+    return text[:1].upper() + text[1:]
