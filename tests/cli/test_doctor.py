@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cli.observed_cluster import SYSTEMD
 
+from tests.cli.observed_cluster import SYSTEMD
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
 from unisono._cli.doctor import daemons
