@@ -340,6 +340,11 @@ class SimulatedIpc:
         else:
             self.kill(client)
 
+    def stall_all(self) -> None:
+        """Make all clients stop reading until they are woken."""
+        for client in self.clients.values():
+            client.is_stalled = True
+
     def wake_all(self) -> None:
         """Make all stalled clients resume reading."""
         for client in list(self.clients.values()):

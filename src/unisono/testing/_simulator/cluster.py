@@ -210,6 +210,15 @@ class Cluster:
         self._fault(f"leap {node} {nanoseconds / MS:g} ms")
         self.nodes[node].leap(nanoseconds)
 
+    def stall_clients(self, node: NodeId, is_stalled: bool) -> None:
+        """Make all clients of a node stop reading, or resume."""
+        self._fault(f"clients of {node} {'stop' if is_stalled else 'resume'} reading")
+        server = self.ipc.get(node)
+        if server is not None and is_stalled:
+            server.stall_all()
+        elif server is not None:
+            server.wake_all()
+
     def write_files(self, window: int, maximum: int, broken: int) -> None:
         """Write new flow control settings to every node's configuration file.
 

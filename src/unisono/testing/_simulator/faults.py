@@ -17,7 +17,7 @@ from unisono.testing._simulator.fault_profiles import FaultProfile
 
 FAULTS_MAX: Final = 30
 DEFAULT_GENERATORS: Final = (
-    "crash", "lost_store", "leave", "pause", "partition", "one_way", "rain",
+    "crash", "lost_store", "leave", "pause", "partition", "one_way", "stall_clients", "rain",
 )  # fmt: skip
 """The generators that are used when no fault profile is given."""
 _BYZANTINE: Final = frozenset({"echo", "tamper", "forge", "corrupt", "twin", "force_start"})

@@ -135,6 +135,14 @@ def _slow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
+def _stall_clients(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+    node = random.choice(window.nodes)
+    return [
+        Fault(begin, "stall_clients", (node, True)),
+        Fault(begin + duration(random, window), "stall_clients", (node, False)),
+    ]
+
+
 def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Rewrite all files, possibly making one invalid, and trigger one or two reloads."""
     node, other = two_nodes(random, window)
@@ -250,6 +258,7 @@ PROCESS_FAULTS: Final[dict[str, FaultGenerator]] = {
     "leap": _leap,
     "drift": _drift,
     "slow": _slow,
+    "stall_clients": _stall_clients,
     "configure": _configure,
     "reload": _reload,
 }
