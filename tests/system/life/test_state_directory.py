@@ -4,6 +4,7 @@ import os
 import resource
 import signal
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -124,7 +125,7 @@ def _logged_sequences(setup: DaemonSetup) -> list[int]:
 
 
 def fail_while_running(fault: str) -> dict[str, Any]:
-    """Make node 1's directory unusable, then start node 2 so that a new ring forms."""
+    """Make node 1's directory unusable, then form a ring beyond its reservation."""
     first, second = (DaemonSetup(f"/run/n{n}", node=n, nodes=2) for n in (1, 2))
     first.instance.mkdir(mode=0o755)
     mount("tmpfs", str(first.instance), SIZE)
@@ -139,10 +140,16 @@ def fail_while_running(fault: str) -> dict[str, Any]:
         case "gone":
             unmount(str(first.instance), lazily=True)
             first.instance.rmdir()
+    second.instance.mkdir(mode=0o755, exist_ok=True)
+    (second.instance / "ringid_2").write_bytes(RING_SEQ_LAYOUT.pack(1 << 20))
     other = second.start()
     first.await_line(TWO_MEMBERS, pid=daemon.pid)
+    if fault != "full":
+        first.await_line("cannot store the ring sequence")
     match fault:
         case "full":
+            while _stored(first) < 1 << 20:
+                time.sleep(0.01)
             filler.unlink()
         case "read-only":
             unmount(str(first.instance))
@@ -167,7 +174,7 @@ def test_write_failure_at_run_time_loses_no_ring_sequence(
     results = run_in_sandbox(fail_while_running, fault)
     errors = results["log"].count("cannot store the ring sequence")
     assert errors == (1 if fault == "read-only" else 0)
-    assert max(results["used"]) == results["kept"]
+    assert max(results["used"]) < results["kept"]
     assert min(results["again"]) > max(results["used"])
     assert results["statuses"] == [0, 0]
     assert [name for name in results["left"] if name.startswith(".")] == []
