@@ -1,4 +1,4 @@
-"""The client side of the status sockets of unisono-fenced and unisono-aisd."""
+"""The client side of the status sockets of the daemons."""
 
 import json
 from typing import Any, Final

@@ -64,6 +64,11 @@ def stream_endpoint(directory: Path | None) -> Endpoint:
     return Endpoint("unisono", directory / "unisono.sock")
 
 
+def status_endpoint(directory: Path | None) -> Endpoint:
+    """Return the endpoint on which unisonod reports its status at any time."""
+    return Endpoint("unisono-status", directory and directory / "status.sock")
+
+
 def fenced_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-fenced serves its status."""
     path = directory / "fenced-status.sock" if directory else FENCED_RUN_DIR / "status.sock"

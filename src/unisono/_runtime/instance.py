@@ -57,6 +57,12 @@ class Instance:
             return self.directory / f"{self.name}.pid"
         return PID_FILES / f"{'corosync' if self.name == 'unisonod' else self.name}.pid"
 
+    @property
+    def status_endpoint(self) -> Endpoint:
+        """The endpoint on which unisonod reports its status at any time."""
+        name = f"{STREAM_NAME}-status"
+        return Endpoint(name, self.directory and self.directory / "status.sock")
+
     def endpoint(self, service: Service) -> Endpoint:
         """Return the endpoint that clients of `service` connect to."""
         if service is Service.STREAM:

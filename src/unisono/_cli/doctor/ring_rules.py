@@ -54,14 +54,31 @@ def examine(status: Status, commands: Commands, minutes: float = RECENT_MINUTES)
     older = [item for item in findings if item.end is not None and item.end < evidence.since]
     findings = [finding for finding in findings if finding not in older]
     findings.sort(key=_rank)
+    if is_reforming(status):
+        findings.append(_reforming(evidence))
     findings += [*_check_quorum(status), *_check_quorum_device(evidence), *_check_clocks(evidence)]
-    if not status.get("quorate", True):
+    if not status.get("quorate", True) or is_reforming(status):
         state = State.NOT_SERVING
     elif any(finding.end is None for finding in findings):
         state = State.DEGRADED
     else:
         state = State.RECOVERED if findings else State.HEALTHY
     return Report(state, findings, list(_notes(evidence, older)))
+
+
+def is_reforming(status: Status) -> bool:
+    """Return True if the node is forming a ring or synchronising its services."""
+    is_operational = status.get("daemon", {}).get("state", "operational") == "operational"
+    return not is_operational or ("sync" in status and status["sync"]["state"] != "finished")
+
+
+def _reforming(evidence: Evidence) -> Finding:
+    return Finding(
+        "This node is in a membership change that has not finished, so its clients are waiting",
+        "Fix any fault that is listed before this one. Restarting this node will probably not "
+        f"help; check {evidence.commands.log}",
+        Cause.UNKNOWN,
+    )
 
 
 def _is_exit_after_rejection(finding: Finding, findings: Sequence[Finding]) -> bool:

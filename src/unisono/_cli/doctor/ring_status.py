@@ -7,6 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from unisono import blocking
+from unisono._base.errors import ConnectionLost, WireError
+from unisono._cli.doctor.ring_rules import is_reforming
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import status_endpoint
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
@@ -23,18 +27,28 @@ def read_ring_status(instance: Path | None) -> Status:
     Raises:
         UnisonoError: If the daemon is unreachable or does not respond.
     """
-    with blocking.connect(instance, protocol="stream") as node:
-        start = time.monotonic()
-        while True:
-            status = cast("Status", node.status(diagnosis=True))
-            if _is_complete(status, time.monotonic() - start):
-                return status
-            time.sleep(POLL_INTERVAL_SECONDS)
+    start = time.monotonic()
+    while True:
+        status = _read(instance)
+        if _is_complete(status, time.monotonic() - start):
+            return status
+        time.sleep(POLL_INTERVAL_SECONDS)
+
+
+def _read(instance: Path | None) -> Status:
+    try:
+        return cast("Status", read_status(status_endpoint(instance)))
+    except (ConnectionLost, WireError):
+        # The daemon is absent, older or busy, or denies access. The stream protocol says which.
+        with blocking.connect(instance, protocol="stream") as node:
+            return cast("Status", node.status(diagnosis=True))
 
 
 def _is_complete(status: Status, seconds: float) -> bool:
     if "diagnosis" not in status or seconds >= WAIT_SECONDS_MAX:
         return True
+    if is_reforming(status):
+        return False
     matrix = status["diagnosis"]["matrix"]
     answered = {row["node"] for row in matrix if row["age_ms"] <= 1_000 * seconds}
     peers = status.get("daemon", {}).get("transport", {}).get("peers", ())

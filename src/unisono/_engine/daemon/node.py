@@ -41,6 +41,7 @@ from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
+from unisono._engine.daemon.status_socket import StatusSocket
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.config_reloader import Load, no_config_file
@@ -48,6 +49,7 @@ from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
+from unisono._engine.services.stream.diagnosis_size import limit_size
 from unisono._engine.totem import Reconfigure, Start
 from unisono._runtime.blackbox.control import BlackboxControl
 from unisono._runtime.daemon import EXIT_FATAL_ERROR
@@ -56,7 +58,7 @@ from unisono._runtime.logs.counters import Counters
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
 
 if TYPE_CHECKING:
-    from unisono._base.status import ClientBacklog, DaemonStatus, DiskWriteStatus
+    from unisono._base.status import ClientBacklog, DaemonStatus, DiskWriteStatus, Status
 
 BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
@@ -85,7 +87,7 @@ class Node:
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
-        "formed", "on_log", "stopped", "submit",
+        "_status_socket", "formed", "on_log", "stopped", "submit",
     )  # fmt: skip
 
     def __init__(
@@ -192,6 +194,9 @@ class Node:
         self._driver.register_handler(self._ring_seq.store, StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
         self._driver.register_handler(self.blackbox.request_dump, DumpRequested)
+        self._status_socket = StatusSocket(
+            instance.status_endpoint, self._status_for_doctor, self._may_read
+        )
         self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
@@ -208,6 +213,7 @@ class Node:
             if self._network.statistics is not None:
                 self._services.cmap.statistics.sources["knet"] = self._network.statistics
             self._ipc.start()
+            self._status_socket.start()
         except ConfigError:
             self.close()
             raise
@@ -240,6 +246,7 @@ class Node:
         self._observer.close()
         if self._name_retries is not None:
             self._name_retries.cancel()
+        self._status_socket.close()
         self._ipc.close()
         self._network.close()
         self._ring_seq.close()
@@ -351,6 +358,9 @@ class Node:
         answers = service in CONTROL_SERVICES and self._core.has_synced
         return 0 if answers or self._services.accepting else errno.EAGAIN
 
+    def _may_read(self, credentials: Credentials) -> bool:
+        return self.admit(Service.STREAM, credentials) != errno.EACCES
+
     # -- logging and status ------------------------------------------------------------------------
 
     def _on_log(self, entry: Log) -> None:
@@ -368,6 +378,11 @@ class Node:
             entry.a, entry.b
         ):
             self._log.on_log(entry)
+
+    def _status_for_doctor(self) -> "Status":
+        """Return the status with the diagnosis, and without the groups, whose number is large."""
+        diagnosis = limit_size(self._observer.status())
+        return self._services.status() | {"groups": {}, "groups_held": [], "diagnosis": diagnosis}
 
     def status_report(self) -> "DaemonStatus":
         """Return the daemon's section of the status report."""

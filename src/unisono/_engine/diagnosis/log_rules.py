@@ -52,6 +52,9 @@ RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.LINK_NOT_OPENED: Rule(
         Kind.INTERFACE_MISSING, _BEGINS, "cannot open link {a}: {text}", link="a"
     ),
+    LogEvent.LINK_ADDRESS_LOST: Rule(
+        Kind.INTERFACE_MISSING, _BEGINS, "no interface has the address {text} of link {a}", link="a"
+    ),
     LogEvent.LINK_OPENED: Rule(Kind.INTERFACE_MISSING, _ENDS, link="a"),
     LogEvent.RING_SEQ_NOT_STORED: Rule(Kind.DISK_ERROR, _BEGINS, "{text}"),
     LogEvent.RING_SEQ_STORED_AGAIN: Rule(Kind.DISK_ERROR, _ENDS),

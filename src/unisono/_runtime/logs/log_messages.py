@@ -356,6 +356,9 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         per_subject=True,
     ),
     LogEvent.LINK_NOT_OPENED: LogMessage(_WARNING, "TOTEM", "Cannot open link {a} yet: {text}"),
+    LogEvent.LINK_ADDRESS_LOST: LogMessage(
+        _WARNING, "TOTEM", "Link {a} is unusable: no interface has the address {text} any more"
+    ),
     LogEvent.LINK_OPENED: LogMessage(_NOTICE, "TOTEM", "Opened link {a}: its address is available"),
     LogEvent.ADDRESS_CHANGED: LogMessage(
         _NOTICE, "TOTEM", "Node {a} on link {b}: {text}", per_subject=True

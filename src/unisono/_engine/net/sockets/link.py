@@ -8,6 +8,7 @@ this socket, so forged ones cannot block sending.
 import asyncio
 import errno
 import os
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeAlias
@@ -55,6 +56,7 @@ class Link:
 
     __slots__ = (
         "_address", "_checks_ports", "_counters", "_failure_detector", "_family", "_hint",
+        "_has_address",
         "_interface", "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log",
         "_on_reads", "_peers", "_recvmsg", "_socket", "max_payload", "number", "sender",
     )  # fmt: skip
@@ -84,6 +86,7 @@ class Link:
         self.number = number
         self._local = local
         self._address = own_address(local, port)
+        self._has_address = True
         self._family = family_of(local)
         self._on_reads = on_reads
         self._hint = hint
@@ -213,6 +216,22 @@ class Link:
         if self._failure_detector is not None:
             self._failure_detector.retry()
         self._check_mtu()
+        self._check_address()
+
+    def _check_address(self) -> None:
+        """Log the loss and the return of the local address. The socket survives both."""
+        has_address = True
+        try:
+            with socket.socket(self._family, socket.SOCK_DGRAM) as probe:
+                probe.bind((self._address[0], 0, *self._address[2:]))
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.ENODEV):
+                return
+            has_address = False
+        if has_address != self._has_address:
+            self._has_address = has_address
+            event = LogEvent.LINK_OPENED if has_address else LogEvent.LINK_ADDRESS_LOST
+            self._on_log(Log(event, self.number, text=self._local))
 
     @property
     def is_interface_stale(self) -> bool:

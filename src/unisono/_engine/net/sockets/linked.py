@@ -349,6 +349,7 @@ class LinkedTransport:
         for number, link in list(self._links.items()):
             if link.is_interface_stale:
                 self._links.pop(number).close()
+                self._open_errors[number] = "recreated"  # so that reopening it is logged
                 self._routes.clear()
             else:
                 link.poll()
