@@ -28,6 +28,16 @@ def test_delay_doubles_with_each_failed_join() -> None:
         assert backoff.until == 2**doubling * SECOND
 
 
+def test_node_that_stalls_a_majority_uses_up_its_free_attempts() -> None:
+    for members, is_blamed in ((RING, True), ((RING[0], NodeId(3)), False)):
+        backoff = JoinBackoff()
+        backoff.proposers.add(OTHER)
+        backoff.on_ring_formed(RING, members, SECOND, Nanos(0), stalled_majority=True)
+        assert not waits(backoff, 0)
+        fail(backoff, 1)
+        assert waits(backoff, 0.5) == is_blamed
+
+
 def test_disagreeing_node_is_ignored_indefinitely() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 1)

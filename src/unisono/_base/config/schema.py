@@ -127,7 +127,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             "Address families to use when resolving names, in order of preference. The default is "
             "ipv4 with udp, otherwise ipv6-4."),
         number("config_version", 0,
-            "Revision number of the configuration. A node that joins with an older revision exits.",
+            "Revision number of the configuration. A node that joins with an older revision exits, "
+            "unless a majority of the nodes has that revision.",
             kind=U64, reload=True),
         number("netmtu", 1500,
             "Maximum IP packet size (udpu, udp), or maximum message size before fragmentation "

@@ -55,19 +55,25 @@ class JoinBackoff:
         members: Collection[NodeId],
         base_delay_ns: int,
         now: Nanos,
+        *,
+        stalled_majority: bool = False,
     ) -> None:
         """Update the back-off state after a ring has formed.
 
-        The initial delay, `base_delay_ns`, is the token timeout plus the consensus timeout.
+        The initial delay, `base_delay_ns`, is the token timeout plus the consensus timeout. If
+        `stalled_majority` is set, a majority has waited for a timeout. Unless the loss of a member
+        explains that, the nodes that failed to join are to blame and use up their free attempts.
         """
         for node in members:
             self._entries.pop(node, None)
             self.proposals.pop(node, None)
-        if not set(previous) <= set(members):
+        has_lost_member = not set(previous) <= set(members)
+        if has_lost_member:
             self.end_delay(self._entries.keys(), now)
+        attempts = FREE_ATTEMPTS if stalled_majority and not has_lost_member else 1
         if len(members) > 1:  # a single node has no ring to protect
             for node in self.proposers.difference(previous, members):
-                self._record_failure(node, base_delay_ns, now)
+                self._record_failure(node, attempts, base_delay_ns, now)
         self.proposers.clear()
 
     def on_rejected_proposal(self, node: NodeId, now: Nanos) -> None:
@@ -104,9 +110,9 @@ class JoinBackoff:
             self._entries[node] = entry
         return entry
 
-    def _record_failure(self, node: NodeId, base_delay_ns: int, now: Nanos) -> None:
+    def _record_failure(self, node: NodeId, attempts: int, base_delay_ns: int, now: Nanos) -> None:
         entry = self._entry(node, now)
-        entry.attempts += 1
+        entry.attempts += attempts
         doublings = entry.attempts - FREE_ATTEMPTS - 1
         if doublings >= 0:
             entry.until = Nanos(now + (base_delay_ns << min(doublings, DOUBLINGS_MAX)))

@@ -59,6 +59,7 @@ class Ring:
         "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members", "_ordering",
         "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known",
         "members", "pause", "sequence", "state",
+        "_interrupted_at",
     )  # fmt: skip
 
     def __init__(
@@ -102,6 +103,8 @@ class Ring:
         """Nodes already logged as being in another node's nodelist but not in ours."""
         self._ringless_ns = 0
         """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
+        self._interrupted_at = 0
+        """When this node last left the operational state."""
         # commit and recovery state
         self._new_members: tuple[NodeId, ...] = ()
 
@@ -122,6 +125,7 @@ class Ring:
                 f"{state.value}: {trigger.value}",
             )
             if self.state is State.OPERATIONAL:
+                self._interrupted_at = now
                 self._deadlines[Timer.NO_RING] = now + self._ringless_ns
             elif state is State.OPERATIONAL:
                 self._suspend_ring_loss_timer(now)
@@ -643,7 +647,11 @@ class Ring:
         delivery.configuration(ConfigurationKind.REGULAR, ring, members, joined=joined)
         settings = self._context.settings
         formation_ns = settings.token_timeout_ns + settings.consensus_ns
-        self.backoff.on_ring_formed(previous, members, formation_ns, now)
+        was_majority = self.known is not None and 2 * len(previous) > len(self.known)
+        stalled_majority = was_majority and now - self._interrupted_at >= settings.token_timeout_ns
+        self.backoff.on_ring_formed(
+            previous, members, formation_ns, now, stalled_majority=stalled_majority
+        )
         self.members = members
         self._proc = list(members)
         self._failed = []
