@@ -9,6 +9,8 @@
 #   make mutants     inject each known bug and find a seed for which a checker detects it
 #   make model       check the model of the replication protocol with spin (3 minutes; MODEL_ARGS=--quick)
 #   make bench       compare performance with Corosync; needs an idle machine
+#   make faults      inject faults into real daemons, with Corosync as the control (root, 10 minutes)
+#   make failover    compare failover times with etcd and Corosync (root, 10 minutes)
 #   make docs        build the documentation, with warnings as errors, and run its examples
 #   make rewrite     regenerate all generated files
 #   make all         check, docs, test, test-all
@@ -40,7 +42,7 @@ export PYTHON
 PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile
 
 .PHONY: run dev daemons spin setup demo check format test test-all acceptance sim mutants model bench \
-    docs rewrite all clean
+    faults failover docs rewrite all clean
 .NOTPARALLEL:
 
 run dev:
@@ -86,6 +88,9 @@ model: run spin
 
 bench: dev daemons
 	@$(BIN)/python -m bench $(BENCH_ARGS)
+
+faults failover: dev daemons
+	@$(BIN)/python -m bench.$@ $(BENCH_ARGS)
 
 docs: dev
 	@BIN="$(BIN)" bash tools/docs.sh

@@ -11,7 +11,6 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from bench.beside import compare_checkouts
-from bench.failover import failover
 from bench.idle import cached_bytecode, idle
 from bench.processes import resident_mb
 from bench.ring import (
@@ -43,13 +42,6 @@ def main() -> int:
     parser.add_argument(
         "--only", default="", help="run only rows whose name contains this text; do not save"
     )
-    parser.add_argument(
-        "--failover",
-        type=int,
-        default=0,
-        metavar="TRIALS",
-        help="measure failover time instead, killing a daemon this many times",
-    )
     parser.add_argument("--clear", action="store_true", help="use unencrypted udpu for both")
     parser.add_argument("--knet", action="store_true", help="use encrypted knet for both")
     parser.add_argument("--mtu", type=int, default=1500, help="network MTU in bytes")
@@ -74,10 +66,6 @@ def main() -> int:
     options = parser.parse_args()
     repeats = 1 if options.quick else options.repeats
     metadata = run_metadata()
-    if options.failover:
-        record = metadata | {"note": options.note, "failover": failover(options.failover)}
-        _save(record, options)
-        return 0
     load = (str(build(BENCH_DIR / "cpg_load.c")),)
     ring_options: Metrics = {"clear": options.clear, "mtu": options.mtu, "loss": options.loss}
     table = [row for row in rows(options.quick) if options.only in row.name]

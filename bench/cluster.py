@@ -96,6 +96,7 @@ class Cluster:
         self.nodes = tuple(network.numbers)
         self.servers = servers
         self.observers: dict[int, Observations] = {}
+        self._observer_processes: dict[int, subprocess.Popen[bytes]] = {}
         self._processes: list[subprocess.Popen[bytes]] = []
         self._stack = ExitStack()
 
@@ -140,7 +141,7 @@ class Cluster:
 
     def observe(self, n: int, *argv: Any) -> subprocess.Popen[bytes]:
         """Start an observer on host `n`."""
-        process = self.spawn(n, "observer", *argv)
+        process = self._observer_processes[n] = self.spawn(n, "observer", *argv)
         self.observers[n] = Observations(self.file(n, "observer.out"))
         return process
 
@@ -163,6 +164,11 @@ class Cluster:
         """Wait for a step of the set-up, and raise ClusterError on timeout."""
         if not self.wait(condition, START_SECONDS_MAX):
             raise ClusterError(f"timed out after {START_SECONDS_MAX} s waiting for {what}")
+
+    def exited(self) -> list[int]:
+        """Return the hosts whose server or observer has exited."""
+        processes = [*self.servers.items(), *self._observer_processes.items()]
+        return sorted({n for n, process in processes if process.poll() is not None})
 
     def prioritize(self) -> None:
         """Let the running processes take precedence over clusters that are still starting."""

@@ -81,7 +81,7 @@ class Cell:
             sleep_until(start + self._seconds - DOCTOR_LEAD_SECONDS)
             doctors = self._start_doctor(cluster, "during")
             sleep_until(start + self._seconds)
-            exited = [n for n, daemon in cluster.servers.items() if daemon.poll() is not None]
+            exited = cluster.exited()
         repaired = time.monotonic()
         cluster.start(*NODES)
         cluster.prioritize()
@@ -165,7 +165,7 @@ def failures(result: Metrics, control: Metrics | None) -> list[str]:
     """Return the reasons why a cell of Unisono fails, given Corosync's cell of the same row."""
     if "error" in result:
         return [result["error"]]
-    reasons = [f"daemon {n} exited" for n in result["exited"]]
+    reasons = [f"the daemon or observer on node {n} exited" for n in result["exited"]]
     if result["readmission_s"] is None:
         reasons.append(f"no stable, complete ring {READMISSION_SECONDS_MAX:.0f} s after the repair")
     has_healthy_majority = Mode(result["mode"]).has_healthy_majority

@@ -24,7 +24,7 @@ class Job(NamedTuple):
 def _execute(job: Job, finished: "queue.Queue[tuple[Job, Metrics]]") -> None:
     try:
         result = job.measure()
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001  # One failed job must not end the others.
         traceback.print_exc()
         result = {"error": f"{type(error).__name__}: {error}"}
     finished.put((job, job.labels | result))
