@@ -19,8 +19,8 @@ CORE: Final = (
         "Client requests are read before sync completes.",
         NodeCore,
         "_update_backpressure",
-        "not self._services.accepting or self._refused",
-        "self._refused",
+        "not self._services.accepting",
+        "False",
     ),
     Mutant(
         "newest-effect-first",

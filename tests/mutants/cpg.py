@@ -62,7 +62,7 @@ CPG: Final = (
         "Leaves deferred during synchronisation are dropped when it ends.",
         Cpg,
         "resumed",
-        "self.context.multicast(leave)",
+        "self.context.effects += self._deferred_leaves",
         "pass",
     ),
     Mutant(
