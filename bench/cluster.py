@@ -13,6 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, Self
 
+from bench.jobs import sleep
 from bench.observations import Observations
 from bench.ring import BENCH_DIR, DEFAULT_TIMERS
 from tests.interop.cpg_client import build
@@ -50,10 +51,6 @@ def compiled(source: str, *flags: str) -> str:
     """Return the path of the program or library that is built from a C file in bench/."""
     with _BUILD_LOCK:
         return str(build(BENCH_DIR / source, *flags))
-
-
-def sleep_until(deadline: float) -> None:
-    time.sleep(max(0, deadline - time.monotonic()))
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:
@@ -158,7 +155,7 @@ class Cluster:
                 return True
             if time.monotonic() > deadline:
                 return False
-            time.sleep(POLL_SECONDS)
+            sleep(POLL_SECONDS)
 
     def require(self, what: str, condition: Callable[[Observations], object]) -> None:
         """Wait for a step of the set-up, and raise ClusterError on timeout."""

@@ -26,8 +26,7 @@ from bench.cluster import (
     intermittently,
     traffic_of,
 )
-from bench.idle import cached_bytecode
-from bench.jobs import Job, append, markdown_table, run_jobs
+from bench.jobs import Job, append, markdown_table, prepare_process, run_jobs, sleep
 from bench.objects import Programs
 from bench.observations import Observations
 from bench.ring import ROOT, Metrics, run_metadata
@@ -71,7 +70,7 @@ def _longest_gap(cluster: Cluster, inject: Callable[[], None]) -> float:
 
     start = time.monotonic()
     inject()
-    time.sleep(FAULT_SECONDS_MIN)
+    sleep(FAULT_SECONDS_MIN)
     if not cluster.wait(has_recovered, FAULT_SECONDS_MAX):
         raise ClusterError(f"no steady service {FAULT_SECONDS_MAX} s after the fault")
     end = time.monotonic()
@@ -104,7 +103,7 @@ def _stutter(
     pause, resume = partial(cluster.pause, victim), partial(cluster.resume, victim)
     start = time.monotonic()
     with intermittently(pause, resume, stopped, running):
-        time.sleep(seconds)
+        sleep(seconds)
         return start, time.monotonic()
 
 
@@ -114,7 +113,7 @@ def share_without_service(cluster: Cluster, victim: int) -> float:
 
 
 def share_of_rate(cluster: Cluster, victim: int) -> float:
-    time.sleep(NORMAL_RATE_SECONDS)
+    sleep(NORMAL_RATE_SECONDS)
     start, end = _stutter(cluster, victim, 0.2, 0.05, SLOW_RATE_SECONDS)
     seen = _observed(cluster)
     return seen.rate(start, end) / seen.rate(start - NORMAL_RATE_SECONDS, start)
@@ -216,7 +215,7 @@ def _measure(series: Series, trial: int, options: argparse.Namespace) -> Metrics
         victim = _start(cluster, series, trial, options)
         cluster.prioritize()
         # The random part keeps the fault out of phase with the heartbeats.
-        time.sleep(WARM_UP_SECONDS + random.uniform(0, 0.5))
+        sleep(WARM_UP_SECONDS + random.uniform(0, 0.5))
         if isinstance(cluster, Etcd) and cluster.leader() != victim:
             raise ClusterError("etcd changed its leader before the fault; use fewer --jobs")
         start = time.monotonic()
@@ -318,8 +317,8 @@ def main() -> int:
     options = _parse_arguments()
     options.output.mkdir(parents=True, exist_ok=True)
     append(options.output / "results.jsonl", [run_metadata()])
-    with cached_bytecode():
-        header, *rows = _soak(options) if options.soak else _compare(options)
+    prepare_process()
+    header, *rows = _soak(options) if options.soak else _compare(options)
     if not rows:
         raise SystemExit(f"bench: no row matches {options.only.pattern!r}")
     failed = sum(row[-1] == "FAIL" for row in rows)

@@ -14,9 +14,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from bench.cluster import COROSYNC, ENGINES, Daemons, compiled, sleep_until
-from bench.idle import cached_bytecode
-from bench.jobs import Job, load, markdown_table, run_jobs
+from bench.cluster import COROSYNC, ENGINES, Daemons, compiled
+from bench.jobs import Job, load, markdown_table, prepare_process, run_jobs, sleep, sleep_until
 from bench.observations import Observations
 from bench.ring import ROOT, Metrics
 from bench.scenarios import FAULTS, NODES, OBSERVERS, PARTNER, VICTIM, Fault, Mode, slow_disk
@@ -68,7 +67,7 @@ class Cell:
             cluster.observe(n, *cluster.probe("watch"))
         cluster.wait_for_ring(running)
         cluster.prioritize()
-        time.sleep(WARM_UP_SECONDS)
+        sleep(WARM_UP_SECONDS)
 
     def _run(self, cluster: Daemons) -> Metrics:
         start = time.monotonic()
@@ -312,8 +311,8 @@ def main() -> int:
     results = load(file)
     if not options.report:
         jobs, reused = _plan(options, results)
-        with cached_bytecode():
-            results = reused + run_jobs(jobs, options.jobs, file, _describe)
+        prepare_process()
+        results = reused + run_jobs(jobs, options.jobs, file, _describe)
     if not results:
         raise SystemExit("bench: no cells to report; check --only and --output")
     text, is_met = report(results)

@@ -1,16 +1,39 @@
 """Run measurements concurrently, show their progress and save each result as it arrives."""
 
 import json
+import os
 import queue
+import signal
+import subprocess
+import sys
 import threading
 import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from bench.ring import Metrics
+from bench.ring import ROOT, Metrics
+
+_INTERRUPTED: Final = threading.Event()
+
+
+def prepare_process() -> None:
+    """Make SIGTERM clean up like Ctrl-C, and cache bytecode for child processes as `make` does."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    os.environ.update(PYTHONDONTWRITEBYTECODE="", PYTHONPYCACHEPREFIX=f"{sys.prefix}/pycache")
+    subprocess.run([sys.executable, "-m", "compileall", "-q", ROOT / "src"], check=True)
+
+
+def sleep(seconds: float) -> None:
+    """Sleep, but end the calling job as soon as the run is interrupted."""
+    if _INTERRUPTED.wait(max(0, seconds)):
+        raise SystemExit  # In a thread, this only unwinds the stack.
+
+
+def sleep_until(deadline: float) -> None:
+    sleep(deadline - time.monotonic())
 
 
 class Job(NamedTuple):
@@ -35,9 +58,22 @@ def run_jobs(
 ) -> list[Metrics]:
     """Run the jobs in order, and append their results to `file` as lines of JSON.
 
-    The result of a job that raises has the key "error". If this process is interrupted, the kernel
-    kills the processes that the jobs have started (see `Namespace.command`).
+    The result of a job that raises has the key "error". If the run is interrupted, the running jobs
+    clean up before this function raises.
     """
+    try:
+        return _schedule(jobs, slots, file, describe)
+    except BaseException:
+        _INTERRUPTED.set()
+        for thread in threading.enumerate():
+            if thread is not threading.current_thread():
+                thread.join()
+        raise
+
+
+def _schedule(
+    jobs: Sequence[Job], slots: int, file: Path, describe: Callable[[Metrics], str]
+) -> list[Metrics]:
     finished: queue.Queue[tuple[Job, Metrics]] = queue.Queue()
     waiting, results, used, start = deque(jobs), [], 0, time.monotonic()
     while len(results) < len(jobs):

@@ -7,7 +7,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from bench.cluster import LIFETIME_SECONDS, UNISONO_UST, Cluster, Daemons, randomly, sleep_until
+from bench.cluster import LIFETIME_SECONDS, UNISONO_UST, Cluster, Daemons, randomly
+from bench.jobs import sleep_until
 from bench.ring import Metrics
 from bench.stores import Members
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.cluster import LIFETIME_SECONDS, POLL_SECONDS, START_SECONDS_MAX, Cluster, ClusterError
+from bench.jobs import sleep
 from bench.ring import BENCH_DIR
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
@@ -76,7 +77,7 @@ class Etcd(_Store):
         while (leader := self.leader()) is None:
             if time.monotonic() > deadline:
                 raise ClusterError(f"etcd elected no leader within {START_SECONDS_MAX} s")
-            time.sleep(2 * POLL_SECONDS)
+            sleep(2 * POLL_SECONDS)
         return leader
 
     def start_client(self, n: int) -> None:
