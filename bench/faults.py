@@ -8,6 +8,7 @@ import json
 import re
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -36,6 +37,8 @@ TOLERANCES: Final = {"stalled_s": 1.5, "longest_gap_s": 1.0, "latency_s": 0.1, "
 """A metric may exceed Corosync's by `TOLERANCE_FACTOR` plus this amount."""
 DIAGNOSED_SHARE_MIN: Final = 0.9
 PHASES: Final = ("during", "after")
+_BOOT_SLOTS: Final = threading.Semaphore(2)
+"""If many clusters start at once, their daemons record pauses that doctor later reports."""
 
 
 class Cell:
@@ -60,13 +63,15 @@ class Cell:
         if self._fault.inject is slow_disk:
             cluster.lab.environment["LD_PRELOAD"] = compiled("slow_disk.c", "-shared", "-fPIC")
         running = [n for n in NODES if n not in self._mode.joiners]
-        cluster.start(*running)
         sender, *watchers = (VICTIM, *OBSERVERS) if self._fault.is_client else OBSERVERS
-        cluster.observe(sender, *cluster.probe("send", PROBE_INTERVAL_MS))
-        for n in watchers:
-            cluster.observe(n, *cluster.probe("watch"))
-        cluster.wait_for_ring(running)
+        with _BOOT_SLOTS:
+            cluster.start(*running)
+            cluster.observe(sender, *cluster.probe("send", PROBE_INTERVAL_MS))
+            for n in watchers:
+                cluster.observe(n, *cluster.probe("watch"))
+            cluster.require("the daemons to start", lambda seen: seen.rings)
         cluster.prioritize()
+        cluster.wait_for_ring(running)
         sleep(WARM_UP_SECONDS)
 
     def _run(self, cluster: Daemons) -> Metrics:
@@ -99,7 +104,9 @@ class Cell:
         if self._engine == COROSYNC:
             return []
         node = VICTIM if self._fault.is_client else OBSERVERS[0]
-        return [cluster.spawn(node, f"doctor-{phase}", UNISONO, "doctor", "--json")]
+        doctor = cluster.spawn(node, f"doctor-{phase}", UNISONO, "doctor", "--json")
+        cluster.prioritize()
+        return [doctor]
 
     def _is_detectable(self, cluster: Daemons) -> bool:
         """Return False if the fault was a slow disk that no daemon used."""
