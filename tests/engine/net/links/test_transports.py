@@ -35,7 +35,7 @@ def test_token_arrives_once_when_its_link_dies(make: Any, is_lost: bool) -> None
 def test_largest_frame_crosses_narrowest_path_at_once(make: Any) -> None:
     network: LinkedNetwork[Any] = make(2)
     network.lose = lambda _source, _target, _link, packet: len(packet) > PAYLOAD_BYTES_MIN
-    network.form()
+    network.run(300)  # the links are up, but discovery has not finished
     network.send(1, bytes(65_000))
     network.run(10)
     assert network.frames[2] == [(1, bytes(65_000))]
