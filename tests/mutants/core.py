@@ -4,6 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.core import NodeCore
+from unisono._engine.core.fair_queue import FairQueue
 
 CORE: Final = (
     Mutant(
@@ -15,12 +16,12 @@ CORE: Final = (
         "level < 0",
     ),
     Mutant(
-        "clients-are-read-too-early",
-        "Client requests are read before sync completes.",
-        NodeCore,
-        "_update_backpressure",
-        "not self._services.accepting",
-        "False",
+        "fair-queue-ignores-own-order",
+        "A client's message may take its turn before the client's earlier ones.",
+        FairQueue,
+        "push",
+        "(start, next(self._arrivals), request)",
+        "(0, -next(self._arrivals), request)",
     ),
     Mutant(
         "newest-effect-first",
