@@ -101,8 +101,8 @@ def linked_settings(
     links = link_settings(keys, numbers, token_ms(keys), kind)
     mtu = totem.number("knet_mtu")
     if mtu and not _MTU_MIN <= mtu <= _MTU_MAX:
-        used = min(max(mtu, _MTU_MIN), _MTU_MAX)
-        totem.warning("knet_mtu", f"{mtu} is outside {_MTU_MIN}..{_MTU_MAX} bytes; using {used}")
+        clamped = min(max(mtu, _MTU_MIN), _MTU_MAX)
+        totem.warning("knet_mtu", f"{mtu} is outside {_MTU_MIN}..{_MTU_MAX} bytes; using {clamped}")
     secure, knet = None, None
     needs_key = kind == UST or knet_crypto(totem).hash != "none"
     common = {"key_file": key_file, "key": inline_key(totem, is_used=needs_key), "links": links}
