@@ -55,6 +55,8 @@ class Episode(NamedTuple):
     link: int | None
     period: Period
     last: float
+    last_end: float
+    """When the latest occurrence ended, even if `period` is ongoing because another is due."""
     occurrences: int
     value: int
     detail: str
@@ -112,6 +114,8 @@ class Evidence:
         incidents = [*diagnosis["incidents"], *diagnosis["observations"]] if diagnosis else []
         self.rings = [(item["start"], item["ring"]) for item in incidents if "ring" in item]
         self._episodes = [self._episode(incident) for incident in incidents]
+        self.notes: list[str] = []
+        """Observations that need no action."""
         self._claims: list[_Claim] = []
 
     def _episode(self, incident: IncidentStatus) -> Episode:
@@ -127,6 +131,7 @@ class Evidence:
             incident["link"],
             Period(start, math.inf if end is None else end),
             last,
+            incident["end"] or math.inf,
             incident["count"],
             incident["value"],
             incident["detail"],
@@ -218,6 +223,8 @@ class Evidence:
             ]
 
         end = episode.period.end
+        if episode.kind == Kind.NO_CONTACT:  # it begins whenever the reporter has started
+            return None if covering(min(end, self.now)) else episode
         if claims := covering(episode.last):
             until = max(claim.end for claim in claims)
             if min(end, self.now) > until + RECOVERY_SECONDS:  # it has outlasted its cause

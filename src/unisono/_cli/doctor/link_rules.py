@@ -167,7 +167,9 @@ def _failed_first_contacts(evidence: Evidence) -> Iterator[Episode]:
     for episode in evidence.unexplained(Kind.NO_CONTACT):
         start, end = episode.period
         starts = [item.last for item in evidence.episodes(Kind.STARTED, node=episode.node)]
-        start = max([start, *(at for at in starts if at <= end)])
+        disks = evidence.episodes(Kind.SLOW_DISK, node=episode.node)  # they delay the start
+        ready = [*starts, *(disk.period.end for disk in disks)]
+        start = max([start, *(at for at in ready if at <= end)])
         if min(end, evidence.now) - start > LAG_SECONDS if starts else episode.period.is_ongoing:
             yield episode._replace(period=Period(start, end))
 

@@ -23,6 +23,8 @@ INTERFACE_POLL_SECONDS: Final = 10.0
 KEY_DETECTION_SECONDS: Final = 4.0
 BACKLOG_SECONDS_MIN: Final = 5.0
 """How long a client may lag behind a burst of messages, unless it stops reading."""
+BRIEF_OUTAGE_SECONDS: Final = 2.0
+"""The longest outage of a link that a pause of under a second can explain."""
 SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
 _PAUSE_REMEDY: Final = (
@@ -53,7 +55,9 @@ def _misconfiguration(evidence: Evidence, group: list[Episode]) -> Finding:
         nodes, period = blame(group, evidence), Period(start, end + SHUTDOWN_SECONDS)
         nodes = {node for node in nodes if not evidence.was_member(node, period)} or nodes
     if not math.isinf(end):  # a node that was turned away stays out until it is corrected
-        absent = [evidence.absence(node, end).end for node in nodes - evidence.members]
+        after = Period(end + LAG_SECONDS, end + LAG_SECONDS)
+        outside = [node for node in nodes if not evidence.was_member(node, after)]
+        absent = [evidence.absence(node, end + 1).end for node in outside]
         end = max(absent, default=end)
     evidence.claim(nodes, Period(start - KEY_DETECTION_SECONDS, end))
     episode = max(group, key=lambda item: (item.value, item.node in nodes))
@@ -105,39 +109,53 @@ def check_disks(evidence: Evidence) -> Iterator[Finding]:
 
 
 def check_pauses(evidence: Evidence) -> Iterator[Finding]:
-    """Report processes that did not run. Short pauses count only if peers noticed them."""
-    for node, group in evidence.by_node(Kind.PAUSED, Kind.STUTTERING, Kind.SHORT_PAUSE):
-        serious = [episode for episode in group if episode.kind != Kind.SHORT_PAUSE]
-        if not serious:
-            serious = [episode for episode in group if _was_noticed(evidence, episode)]
-        if not serious:
-            continue
-        stuttering = [episode for episode in serious if episode.kind == Kind.STUTTERING]
-        episode = worst(stuttering or serious)
-        count = sum(episode.occurrences for episode in serious)
-        period = span(serious)
-        start = min(period.start, span(group).start) if stuttering else period.start
-        evidence.claim([node], Period(start, period.end))
-        what = "is stuttering" if stuttering else f"was paused {times(count)}"
-        text = f"{evidence.name(node)} {what}: {episode.detail}"
-        yield evidence.finding(Cause.PAUSED, [node], period, text, _PAUSE_REMEDY)
+    """Report processes that did not run. Short pauses count only if they broke the ring."""
+    pauses = evidence.episodes(Kind.PAUSED, Kind.STUTTERING)
+    pauses += [item for item in evidence.episodes(Kind.SHORT_PAUSE) if _was_noticed(evidence, item)]
+    for group in concurrent(pauses):
+        # A long pause of one node must not implicate others that were briefly busy meanwhile.
+        serious = [episode for episode in group if episode.kind != Kind.SHORT_PAUSE] or group
+        nodes, period = {episode.node for episode in serious}, span(serious)
+        for episode in group:
+            evidence.claim([episode.node], episode.period)
+        text = _describe_pauses(evidence, serious)
+        finding = evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
+        if serious[0].kind != Kind.SHORT_PAUSE or evidence.removals(nodes, period):
+            yield finding
+        elif period.end >= evidence.since:
+            evidence.notes.append(f"{finding.text}; the ring was not affected")
+
+
+def _describe_pauses(evidence: Evidence, pauses: list[Episode]) -> str:
+    nodes = {episode.node for episode in pauses}
+    stuttering = [episode for episode in pauses if episode.kind == Kind.STUTTERING]
+    detail = worst(stuttering or pauses).detail
+    if len(nodes) > 1:
+        return (
+            f"{evidence.names(nodes)} were paused at the same time, so they may share an "
+            f"overloaded host; at worst, {detail}"
+        )
+    count = sum(episode.occurrences for episode in pauses)
+    what = "kept stalling" if stuttering else f"was paused {times(count)}"
+    return f"{evidence.names(nodes)} {what}: {detail}"
 
 
 def _was_noticed(evidence: Evidence, pause: Episode) -> bool:
-    """Return True if the node seemed to fail during a pause, and for no longer than it lasted."""
+    """Return True if a node seemed to fail during a short pause, and not for much longer."""
     outages = [
-        outage
-        for outage in evidence.episodes(Kind.LINK_DOWN, node=pause.node)
-        if outage.period.overlaps(pause.period, 0.5)
+        Period(outage.last, outage.last_end)
+        for outage in evidence.episodes(Kind.LINK_DOWN)
+        if pause.node in outage.pair and outage.period.overlaps(pause.period, 0.5)
     ]
-    start, end = pause.period
     if outages:
         return all(
-            item.period.start >= start - 0.5 and item.period.end <= end + 2 for item in outages
+            min(end, evidence.now) - start < BRIEF_OUTAGE_SECONDS and start > pause.period.start - 1
+            for start, end in outages
         )
+    if evidence.episodes(Kind.LATENCY, Kind.LOSS, node=pause.node):
+        return False
     left = [at for at, ring in evidence.rings if pause.node in {*ring["left"]} - {*ring["stopped"]}]
-    is_only_suspect = not evidence.episodes(Kind.LATENCY, Kind.LOSS, node=pause.node)
-    return is_only_suspect and any(pause.period.overlaps(Period(at, at), 0.5) for at in left)
+    return any(pause.period.overlaps(Period(at, at), 0.5) for at in left)
 
 
 def check_clients(evidence: Evidence) -> Iterator[Finding]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
 from unisono._base.incidents import Kind
 from unisono._cli.doctor import link_rules, membership_rules, node_rules
-from unisono._cli.doctor.evidence import LEAD_SECONDS, Evidence, Period
+from unisono._cli.doctor.evidence import LEAD_SECONDS, RECOVERY_SECONDS, Evidence, Period
 from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ _CAUSE_RULES: Final = (
     node_rules.check_configuration,
     node_rules.check_interfaces,
     node_rules.check_disks,
-    node_rules.check_pauses,
     node_rules.check_clients,
+    node_rules.check_pauses,
     node_rules.check_exits,
     link_rules.check_quality,
     link_rules.check_direction,
@@ -48,12 +48,13 @@ def examine(status: Status, commands: Commands, minutes: float = RECENT_MINUTES)
     evidence = Evidence(status, commands, 60 * minutes)
     findings = [finding for rule in _CAUSE_RULES for finding in rule(evidence)]
     findings = [item for item in findings if not _is_exit_after_rejection(item, findings)]
-    findings += _check_settings(evidence, findings)
+    for current in _check_settings(evidence, findings):  # it replaces the record of its onset
+        findings = [current, *(item for item in findings if not _is_same_fault(item, current))]
     for rule in _REMAINDER_RULES:
         findings += list(rule(evidence, findings))
     older = [item for item in findings if item.end is not None and item.end < evidence.since]
     findings = [finding for finding in findings if finding not in older]
-    findings.sort(key=_rank)
+    findings.sort(key=lambda finding: _rank(finding, evidence.now))
     if is_reforming(status):
         findings.append(_reforming(evidence))
     findings += [*_check_quorum(status), *_check_quorum_device(evidence), *_check_clocks(evidence)]
@@ -92,14 +93,19 @@ def _is_exit_after_rejection(finding: Finding, findings: Sequence[Finding]) -> b
     )
 
 
+def _is_same_fault(first: Finding, second: Finding) -> bool:
+    return (first.cause, first.nodes) == (second.cause, second.nodes)
+
+
 def _period(finding: Finding) -> Period:
     return Period(finding.start or 0, math.inf if finding.end is None else finding.end)
 
 
-def _rank(finding: Finding) -> tuple[bool, bool]:
-    """Return a sort key. A completed restart is usually the repair of another finding."""
-    has_ended = finding.end is not None
-    return has_ended, finding.cause in (Cause.STOPPED, Cause.UNKNOWN)
+def _rank(finding: Finding, now: float) -> tuple[bool, bool]:
+    """Return a sort key. A fault that has only just ended may still be causing the others."""
+    is_past = finding.end is not None and finding.end < now - RECOVERY_SECONDS
+    is_restart = finding.cause is Cause.STOPPED and finding.end is not None
+    return is_past, is_restart or finding.cause is Cause.UNKNOWN
 
 
 def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Finding]:
@@ -185,8 +191,9 @@ def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
-    """Yield what limits the analysis."""
+    """Yield harmless observations, and what limits the analysis."""
     status = evidence.status
+    yield from evidence.notes
     if older:
         yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
     if "diagnosis" not in status:

@@ -21,6 +21,7 @@ from unisono._base.config.reload_interface import (
 )
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, NodeDown
 from unisono._engine.driver.config_reloader import ConfigReloader, Load
 from unisono._engine.driver.driver import NodeDriver
@@ -94,6 +95,7 @@ class KnetNetwork:
             clock=clock,
         )
         self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)
+        self.transport.register_handler(self._on_log, Log)
         driver.register_handler(self._on_step, CryptoStepDue)
 
     def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
@@ -113,6 +115,11 @@ class KnetNetwork:
     def close(self) -> None:
         """Cancel pending reloads. The caller closes the transport."""
         self._reloader.close()
+
+    def _on_log(self, entry: Log) -> None:
+        """Tell a crash from a silent host for the diagnosis, without ever probing libknet."""
+        if entry.event is LogEvent.LINK_DOWN and self._machine.is_silent_unisono(NodeId(entry.a)):
+            self.transport.check_port(NodeId(entry.a), entry.b)
 
     def _on_crypto_mismatch(self, _effect: CryptoDiffers) -> None:
         self._reloader.read(ReadConfiguration(0))

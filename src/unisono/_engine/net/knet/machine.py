@@ -492,6 +492,11 @@ class KnetTransport:
             "complaints": self._rejected.status(now),
         }
 
+    def is_silent_unisono(self, node: NodeId) -> bool:
+        """Return True if all links to `node` are down, and it was last known to run Unisono."""
+        host = self._hosts.get(node)
+        return host is not None and host.control.is_unisono and not host.links.any_up
+
     def link_statistics(self) -> dict[tuple[NodeId, int], dict[str, int]]:
         """Return the values of `stats.knet.nodeID.linkN`, by node and link."""
         self._flush_statistics()

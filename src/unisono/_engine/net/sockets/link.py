@@ -27,6 +27,7 @@ from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.failure_detector import FailureDetector
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
 from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
+from unisono._engine.net.sockets.port_probe import PortCheck
 from unisono._engine.net.sockets.reader import join_read
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.interfaces import interface_mtu, interface_of
@@ -56,7 +57,7 @@ class Link:
 
     __slots__ = (
         "_address", "_checks_ports", "_counters", "_failure_detector", "_family", "_hint",
-        "_has_address",
+        "_has_address", "port_check",
         "_interface", "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log",
         "_on_reads", "_peers", "_recvmsg", "_socket", "max_payload", "number", "sender",
     )  # fmt: skip
@@ -96,6 +97,7 @@ class Link:
         self._on_log = on_log
         self._loop = loop
         self._peers = PeerAddresses(local, port, peers)
+        self.port_check = PortCheck(local, self._peers, loop)
         self._known: dict[tuple[str, int], tuple[str, NodeId | None]] = {}
         self._interface = ""
         self._is_busy = False
@@ -290,5 +292,6 @@ class Link:
         if self._socket.fileno() >= 0:
             self._loop.remove_reader(self._socket.fileno())
             self._socket.close()
+            self.port_check.close()
             if self._failure_detector is not None:
                 self._failure_detector.close()

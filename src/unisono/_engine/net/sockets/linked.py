@@ -169,6 +169,12 @@ class LinkedTransport:
         for link in self._links.values():  # links opened later start with the next session
             link.watch(node, is_present=is_present)
 
+    def check_port(self, node: NodeId, link: int) -> None:
+        """Log the exit of a node's daemon if its port is closed. This does not affect the ring."""
+        if link in self._links:
+            entry = Log(LogEvent.PEER_GONE, node)
+            self._links[link].port_check.check(node, lambda: self._on_log(entry))
+
     # -- Transport interface -----------------------------------------------------------------------
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:

@@ -63,6 +63,33 @@ class _ProbedPort:
         self.socket.close()
 
 
+class PortCheck:
+    """Finds out with a single probe whether a peer that has fallen silent has closed its port."""
+
+    __slots__ = ("_local", "_loop", "_peers", "_ports")
+
+    def __init__(self, local: str, peers: PeerAddresses, loop: asyncio.AbstractEventLoop) -> None:
+        self._local = local
+        self._peers = peers
+        self._loop = loop
+        self._ports: dict[NodeId, _ProbedPort] = {}
+
+    def check(self, node: NodeId, on_closed: Callable[[], None]) -> None:
+        """Probe `node`, and call `on_closed` if its host reports the port as closed."""
+        if (previous := self._ports.pop(node, None)) is not None:
+            previous.close()
+        if (target := self._peers.target(node)) is not None:
+            with contextlib.suppress(OSError):  # no route or no descriptor
+                sock = connect_from(self._local, target, socket.SOCK_DGRAM)
+                self._ports[node] = _ProbedPort(sock, on_closed, self._loop)
+                self._ports[node].probe()
+
+    def close(self) -> None:
+        """Close the sockets. Idempotent."""
+        while self._ports:
+            self._ports.popitem()[1].close()
+
+
 class PortProbe:
     """Periodically probes the ports of the live peers on one link."""
 

@@ -1,0 +1,139 @@
+"""Tests of `unisono doctor` on simulated clusters, during a fault and after it has ended."""
+
+from typing import Any
+
+import pytest
+
+from tests.cli.observed_cluster import SYSTEMD, ObservedCluster
+from unisono._base.ids import SECOND, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._cli.doctor.ring_rules import examine
+
+ALL = (1, 2, 3, 4, 5)
+FAULTS = {
+    "stop 3": "stopped",
+    "crash 3": "crashed",
+    "cut 3": "silent",
+    "pause 3 19000": "paused",
+    "stutter 3 5000 6000": "paused",
+    "stutter 3 200 250": "paused",
+    "stale 3": "config_mismatch",
+    "cut 3 out": "one_way",
+    "cut 3 in": "one_way",
+    "cut 3 peers=4": "partition",
+    "flap 3 4000 7000": "link_flapping",
+    "delay 3 300 out": "latency",
+    "delay 3 3000 out": "latency",
+    "delay all 300 out": "latency",
+    "loss 3 0.2": "loss",
+    "loss all 0.2": "loss",
+    "mtu 3 1124": "mtu",
+    "mtu all 1124": "mtu",
+    "cut 3 link=0": "link_down",
+    "loss 3 0.2 link=0": "loss",
+    "delay 3 300 out link=0": "latency",
+    "flap 3 4000 7000 link=0": "link_flapping",
+}
+"""Each fault and its cause. The network faults can also precede the start of node 3."""
+NETWORK_FAULTS = list(FAULTS)[list(FAULTS).index("cut 3 out") :]
+LOOKS_SILENT = ("pause 3 19000", "cut 3 out")
+SAMPLE = {
+    ("stop 3", "knet", False),
+    ("stutter 3 5000 6000", "ust", False),
+    ("cut 3 in", "knet", True),
+    ("cut 3 peers=4", "ust", False),
+    ("flap 3 4000 7000", "knet", False),
+    ("delay 3 3000 out", "ust", True),
+    ("loss 3 0.2", "ust", False),
+    ("mtu 3 1124", "knet", True),
+}
+CELLS = [
+    pytest.param(*cell, marks=pytest.mark.long if cell in SAMPLE else pytest.mark.slow)
+    for fault in FAULTS
+    for transport in ("ust", "knet")
+    for is_joining in ((False, True) if fault in NETWORK_FAULTS else (False,))
+    for cell in [(fault, transport, is_joining)]
+]
+
+
+def formed(transport: str, started: Any = None, **options: Any) -> ObservedCluster:
+    cluster = ObservedCluster(transport, **options)
+    cluster.gray.poll_ns = SECOND
+    cluster.gray.form(started)
+    return cluster
+
+
+def recover(cluster: ObservedCluster) -> None:
+    gray = cluster.gray
+    gray.restore()
+    gray.wait(1)
+    assert gray.run_until_converged(gray.now + 120 * SECOND)
+    gray.wait(3)
+
+
+@pytest.mark.parametrize(("fault", "transport", "is_joining"), CELLS)
+def test_leading_finding_names_node_and_cause(fault: str, transport: str, is_joining: bool) -> None:
+    cluster = formed(transport, (1, 2, 4, 5) if is_joining else ALL, links=1 + ("link=" in fault))
+    cluster.gray.degrade(fault)
+    if is_joining:
+        cluster.gray.start(NodeId(3))
+    cluster.gray.wait(16)
+    nodes = ALL if " all " in fault else (3, 4) if "peers=4" in fault else (3,)
+    during = cluster.doctor().findings[0]
+    cause = "silent" if fault in LOOKS_SILENT else FAULTS[fault]
+    assert (during.cause, during.nodes, during.end) == (cause, nodes, None)
+    recover(cluster)
+    after = cluster.doctor().findings[0]
+    assert (after.cause, after.nodes) == (FAULTS[fault], nodes)
+    assert nodes == ALL or "node3 (node 3)" in after.text
+
+
+@pytest.mark.parametrize("transport", ["ust", "knet"])
+def test_staggered_start_is_no_fault(transport: str) -> None:
+    cluster = formed(transport, (1, 2), nodes=3)
+    cluster.gray.wait(8)
+    cluster.gray.form([3])
+    cluster.gray.wait(4)
+    assert cluster.doctor() == ("healthy", [], [])
+
+
+def test_clean_stop_is_reported_until_it_is_old() -> None:
+    cluster = formed("knet", nodes=3)
+    cluster.gray.degrade("stop 3")
+    cluster.gray.wait(4)
+    state, (finding,), _ = cluster.doctor()
+    assert (state, finding.cause) == ("degraded", "stopped")
+    assert "firewall" not in finding.remedy
+    recover(cluster)
+    status = cluster.status()
+    state, (finding,), _ = examine(status, SYSTEMD)
+    assert (state, finding.cause) == ("recovered", "stopped")
+    assert finding.end is not None
+    state, findings, (note,) = examine(status, SYSTEMD, minutes=0)
+    assert (state, findings) == ("healthy", [])
+    assert "--since" in note
+
+
+def test_unexplained_removal_is_reported_as_unknown() -> None:
+    cluster = formed("knet", nodes=3)
+    text = "A new membership (1.9) was formed. Members left: 3"
+    cluster.nodes[1].log(Log(LogEvent.VIEW_INSTALLED, 1, 9, text))
+    (finding,) = cluster.doctor().findings
+    assert (finding.cause, finding.nodes) == ("unknown", (3,))
+    assert "not known" in finding.text
+
+
+def test_faults_that_a_peer_reports_about_itself_are_named() -> None:
+    cluster = formed("ust", nodes=3)
+    cluster.nodes[2].log(Log(LogEvent.DISK_WRITE_PENDING, 2, 4_000, "ringid_2"))
+    cluster.nodes[3].log(Log(LogEvent.CLIENT_ASLEEP, 3, 77, "pid 77"))
+    cluster.nodes[3].clock_ahead_ns = -7_200 * SECOND
+    findings = cluster.doctor().findings
+    assert [(finding.cause, finding.nodes) for finding in findings] == [
+        ("slow_disk", (2,)),
+        ("client_backlog", (3,)),
+        ("clock_offset", (3,)),
+    ]
+    assert "7,200 s behind" in findings[2].text
+    assert "pid 77" in cluster.doctor(3).findings[1].text

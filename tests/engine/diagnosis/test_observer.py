@@ -1,0 +1,188 @@
+"""Tests for the incident history and its exchange between nodes."""
+
+import json
+from random import Random
+from typing import Any
+
+from tests.cli.status_model import assert_matches_model
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._base.status import Diagnosis
+from unisono._base.wire.stream_protocol import ANSWER_BYTES_MAX
+from unisono._engine.diagnosis import Observer, Reading
+from unisono._engine.diagnosis.history import INCIDENTS_MAX
+from unisono._engine.diagnosis.peer_reports import SHARED_INCIDENTS_MAX
+from unisono._engine.diagnosis.series import POINTS_MAX
+from unisono._engine.net.links.events import CONTROL_BYTES_MAX
+from unisono._engine.services.stream.diagnosis_size import limit_size
+
+EPOCH_NS = 1_700_000_000 * SECOND
+LINK = {
+    "up": True, "one_way": False, "is_active": True, "is_narrow": False, "latency_us": 250,
+    "last_latency_us": 250, "loss_percent": 0, "recent_losses": 0, "lost_pings": 0, "answers": 0,
+    "arrivals_while_down": 0, "late_handshakes": 0, "changes": 1, "mtu": 1500,
+}  # fmt: skip
+
+
+class Nodes:
+    """Observers with healthy links, whose messages arrive when `deliver` is called."""
+
+    def __init__(self, count: int = 2, links: int = 1) -> None:
+        self.now = Nanos(0)
+        self.ids = [NodeId(node) for node in range(1, count + 1)]
+        self.links = links
+        self.clock_ahead_ns = dict.fromkeys(self.ids, 0)
+        self.observers = {node: self.create(node, 1) for node in self.ids}
+        self.messages: list[bytes] = []
+
+    def create(self, me: NodeId, incarnation: int) -> Observer:
+        links = [LINK | {"link": link} for link in range(self.links)]
+        transport: Any = {"peers": [{"node": n, "links": links} for n in self.ids if n != me]}
+        observer = Observer(me, incarnation, lambda: Reading(self.ids, transport), self.now)
+        observer.expire(self.now)
+        return observer
+
+    def log(self, node: int, *arguments: Any) -> None:
+        self.observers[NodeId(node)].on_log(Log(*arguments), self.now)
+
+    def wait(self, seconds: float) -> None:
+        end = Nanos(self.now + int(seconds * SECOND))
+        while (due := min(observer.deadline() for observer in self.observers.values())) <= end:
+            self.now = max(self.now, due)
+            for observer in self.observers.values():
+                if observer.deadline() <= self.now:
+                    observer.expire(self.now)
+            self.deliver()
+        self.now = end
+
+    def deliver(self, delay_ns: int = 0) -> None:
+        while sent := [(n, item) for n, each in self.observers.items() for item in each.drain()]:
+            self.now = Nanos(self.now + delay_ns)
+            for source, message in sent:
+                assert len(message.payload) <= CONTROL_BYTES_MAX
+                self.messages.append(message.payload)
+                wall_ns = EPOCH_NS + self.now + self.clock_ahead_ns[message.node]
+                self.observers[message.node].receive(source, message.payload, self.now, wall_ns)
+
+    def known(self) -> Diagnosis:
+        """Return what node 1 knows without waiting for its peers."""
+        return self.observers[NodeId(1)].status(self.now, EPOCH_NS + self.now)
+
+    def pulled(self, delay_ns: int = 0) -> Diagnosis:
+        self.known()
+        self.deliver(delay_ns)
+        return self.known()
+
+
+def of_kind(diagnosis: Diagnosis, kind: str) -> list[Any]:
+    return [incident for incident in diagnosis["incidents"] if incident["kind"] == kind]
+
+
+def ring(nodes: Nodes, change: str) -> None:
+    nodes.log(1, LogEvent.VIEW_INSTALLED, 1, 4, f"A new membership was formed. Members {change}")
+
+
+def test_healthy_unwatched_cluster_sends_nothing_and_keeps_a_bounded_series() -> None:
+    nodes = Nodes()
+    nodes.wait(700)
+    assert nodes.messages == []
+    diagnosis = nodes.pulled()
+    assert_matches_model(json.loads(json.dumps(diagnosis)), Diagnosis)
+    assert {incident["kind"] for incident in diagnosis["incidents"]} == {"started"}
+    assert diagnosis["series"]["links"][0]["latency_us"] == [250] * POINTS_MAX
+
+
+def test_ring_change_tells_clean_departures_from_failures() -> None:
+    nodes = Nodes(4)
+    ring(nodes, "joined: 1 2 3")
+    nodes.log(1, LogEvent.NODE_LEAVING, 2)
+    ring(nodes, "joined: 4 left: 2 3")
+    first, second = of_kind(nodes.known(), "ring")
+    assert second["ring"] == {"members": [1, 4], "joined": [4], "left": [2, 3], "stopped": [2]}
+    assert (first["severity"], second["severity"]) == ("info", "warning")
+
+
+def test_repetitions_are_merged_within_a_minute() -> None:
+    nodes = Nodes()
+    for gap in (10, 100, 1):
+        nodes.log(1, LogEvent.LINK_DOWN, 2, 0)
+        nodes.wait(1)
+        nodes.log(1, LogEvent.LINK_UP, 2, 0)
+        nodes.wait(gap)
+    incidents = of_kind(nodes.known(), "link_down")
+    assert [(item["count"], item["end"] - item["start"]) for item in incidents] == [(2, 12), (1, 1)]
+
+
+def test_flood_does_not_displace_a_rare_incident() -> None:
+    nodes = Nodes()
+    nodes.log(1, LogEvent.DISK_WRITE_SLOW, 1, 5_000, "ringid_1")
+    for _ in range(2 * INCIDENTS_MAX):
+        ring(nodes, "joined: 2")
+    diagnosis = nodes.known()
+    assert len(diagnosis["incidents"]) == INCIDENTS_MAX
+    assert of_kind(diagnosis, "slow_disk")[0]["value"] == 5_000
+
+
+def test_own_fault_is_pushed_and_survives_a_restart() -> None:
+    nodes = Nodes()
+    nodes.log(2, LogEvent.DISK_WRITE_PENDING, 2, 1_000, "ringid_2")
+    nodes.wait(3)
+    nodes.observers[NodeId(2)] = nodes.create(NodeId(2), 2)
+    assert of_kind(nodes.known(), "slow_disk")[0]["end"] is None
+    (incident,) = of_kind(nodes.pulled(), "slow_disk")
+    assert (incident["node"], incident["start"]) == (2, EPOCH_NS / SECOND)
+    assert incident["end"] is not None
+
+
+def test_peers_do_not_learn_which_client_is_lagging() -> None:
+    nodes = Nodes()
+    nodes.log(2, LogEvent.CLIENT_BACKLOG_STARTED, 2, 77, "pid 77, group payroll")
+    nodes.wait(3)
+    assert of_kind(nodes.pulled(), "client_backlog")
+    assert not any(b"payroll" in message for message in nodes.messages)
+
+
+def test_pause_is_counted_once_although_several_timers_reveal_it() -> None:
+    nodes = Nodes(1)
+    nodes.wait(1)
+    nodes.now = Nanos(nodes.now + 5 * SECOND)
+    nodes.log(1, LogEvent.TIMER_LATE, 4_900)
+    nodes.log(1, LogEvent.PAUSE_DETECTED, 5_000)
+    nodes.wait(1)
+    diagnosis = nodes.known()
+    assert [(item["count"], item["value"]) for item in of_kind(diagnosis, "paused")] == [(1, 4_900)]
+    assert diagnosis["matrix"][0]["paused_ms"] == sum(diagnosis["series"]["paused_ms"]) == 4_900
+
+
+def test_latency_is_not_taken_for_a_clock_offset() -> None:
+    nodes = Nodes(3)
+    nodes.clock_ahead_ns[NodeId(3)] = 45 * SECOND
+    matrix = nodes.pulled(3_000 * MS)["matrix"]
+    assert [row["clock_ahead_ms"] for row in matrix] == [0, 0, 42_000]
+
+
+def test_corrupted_messages_are_dropped_or_yield_valid_bounded_reports() -> None:
+    nodes, random = Nodes(), Random(1)
+    nodes.log(2, LogEvent.DISK_WRITE_SLOW, 2, 5_000, "ringid_2")
+    nodes.pulled()
+    for _ in range(1_500):
+        message = bytearray(random.choice(nodes.messages))
+        message[random.randrange(len(message))] = random.randrange(256)
+        cut = random.choice([len(message), random.randrange(len(message))])
+        nodes.observers[NodeId(1)].receive(NodeId(2), bytes(message[:cut]), nodes.now, EPOCH_NS)
+    diagnosis = nodes.known()
+    assert_matches_model(json.loads(json.dumps(diagnosis)), Diagnosis)
+    assert diagnosis["malformed"] > 100
+    reported = [*diagnosis["incidents"], *diagnosis["observations"]]
+    assert len(reported) <= SHARED_INCIDENTS_MAX + 1
+    assert all(incident["detail"].isprintable() for incident in reported)
+
+
+def test_matrix_of_64_nodes_fits_in_a_response() -> None:
+    diagnosis = limit_size(Nodes(64).pulled())
+    assert [len(row["links"]) for row in diagnosis["matrix"]] == [63] * 64
+    assert not diagnosis["is_truncated"]
+    diagnosis["matrix"] *= 4
+    assert len(json.dumps(limit_size(diagnosis), separators=(",", ":"))) < ANSWER_BYTES_MAX
+    assert diagnosis["is_truncated"]
