@@ -132,7 +132,7 @@ def test_process_that_echoes_and_garbles_messages_is_ignored() -> None:
 
 
 def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster, write = Cluster(3), ThreadedStore.write
 
@@ -164,3 +164,4 @@ def test_member_with_a_hung_disk_stays_out_and_can_be_closed(
             await one.set("a", 2)
 
     cluster.run(main(), hours=0.1)
+    assert f"Slow disk: still writing {tmp_path / '3'}" in caplog.text

@@ -28,6 +28,7 @@ from unisono.replicated._protocol.storage import Contents, Transaction
 
 LOG: Final = logging.getLogger("unisono")
 WRITE_RETRY_SECONDS: Final = 1.0
+SLOW_WRITE_SECONDS: Final = 2.0
 FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
 """The largest snapshot that is rewritten on shutdown. A larger one would delay it by seconds."""
 CLOSE_SECONDS_MAX: Final = 30.0
@@ -348,11 +349,25 @@ class ReplicaDriver:
         except StorageError as error:  # everything that was acknowledged is already on disk
             LOG.warning("Failed to write the final checkpoint: %s", error)
 
+    async def _write_and_time(self, store: Store, transaction: Transaction) -> None:
+        """Write a transaction, and warn if it is slow, even if it never completes."""
+        started_at = self._loop.time()
+        text = "Slow disk: still writing %s after %.0f s"
+        warning = self._loop.call_later(
+            SLOW_WRITE_SECONDS, LOG.warning, text, store.location, SLOW_WRITE_SECONDS
+        )
+        try:
+            await store.write(transaction)
+        finally:
+            warning.cancel()
+        if (seconds := self._loop.time() - started_at) > SLOW_WRITE_SECONDS:
+            LOG.warning("Slow disk: writing %s took %.1f s", store.location, seconds)
+
     async def _write_with_retries(self, store: Store, transaction: Transaction) -> bool:
         """Write a transaction, withdrawing while it fails. Return False if closed before then."""
         while True:
             try:
-                await store.write(transaction)
+                await self._write_and_time(store, transaction)
             except StorageError as error:
                 is_first, self.storage_error = self.storage_error is None, error
                 if is_first:
