@@ -3,9 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.net.ust.channel import Channel
-from unisono._engine.net.ust.cliques import _CliqueSearch
-from unisono._engine.net.ust.reachability import Reachability
+from unisono._engine.net.health.cliques import _CliqueSearch
+from unisono._engine.net.health.gossip import Gossip
 from unisono._engine.totem.ring import Ring
 
 CUTS: Final = (
@@ -19,19 +18,19 @@ CUTS: Final = (
     ),
     Mutant(
         "one-way-is-a-way",
-        "Reachability reports from peers are ignored.",
-        Channel,
-        "_on_record",
-        "self._reachability.on_report(record, self.node, now)",
-        "pass",
+        "Health reports from peers are ignored.",
+        Gossip,
+        "accept",
+        "self._stored[envelope.author] = _Stored(envelope, now)",
+        "return False",
     ),
     Mutant(
         "told-to-nobody",
-        "Reachability reports are never sent.",
-        Reachability,
-        "reports_for",
-        "return _fit_heartbeat(records, now)",
-        "return []",
+        "Health reports are never sent.",
+        Gossip,
+        "send",
+        "self.own), peers)",
+        "self.own), [])",
     ),
     Mutant(
         "broken-pair-stays",

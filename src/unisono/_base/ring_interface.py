@@ -5,6 +5,7 @@ to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of sec
 Single-Ring Ordering and Membership Protocol".
 """
 
+from collections.abc import Mapping
 from enum import Enum, IntEnum
 from typing import TypeAlias
 
@@ -80,9 +81,20 @@ class ReformRing:
 
 @event
 class NodeDown:
-    """A request to form a ring without `node`, which has exited or cannot reach all members."""
+    """A request to form a ring without `node`, which has exited."""
 
     node: NodeId
+
+
+@event
+class Exclude:
+    """A request to keep `nodes` out of all rings from now on. It replaces the previous one."""
+
+    nodes: frozenset[NodeId]
+    standby: frozenset[NodeId] = frozenset()
+    """Working nodes to wait for instead, whenever the others have fewer votes than `quorum`."""
+    votes: Mapping[NodeId, int] | None = None
+    quorum: int = 0
 
 
 # -- Events from the ordering layer to the services ------------------------------------------------
@@ -119,6 +131,21 @@ class RingLost:
 
 
 # -- Effects that the drivers execute --------------------------------------------------------------
+
+
+@event
+class RingInstalled:
+    """Notification for the transport that a regular configuration has been installed."""
+
+    ring: RingId
+    members: tuple[NodeId, ...]
+
+
+@event
+class QuorumRequired:
+    """Notification for the transport of the votes that a ring needs to be the only quorate one."""
+
+    votes: int
 
 
 @event

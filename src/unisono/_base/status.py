@@ -87,6 +87,20 @@ class RejectionStatus(TypedDict):
     """The suggested remedy."""
 
 
+class PeerHealthStatus(TypedDict):
+    """The health monitor's view of one peer."""
+
+    node: int
+    state: str
+    """`healthy`, `suspect`, `excluded`, `quarantined`, or `absent` if its daemon is not running."""
+    cause: str
+    """`silent`, `one_way`, `partition`, `slow`, `lossy`, `stuttering`, `unstable`, or empty."""
+    exclusions: int
+    """How often the peer's current incarnation has been removed from the ring."""
+    quarantine_ms: int
+    """How long the peer must be continuously healthy to be readmitted, or 0."""
+
+
 class TransportStatus(TypedDict, total=False):
     """The transport's counters, keys and peers."""
 
@@ -112,6 +126,11 @@ class TransportStatus(TypedDict, total=False):
 
     # Reported by ust and knet.
     peers: list[PeerStatus]
+    health: list[PeerHealthStatus]
+    left_out: list[int]
+    """The peers that answer, but are excluded from the ring."""
+    excluded_because: str
+    """Why the other nodes have excluded this one, or an empty string."""
     dropped: dict[str, int]
     complaints: list[RejectionStatus]
     device_bytes: dict[str, int]
@@ -126,8 +145,6 @@ class TransportStatus(TypedDict, total=False):
     key_previous: str
     generation: int
     seals_each_piece: bool
-    left_out: list[int]
-    """Reachable nodes that are excluded from the ring because of partial connectivity."""
 
 
 class ClientBacklog(TypedDict):

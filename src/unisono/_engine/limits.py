@@ -162,7 +162,7 @@ KNET_CRYPTO_SLOTS_MAX: Final = 4
 libknet has two, which is not enough if a change starts before the previous one has finished.
 """
 
-# -- Key rotation and reachability -----------------------------------------------------------------
+# -- Key rotation and health -----------------------------------------------------------------------
 KEYRING_COMMANDS_MAX: Final = 8
 """Maximum number of concurrent keyring commands per daemon."""
 KEY_TRANSFERS_MAX: Final = 150
@@ -174,10 +174,6 @@ CLIQUE_STEPS_MAX: Final = 1_000
 
 The search returns its best result so far at this point, after some tens of milliseconds.
 """
-UNREACHABLE_NODES_MAX: Final = 256
-"""Maximum number of peers that a node reports as unreachable, so that the list fits a datagram."""
-REACHABILITY_BYTES_MAX: Final = 1_000
-"""Maximum size of the reachability reports in one heartbeat. The rest go in the next one."""
 SECURE_PARTIAL_FRAMES_MAX: Final = 64
 """Maximum number of partially reassembled frames per peer. The oldest is evicted."""
 SECURE_PARTIAL_BYTES_MAX: Final = 4 * MIB

@@ -42,6 +42,7 @@ from unisono._base.ring_interface import (
     Log,
     Multicast,
     ReformRing,
+    RingInstalled,
     RingLost,
     SendAll,
     SubmitResult,
@@ -401,6 +402,7 @@ class NodeCore:
             self._view = change
             ring, text = change.ring, format_membership(change, self._left)
             self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
+            self._effects.append(RingInstalled(ring, change.members))
         self._services.receive(change, now)
         self._has_service_work = True
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast
 from unisono._base.config.reload_interface import FailoverSuspended
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Log
+from unisono._base.ring_interface import Exclude, Log, QuorumRequired, RingInstalled
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
@@ -93,7 +93,9 @@ class Network:
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
+        self._driver.register_handler(self._notify, RingInstalled, QuorumRequired)
         if self._linked is not None:
+            self._linked.register_handler(self._driver.submit, Exclude)
             for handler in self.on_control:
                 self._linked.register_handler(handler, ControlReceived)
         self._restart_resolver(settings, self.transport)
@@ -102,6 +104,10 @@ class Network:
         """Send a control message, if the transport has them."""
         if self._linked is not None:
             self._linked.submit(message)
+
+    def _notify(self, notification: RingInstalled | QuorumRequired) -> None:
+        if self._linked is not None:
+            self._linked.submit(notification)
 
     def _open_transport(self, settings: Settings) -> Transport:
         if settings.transport.linked is None:

@@ -141,5 +141,5 @@ class SecureNetwork:
             self._context.static_keys.update(keys)
 
     def _on_node_down(self, node: NodeId) -> None:
-        """Exclude a node from the ring because it has exited or is not reachable by all members."""
+        """Exclude a node from the ring because it has exited."""
         self._driver.submit(NodeDown(node))

@@ -43,6 +43,7 @@ from unisono._base.ring_interface import (
     Leave,
     Log,
     Multicast,
+    QuorumRequired,
     ReformRing,
     SyncFinished,
 )
@@ -61,6 +62,7 @@ Effect: TypeAlias = (
     | SyncFinished
     | Leave
     | ReformRing
+    | QuorumRequired
     | Reply
     | Notify
     | Disconnect

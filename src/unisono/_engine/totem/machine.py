@@ -14,6 +14,7 @@ from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
+    Exclude,
     Leave,
     Log,
     Multicast,
@@ -62,7 +63,9 @@ class Reconfigure:
     known: Collection[NodeId] | None
 
 
-Request: TypeAlias = Start | Multicast | SyncFinished | Leave | ReformRing | NodeDown | Reconfigure
+Request: TypeAlias = (
+    Start | Multicast | SyncFinished | Leave | ReformRing | NodeDown | Exclude | Reconfigure
+)
 
 
 class Totem:
@@ -162,6 +165,8 @@ class Totem:
                 self._ring.step(Input.GATHER_ORDERED, now)
             case NodeDown():
                 self._ring.on_member_down(request.node, now)
+            case Exclude():
+                self._ring.exclude(request, now)
             case Reconfigure():
                 self._context.settings = request.settings
                 self._ring.set_nodelist(None if request.known is None else frozenset(request.known))

@@ -13,6 +13,7 @@ from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationKind,
+    Exclude,
     Left,
     Log,
     RingLost,
@@ -55,10 +56,10 @@ class Ring:
     """The membership state of the ring that this node is on or is forming."""
 
     __slots__ = (
-        "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_failed",
-        "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members", "_ordering",
-        "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff", "id", "known",
-        "members", "pause", "sequence", "state",
+        "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_effects", "_exclude",
+        "_failed", "_failed_to_recv", "_jitter", "_logged_mismatches", "_me", "_new_members",
+        "_ordering", "_proc", "_regular", "_ringless_ns", "_token_ring_seq", "_visit", "backoff",
+        "id", "known", "members", "pause", "sequence", "state",
         "_interrupted_at",
     )  # fmt: skip
 
@@ -97,6 +98,7 @@ class Ring:
         self._proc: list[NodeId] = [context.me]
         self._failed: list[NodeId] = []
         self._consensus: set[NodeId] = set()
+        self._exclude = Exclude(frozenset())
         self._failed_to_recv = False
         self.backoff = JoinBackoff()
         self._logged_mismatches: set[NodeId] = set()
@@ -447,6 +449,34 @@ class Ring:
             self._log(LogEvent.MEMBER_SILENT, node)
             self.step(Input.MEMBER_SILENT, now, node)
 
+    def exclude(self, request: Exclude, now: Nanos) -> None:
+        """Apply the health monitor's decision on which nodes to keep out."""
+        readmitted = self._exclude.nodes - request.nodes
+        self._exclude = request
+        self.backoff.end_delay(readmitted, now)
+        if unwanted := self._unwanted(self._current_members()):
+            self.step(Input.MEMBER_SILENT, now, unwanted[0])
+        elif readmitted:
+            self.send_merge_detect()
+
+    def _unwanted(self, nodes: Collection[NodeId]) -> list[NodeId]:
+        """Return those of `nodes` that are excluded and have not been declared failed yet."""
+        excluded = self._exclude.nodes - self._needed_standby()
+        return [node for node in nodes if node in excluded and node not in self._failed]
+
+    def _needed_standby(self) -> frozenset[NodeId]:
+        """Return the standby nodes if the next ring would have no quorum without them.
+
+        The ring waits for them, which gives the health monitor time to readmit them. Otherwise a
+        member's clean exit would briefly cost the others their quorum.
+        """
+        request = self._exclude
+        votes = request.votes or {}
+        present = sum(
+            votes.get(node, 0) for node in self._candidates() if node not in request.nodes
+        )
+        return request.standby if present < request.quorum else frozenset()
+
     def _current_members(self) -> Sequence[NodeId]:
         """Return the members of the current ring, or of the one being formed."""
         match self.state:
@@ -469,7 +499,9 @@ class Ring:
         self._visit.end()
         self._deadlines[Timer.MERGE] = NEVER
         self._deadlines[Timer.SYNC] = NEVER
-        self._add_to_proc(self._me)
+        for node in (self._me, *sorted(self._needed_standby())):
+            self._add_to_proc(node)
+        self._add_failed(self._unwanted(self._proc))
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
         if self._context.settings.send_join_ns:

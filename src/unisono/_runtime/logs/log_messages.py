@@ -341,7 +341,19 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         "TOTEM",
         "Node {a} refuses to form a ring with node {b}: compare the nodelists of both nodes",
     ),
-    LogEvent.NODES_LEFT_OUT: LogMessage(_WARNING, "TOTEM", "{text}"),
+    LogEvent.NODE_EXCLUDED: LogMessage(
+        _WARNING, "TOTEM", "Excluding node {a} from the ring (cause: {text})"
+    ),
+    LogEvent.NODE_READMITTED: LogMessage(_NOTICE, "TOTEM", "Node {a} may rejoin the ring"),
+    LogEvent.NODE_QUARANTINED: LogMessage(
+        _WARNING, "TOTEM", "Node {a} is in quarantine until it has been healthy for {b} ms"
+    ),
+    LogEvent.PAIR_BROKEN: LogMessage(
+        _WARNING, "TOTEM", "Nodes {a} and {b} cannot reach each other"
+    ),
+    LogEvent.EXCLUDED_BY_PEER: LogMessage(
+        _WARNING, "TOTEM", "Node {a} has excluded this node from the ring (cause: {text})"
+    ),
     LogEvent.NODELIST_DIFFERS: LogMessage(
         _WARNING,
         "TOTEM",

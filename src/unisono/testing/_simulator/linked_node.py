@@ -12,7 +12,15 @@ from typing import Any, Final
 
 from unisono._base.config.settings import RingSettings, Settings
 from unisono._base.ids import MS, NodeId
-from unisono._base.ring_interface import Left, NodeDown, SendAll, SendTo
+from unisono._base.ring_interface import (
+    Exclude,
+    Left,
+    NodeDown,
+    QuorumRequired,
+    RingInstalled,
+    SendAll,
+    SendTo,
+)
 from unisono._engine.core import run_effects
 from unisono._engine.core.node_core import Services
 from unisono._engine.net.links.events import (
@@ -93,6 +101,9 @@ class LinkedNode(SimulatedNode):
             FramesReceived: self._arrived,
             ControlReceived: lambda _: None,
             PeerGone: self._peer_gone,
+            Exclude: self._exclude,
+            RingInstalled: self._notify_transport,
+            QuorumRequired: self._notify_transport,
             **self._extra_handlers(),
         }
         subscribers = world.trace.subscribers
@@ -365,6 +376,15 @@ class LinkedNode(SimulatedNode):
         self._ring_has_input = self._has_input = True
         if self.core is not None:
             self.core.submit(NodeDown(effect.node), self._clock.now)
+
+    def _exclude(self, effect: Exclude) -> None:
+        self._ring_has_input = self._has_input = True
+        if self.core is not None:
+            self.core.submit(effect, self._clock.now)
+
+    def _notify_transport(self, effect: RingInstalled | QuorumRequired) -> None:
+        if self.transport is not None:
+            self.transport.submit(effect, self._clock.now)
 
     def _leave_done(self, effect: Left) -> None:
         if self.transport is not None:

@@ -20,7 +20,6 @@ from unisono._engine.net.ust.context import Context, Keyring
 from unisono._engine.net.ust.events import (
     KeyReceived,
     KeysChanged,
-    PeerExcluded,
     SessionEstablished,
 )
 from unisono._engine.net.ust.machine import SecureTransport
@@ -62,7 +61,6 @@ class SecureNode(LinkedNode):
 
     def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {
-            PeerExcluded: self._peer_gone,
             SessionEstablished: self._ignore,
             KeyReceived: self._ignore,
             KeyringView: self._ignore,

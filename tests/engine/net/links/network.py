@@ -10,7 +10,7 @@ from unisono._base.config.settings import LinkSettings
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
 from unisono._engine.net.links.events import (
     Begin,
     ControlReceived,
@@ -50,6 +50,7 @@ class LinkedNetwork(Harness[M]):
         self.frames: dict[int, list[tuple[int, bytes]]] = {}
         self.events: dict[int, list[object]] = {}
         """Each node's `PeerGone` and transport-specific effects."""
+        self.excluded: dict[int, set[int]] = {}
         self.recorded: list[tuple[int, int, int, bytes]] = []
         self.lose: Callable[[int, int, int, bytes], bool] = lambda *_: False
         for number in range(1, count + 1):
@@ -74,6 +75,7 @@ class LinkedNetwork(Harness[M]):
         self.machines[number] = self.make(number, Random(f"{number}/{self.incarnations[number]}"))
         self.frames[number] = []
         self.events[number] = []
+        self.excluded[number] = set()
         self.log_events[number] = []
         for link in self.links:
             self.submit(number, PathLimit(link.number, self.limit))
@@ -126,6 +128,8 @@ class LinkedNetwork(Harness[M]):
                         self.transmit(number, node, (link, passed))
             case FramesReceived(node, frames):
                 self.frames[number] += [(node, bytes(frame)) for frame in frames]
+            case Exclude(nodes):
+                self.excluded[number] = set(nodes)
             case Log():
                 self.log_events[number].append(effect)
             case _:

@@ -93,8 +93,6 @@ class World:
     def settle(self) -> None:
         """Send the queued probes and record link state changes."""
         for probe in self.links.take_probes():
-            if self.has_changed_report:
-                self.links.keep_active(probe.link)
             self._handlers(probe)
         for link, is_up in self.links.take_changes():
             self.changes.append((self.seconds, link, is_up))

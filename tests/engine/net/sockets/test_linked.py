@@ -84,7 +84,7 @@ class NodeUnderTest(Inbox):
             on_peer_gone=self.gone.append,
             on_failure=self.failures.append,
         )
-        connect(self.transport, self.gone.append, self.key_events.append)
+        connect(self.transport, self.key_events.append)
 
     async def until(self, condition):
         async with asyncio.timeout(SECONDS_MAX):

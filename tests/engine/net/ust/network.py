@@ -8,7 +8,7 @@ from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, NodeId
 from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, PeerExcluded, SessionEstablished
+from unisono._engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono._engine.net.ust.machine import SecureTransport
 from unisono._engine.net.ust.sender_keys import CIPHERS
 
@@ -34,7 +34,7 @@ def link_settings(count: int, ping_ms: int = 100) -> tuple[LinkSettings, ...]:
 class Network(LinkedNetwork[SecureTransport]):
     """A ust cluster, which is formed once every node can send frames to every other."""
 
-    own_effects = (PeerExcluded, SessionEstablished, KeyReceived)
+    own_effects = (SessionEstablished, KeyReceived)
 
     def __init__(
         self,

@@ -13,7 +13,6 @@ from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
 from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.ust.events import PeerExcluded
 from unisono._engine.net.ust.key_epochs import LIFETIME_NS
 from unisono._engine.net.ust.wire.header import PacketType
 
@@ -448,26 +447,6 @@ def test_static_keys_prevent_impersonation_with_stolen_authkey() -> None:
     assert attacker.frames == {1: [], 2: []}
 
 
-def test_one_way_failure_excludes_same_node_everywhere() -> None:
-    network = Network(3)
-    network.form()
-    network.lose = lambda source, target, _link, _packet: (source, target) == (1, 2)
-    network.run(3_000)
-    assert [network.events[number][-1] for number in (1, 3)] == [PeerExcluded(NodeId(2))] * 2
-    for number in (1, 2, 3):
-        network.frames[number].clear()
-        network.send(number, b"from %d" % number)
-    network.run(10)
-    assert network.frames == {1: [(3, b"from 3")], 2: [], 3: [(1, b"from 1")]}
-    lines = [entry.text for entry in network.logged(3, LogEvent.NODES_LEFT_OUT)]
-    assert lines == ["Nodes 1 and 2 cannot reach each other: excluding node 2 from the ring"]
-    network.lose = lambda *_: False
-    network.run(1_000)
-    network.send(2, b"again")
-    network.run(10)
-    assert network.frames[1][-1] == network.frames[3][-1] == (2, b"again")
-
-
 def test_nodelist_mismatch_is_logged_once_on_each_side() -> None:
     network = Network(2)
     network.machines[2].submit(Reconfigure(LinkConfig({})), network.now)
@@ -493,5 +472,4 @@ def test_long_ping_interval_does_not_exclude_peers() -> None:
     network = Network(3, ping_ms=5_000)
     network.form()
     network.run(7_000)
-    assert not [event for number in (1, 2, 3) for event in network.events[number]
-                if isinstance(event, PeerExcluded)]  # fmt: skip
+    assert not any(network.excluded.values())

@@ -51,13 +51,6 @@ RECORDS: st.SearchStrategy[records.Record] = st.one_of(
             max_size=records.PEER_ADDRESSES_MAX,
         ).map(tuple),
     ),
-    st.builds(
-        records.ReachabilityReport,
-        st.integers(1, 9),
-        U32,
-        st.integers(0, records.UNHEARD_VERSION_MAX),
-        st.lists(st.integers(10, 99), max_size=20).map(tuple),
-    ),
 )
 
 

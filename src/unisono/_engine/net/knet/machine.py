@@ -12,7 +12,9 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
+from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
+from unisono._engine.net.health.timing import NEVER
 from unisono._engine.net.knet.context import KnetContext
 from unisono._engine.net.knet.events import (
     CryptoDiffers,
@@ -81,9 +83,9 @@ class KnetTransport:
     """One node's endpoint of the knet transport."""
 
     __slots__ = (
-        "_context", "_deadline", "_dropped", "_effects", "_hosts", "_is_stale", "_is_started",
-        "_limits", "_mode", "_next_reload_at", "_old_crypto_expires_at", "_recipients", "_rejected",
-        "_reload_backoff_ns", "_sealer", "_slots",
+        "_context", "_deadline", "_dropped", "_effects", "_health", "_hosts", "_is_stale",
+        "_is_started", "_limits", "_mode", "_next_reload_at", "_old_crypto_expires_at",
+        "_recipients", "_rejected", "_reload_backoff_ns", "_sealer", "_slots",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: KnetContext, now: Nanos) -> None:
@@ -103,6 +105,8 @@ class KnetTransport:
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
         self._hosts = {node: self._make_host(node, config, now) for node in config.links}
+        self._health = HealthMonitor(context.me, now, lambda node: self._hosts[node].is_unisono)
+        self._reconfigure_health(config, now)
         self._mode = config.link_mode
         self._rejected = RejectedPackets()
         self._next_reload_at = now
@@ -159,6 +163,8 @@ class KnetTransport:
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
+            case RingInstalled() | QuorumRequired():
+                self._health.submit(request, now)
             case Paused():
                 pass  # the links compensate for pauses themselves
         self._invalidate_caches()
@@ -196,13 +202,16 @@ class KnetTransport:
             if due is not None and due <= now:
                 host.expire(now)
                 self._update_host(host, now)
+        if self._health.deadline <= now:
+            self._run_health(now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
-            deadlines = [host.deadline for host in self._hosts.values()] if self._is_started else []
-            self._deadline = min((due for due in deadlines if due is not None), default=None)
+            deadlines = [self._health.deadline, *(host.deadline for host in self._hosts.values())]
+            earliest = min(due for due in deadlines if due is not None)
+            self._deadline = earliest if self._is_started and earliest != NEVER else None
         return self._deadline
 
     def drain(self) -> list[Effect]:
@@ -232,7 +241,7 @@ class KnetTransport:
         host = self._hosts.get(node)
         if host is None or not self._is_started or self._effects or link not in host.statistics:
             return None
-        if self._slots.has_multiple:
+        if self._slots.has_multiple or node in self._health.excluded:
             return None
         try:
             message = host.try_single_packet(self._slots.seal.open(packet), link, now)
@@ -249,10 +258,9 @@ class KnetTransport:
             if self._mode != "rr":
                 return known
             known.flush_statistics()  # the link is chosen separately for each message
-        hosts = self._hosts.values() if target == ALL_NODES else [self._hosts.get(target)]
-        chosen = [
-            host for host in hosts if host is not None and self._is_started and host.begin_sending()
-        ]
+        nodes = self._hosts.keys() if target == ALL_NODES else self._hosts.keys() & {target}
+        hosts = [self._hosts[node] for node in nodes if node not in self._health.excluded]
+        chosen = [host for host in hosts if self._is_started and host.begin_sending()]
         found = self._recipients[target] = Recipients(chosen, self._slots.seal)
         return found
 
@@ -260,6 +268,7 @@ class KnetTransport:
         recipients = self._find_recipients(target)
         if not recipients.paths:
             return
+        self._is_stale |= self._health.on_frames_sent(now)
         small: list[bytes] = []
         for datagram in datagrams:
             if self._sealer.advance_seq():
@@ -366,6 +375,8 @@ class KnetTransport:
 
     def _emit_received(self, node: NodeId, messages: list[Buffer]) -> None:
         """Emit received messages, merging consecutive ones from the same host into one effect."""
+        if node in self._health.excluded:
+            return
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
             last.frames += messages
@@ -391,7 +402,10 @@ class KnetTransport:
             self._send_packet(host, host.on_probe(packet, self._context.me, now))
 
     def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
-        self._effects.append(ControlReceived(node, topic, payload))
+        if topic is Topic.HEALTH:
+            self._health.on_report(node, payload, now)
+        else:
+            self._effects.append(ControlReceived(node, topic, payload))
 
     def _log_rejection(
         self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos
@@ -422,6 +436,7 @@ class KnetTransport:
             self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
             host.links.stop(now)
             host.control.on_exit()
+            self._health.on_exit(host.node, now)
             self._start_host(host, now)
 
     def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
@@ -458,6 +473,23 @@ class KnetTransport:
                 host.links.limit(link, payload, now)
             if self._is_started:
                 self._start_host(host, now)
+        self._reconfigure_health(config, now)
+
+    def _reconfigure_health(self, config: LinkConfig, now: Nanos) -> None:
+        links = {node: host.links for node, host in self._hosts.items()}
+        self._health.reconfigure(config, links, now)
+
+    def _run_health(self, now: Nanos) -> None:
+        for effect in self._health.expire(now):
+            match effect:
+                case PingPeer():
+                    host = self._hosts[effect.node]
+                    host.links.ping_all(now)
+                    self._update_host(host, now)
+                case SendControl():
+                    self._send_control(effect.node, effect.topic, effect.payload, now)
+                case _:
+                    self._effects.append(effect)
 
     def _switch(self, now: Nanos) -> None:
         """Activate the prepared crypto settings and rediscover the MTU for their overhead."""
@@ -488,7 +520,8 @@ class KnetTransport:
                 {"node": host.node, "links": host.links.status(), "frames": dict(host.counters)}
                 for host in self._hosts.values()
             ],
-            "dropped": dict(self._dropped),
+            **self._health.status(),
+            "dropped": {**self._dropped, "bad_report": self._health.malformed},
             "complaints": self._rejected.status(now),
         }
 

@@ -9,7 +9,15 @@ from typing import Final, TypeAlias
 
 from unisono._base.event import event
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._base.ring_interface import (
+    Buffer,
+    Exclude,
+    Log,
+    QuorumRequired,
+    RingInstalled,
+    SendAll,
+    SendTo,
+)
 from unisono._engine.net.links.link_config import LinkConfig
 
 Path: TypeAlias = tuple[NodeId, int]
@@ -98,6 +106,8 @@ CommonRequest: TypeAlias = (
     | PathLimit
     | Paused
     | Reconfigure
+    | RingInstalled
+    | QuorumRequired
 )
 
 # -- effects ------------------------------------------------------------------------------------
@@ -136,4 +146,4 @@ class ControlReceived:
     payload: bytes
 
 
-CommonEffect: TypeAlias = Transmit | FramesReceived | ControlReceived | PeerGone | Log
+CommonEffect: TypeAlias = Transmit | FramesReceived | ControlReceived | PeerGone | Exclude | Log

@@ -72,7 +72,7 @@ class Link:
         self.changes = 0
         """The number of transitions between up and down."""
         self.is_idle = False
-        """Whether the link carries almost no traffic; cleared by `Links.keep_active`."""
+        """Whether the link carries almost no traffic."""
         self._is_running = False
         self._outstanding: dict[int, None] = {}
         """The timestamps of the unanswered scheduled heartbeats, oldest first."""

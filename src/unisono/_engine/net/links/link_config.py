@@ -35,8 +35,8 @@ class LinkConfig:
     link_mode: str = "passive"
     mtu_bytes: int = 0
     mtu_interval_ns: int = 30 * SECOND
-    votes: int = 1
-    """This node's quorum votes, which decide between cliques in a partial partition."""
+    votes: Mapping[NodeId, int] = field(default_factory=dict)
+    """The quorum votes of this node and its peers. Unlisted nodes have one."""
     silence_ns: int = SECOND
     """The token timeout, after which a silent peer is considered absent."""
     compression: Compression = field(default=Compression())
@@ -74,7 +74,7 @@ def make_link_config(settings: Settings) -> LinkConfig:
         linked.link_mode,
         linked.mtu_bytes,
         linked.mtu_interval_ns,
-        next(node.votes for node in settings.nodes if node.node_id == settings.node_id),
+        {node.node_id: node.votes for node in settings.nodes},
         settings.ring.token_timeout_ns,
         _compression(knet) if knet is not None else Compression(),
         settings.failover.timeout_ns,

@@ -88,6 +88,10 @@ class Links:
         """The number of frames sent to the peer (see `FRAME_UNIT_BYTES`); set by the transport."""
         self.last_unicast: tuple[Nanos, Sequence[bytes]] | None = None
         """The time and packets of the last frame for this peer alone; set by the transport."""
+        self.received_at = now
+        """When an authentic packet last arrived over any link."""
+        self.on_heartbeat: Callable[[Nanos], None] = lambda _now: None
+        """Called for each scheduled heartbeat on a link that carries traffic."""
         self.on_answer: Callable[[int, Nanos, Nanos], None] = lambda _link, _sent, _now: None
         """Called with the link, the send time and the current time for each answered heartbeat."""
         self._mode = mode
@@ -236,6 +240,7 @@ class Links:
     def on_received(self, link: int, now: Nanos) -> None:
         """Record that an authentic packet arrived over `link`."""
         self.gone = False
+        self.received_at = now
         self._has_received = True
         if link in self._links:
             self._links[link].on_received()
@@ -307,10 +312,6 @@ class Links:
         for link in self._links.values():
             link.path.restart(now)
         self._ping_due(now)
-
-    def keep_active(self, link: int) -> None:
-        """Keep `link` at the normal ping interval, because its pings are carrying reports."""
-        self._links[link].is_idle = False
 
     def limit(self, link: int, payload: int, now: Nanos) -> None:
         """Set the largest UDP payload that the interface of `link` accepts."""
@@ -387,6 +388,8 @@ class Links:
     def _heartbeat(self, link: Link, now: Nanos, *, is_scheduled: bool) -> Probe:
         time_ns = self._next_timestamp(now)
         link.sent_heartbeat(time_ns, now, is_scheduled=is_scheduled)
+        if link.config.number in self._choice:
+            self.on_heartbeat(now)
         return Probe(link.config.number, time_ns, 0)
 
     def _next_timestamp(self, now: Nanos) -> int:

@@ -17,7 +17,7 @@ from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Sett
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
 from unisono._engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
 from unisono._engine.net.links.events import (
     ALL_NODES,
@@ -143,6 +143,7 @@ class LinkedTransport:
             Transmit: self._on_transmit,
             FramesReceived: self._on_frames,
             ControlReceived: _ignore,
+            Exclude: _ignore,
             PeerGone: self._on_peer_gone,
             Log: self._on_log,
         }

@@ -12,7 +12,7 @@ from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.interface import OnLog, Receive
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import KeyReceived, PeerExcluded, SessionEstablished
+from unisono._engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono._engine.net.ust.machine import SecureTransport
 
 OnKeyEvent: TypeAlias = Callable[[SessionEstablished | KeyReceived], None]
@@ -25,7 +25,7 @@ class SecureOwner:
 
     context: Context
     on_peer_gone: Callable[[NodeId], None]
-    """Called with a node that has exited or has been excluded."""
+    """Called with a node that has exited."""
     on_key_event: OnKeyEvent
     """Called with the events that key rotation needs."""
     on_failure: Callable[[Exception], None]
@@ -52,13 +52,11 @@ def open_secure_transport(
         on_failure=owner.on_failure,
         clock=owner.clock,
     )
-    connect(transport, owner.on_peer_gone, owner.on_key_event)
+    connect(transport, owner.on_key_event)
     return transport
 
 
-def connect(
-    transport: LinkedTransport, on_peer_gone: Callable[[NodeId], None], on_key_event: OnKeyEvent
-) -> None:
+def connect(transport: LinkedTransport, on_key_event: OnKeyEvent) -> None:
     """Register handlers for the effects that are specific to the secure transport."""
 
     def on_session(effect: SessionEstablished) -> None:
@@ -69,4 +67,3 @@ def connect(
 
     transport.register_handler(on_session, SessionEstablished)
     transport.register_handler(on_key_event, KeyReceived)
-    transport.register_handler(lambda effect: on_peer_gone(effect.node), PeerExcluded)

@@ -18,7 +18,6 @@ from unisono._engine.net.ust.events import Effect, KeyReceived, PeersReceived, S
 from unisono._engine.net.ust.frames import FrameOpener
 from unisono._engine.net.ust.peer import LinkScope, Peer
 from unisono._engine.net.ust.probes import probe_records
-from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.net.ust.session import Session
 from unisono._engine.net.ust.wire.records import (
     Bye,
@@ -28,7 +27,6 @@ from unisono._engine.net.ust.wire.records import (
     Peers,
     Ping,
     Pong,
-    ReachabilityReport,
     Record,
     Rotate,
 )
@@ -38,8 +36,6 @@ if TYPE_CHECKING:
 
 CORRUPTION_REPORT_NS: Final = 20 * MS
 """The minimum interval between reports of corrupted frames."""
-UNANSWERED_TIMEOUTS: Final = 3
-"""How many silence timeouts pings may go unanswered before the peer counts as unreachable."""
 NEED_KEY_NS: Final = 20 * MS
 """The minimum interval between requests for a sender key."""
 
@@ -47,9 +43,7 @@ NEED_KEY_NS: Final = 20 * MS
 class Channel:
     """All transport state for one peer."""
 
-    def __init__(
-        self, context: Context, node: NodeId, links: Links, reachability: Reachability, now: Nanos
-    ) -> None:
+    def __init__(self, context: Context, node: NodeId, links: Links, now: Nanos) -> None:
         self.node = node
         self.peer = Peer(context, node, now)
         self._context = context
@@ -61,12 +55,8 @@ class Channel:
         """The number of our frames that the peer reported as corrupted; reset by the transport."""
         self.is_stale = True
         """Whether the cached deadline must be recomputed."""
-        self.has_started = False
-        """Whether the peer has started or restarted since the last `take_started`."""
         self.controls: list[tuple[Topic, bytes]] = []
         """The control messages received; drained by the transport."""
-        self._reachability = reachability
-        self._created_at = now
         self._due: Nanos | None = None
         self._forged = 0
         self._effects: list[Effect] = []
@@ -98,12 +88,6 @@ class Channel:
         packet = None if self.is_gone else self.peer.seal_current([Control(topic, payload)])
         if packet is not None:
             self._transmit(self.links.for_control(), packet)
-
-    def send_reachability(self, now: Nanos) -> None:
-        """Send reachability reports to the peer now instead of with the next heartbeat."""
-        packet = self.peer.seal_current(self._reachability.reports_for(self.node, now))
-        if packet is not None:
-            self._transmit(self.links.chosen(), packet)
 
     def announce_shutdown(self) -> None:
         """Notify the peer that this daemon is shutting down."""
@@ -179,8 +163,6 @@ class Channel:
                 self.peer.need_key(record.generation)
             case Corrupted():
                 self.corrupted += record.frames
-            case ReachabilityReport():
-                self._reachability.on_report(record, self.node, now)
             case Control() if session.peer.boot == self.peer.boot and record.topic in TOPICS:
                 self.controls.append((TOPICS[record.topic], record.payload))
             case Rotate() if session is self.peer.current:
@@ -206,30 +188,6 @@ class Channel:
         self.links.stop(now)
         self.peer.on_peer_exit(now)
         self._effects.append(PeerGone(self.node))
-
-    def take_started(self) -> bool:
-        """Return True if the peer has started or restarted since the last call."""
-        started, self.has_started = self.has_started, False
-        return started
-
-    def is_silent(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
-        """Return True if the peer is gone, or silent for `silence_ns` counted from `since`."""
-        last_seen_at = self.peer.last_seen_at or self._created_at
-        return self.is_gone or now - max(last_seen_at, since) > silence_ns
-
-    @property
-    def was_seen(self) -> bool:
-        """Whether an authenticated packet has been received from the peer."""
-        return bool(self.peer.last_seen_at)
-
-    def is_one_way(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
-        """Return True if our pings go unanswered on all links, even if the peer's packets arrive.
-
-        The timeout is longer than for silence, because a lossy but usable link can look like this
-        for a while.
-        """
-        answered_at = max(self.links.answered_at, self._created_at, since)
-        return now - answered_at > UNANSWERED_TIMEOUTS * silence_ns
 
     def has_pending_work(self, now: Nanos) -> bool:
         """Return True if receiving frames has left effects or state changes to process."""
@@ -265,7 +223,6 @@ class Channel:
         if link is not None:
             for peer_event in self.peer.events:
                 if isinstance(peer_event, SessionEstablished):
-                    self.has_started |= peer_event.is_new_incarnation
                     self.links.on_session(link, now)
                     self.is_gone = False
         self._effects += self.peer.events
@@ -279,12 +236,7 @@ class Channel:
             self._corruption_reported_at = now
             self.send_record(Corrupted(corrupted))
         for request in self.links.take_probes():
-            records = probe_records(request)
-            if not request.size:  # only a heartbeat may grow; MTU probes have an exact size
-                if reports := self._reachability.reports_for(self.node, now):
-                    records += reports
-                    self.links.keep_active(request.link)
-            probe = self.peer.seal_current(records)
+            probe = self.peer.seal_current(probe_records(request))
             if probe is not None:
                 self._transmit((request.link,), probe)
         for number, is_up in self.links.take_changes():

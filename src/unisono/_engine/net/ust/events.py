@@ -29,13 +29,6 @@ Request: TypeAlias = CommonRequest | SendRecord | KeysChanged
 
 
 @event
-class PeerExcluded:
-    """A peer's frames are now dropped, because it cannot communicate with our whole clique."""
-
-    node: NodeId
-
-
-@event
 class SessionEstablished:
     """A new session with a peer is in use, authenticated with the authkey `kid`."""
 
@@ -70,6 +63,4 @@ class UnlistedHello:
     """The sender's address and port."""
 
 
-Effect: TypeAlias = (
-    CommonEffect | PeerExcluded | SessionEstablished | KeyReceived | PeersReceived | UnlistedHello
-)
+Effect: TypeAlias = CommonEffect | SessionEstablished | KeyReceived | PeersReceived | UnlistedHello

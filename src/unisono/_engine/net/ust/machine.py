@@ -6,13 +6,14 @@ handshake never affects a working session.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
+from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.links.events import (
     ALL_NODES,
     CONTROL_BYTES_MAX,
@@ -22,6 +23,7 @@ from unisono._engine.net.links.events import (
     Path,
     PathLimit,
     Paused,
+    PeerGone,
     Reconfigure,
     SendControl,
     Shutdown,
@@ -34,19 +36,21 @@ from unisono._engine.net.links.links import FRAME_UNIT_BYTES, Links
 from unisono._engine.net.links.rejected_packets import Reason
 from unisono._engine.net.ust.channel import Channel
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import Effect, KeysChanged, PeerExcluded, Request, SendRecord
+from unisono._engine.net.ust.events import (
+    Effect,
+    KeysChanged,
+    Request,
+    SendRecord,
+    SessionEstablished,
+)
 from unisono._engine.net.ust.frames import SEAL_BYTES, FrameSealer
 from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.packet_input import Origin, PacketInput
-from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.header import is_group
 
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
-
-CHECKS_PER_SILENCE: Final = 8
-"""The number of reachability checks per silence timeout."""
 
 
 class Recipients(NamedTuple):
@@ -61,20 +65,18 @@ class SecureTransport:
     """One node's endpoint of the secure transport."""
 
     __slots__ = (
-        "_channels", "_checked_at", "_context", "_deadline", "_effects", "_is_round_robin",
-        "_is_stale", "_is_started", "_keys", "_limits", "_listening_since", "_no_recipients",
-        "_packet_input", "_reachability", "_recipients", "_sealer", "_silence_ns",
+        "_channels", "_context", "_deadline", "_effects", "_health", "_is_round_robin", "_is_stale",
+        "_is_started", "_keys", "_limits", "_no_recipients", "_packet_input", "_recipients",
+        "_sealer",
     )  # fmt: skip
 
     def __init__(self, config: LinkConfig, context: Context, now: Nanos) -> None:
         self._context = context
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
-        self._reachability = Reachability(context.me, now, is_open=context.accepts_unlisted)
-        self._reachability.reconfigure(config.links.keys(), config.votes, config.silence_ns)
-        self._silence_ns = config.silence_ns
-        self._checked_at = self._listening_since = now
         self._channels = {node: self._open_channel(node, config, now) for node in config.links}
+        self._health = HealthMonitor(context.me, now, is_unisono=lambda _node: True)
+        self._reconfigure_health(config, now)
         self._keys = KeyEpochs(context.cipher, context.me, context.entropy, now)
         self._sealer = FrameSealer(context.entropy)
         self._packet_input = PacketInput(context, self._channels, self._keys)
@@ -131,6 +133,8 @@ class SecureTransport:
                     self._effects += channel.take_effects()
             case Reconfigure():
                 self._reconfigure(request.config, now)
+            case RingInstalled() | QuorumRequired():
+                self._health.submit(request, now)
             case KeysChanged():
                 pass
         self._invalidate_caches()
@@ -172,8 +176,8 @@ class SecureTransport:
                 channel.expire(now)
                 self._update_channel(channel, None, now)
         self._try_switch_key(now)
-        if self._check_at <= now:
-            self._update_reachability(now)
+        if self._health.deadline <= now:
+            self._run_health(now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
@@ -181,7 +185,7 @@ class SecureTransport:
             self._is_stale = False
             self._deadline = None
             if self._is_started:
-                earliest = min(self._check_at, self._keys.deadline)
+                earliest = min(self._health.deadline, self._keys.deadline)
                 for channel in self._channels.values():
                     due = channel.deadline
                     if due is not None and due < earliest:
@@ -203,13 +207,13 @@ class SecureTransport:
             "key_previous": ring.previous.fingerprint if ring.previous is not None else "",
             "generation": self._keys.current.generation,
             "seals_each_piece": self._sealer.per_fragment_until > now,
-            "left_out": [
-                node
-                for node, channel in self._channels.items()
-                if node in self._reachability.excluded and not channel.is_gone
-            ],
+            **self._health.status(),
             "peers": [channel.status() for channel in self._channels.values()],
-            "dropped": {**self._packet_input.counters, "no_peer": self._no_recipients},
+            "dropped": {
+                **self._packet_input.counters,
+                "no_peer": self._no_recipients,
+                "bad_report": self._health.malformed,
+            },
             "complaints": self._packet_input.status(now),
         }
 
@@ -236,7 +240,12 @@ class SecureTransport:
     def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
         """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
         channel = self._channels.get(node)
-        if channel is None or not self._is_started or self._effects or self._reachability.excluded:
+        if (
+            channel is None
+            or not self._is_started
+            or self._effects
+            or node in self._health.excluded
+        ):
             return None
         return channel.try_single_packet(packet, link, now)
 
@@ -252,16 +261,14 @@ class SecureTransport:
             pings_second=self._context.me > node,
         )
         self._apply_limits(links, now)
-        return Channel(self._context, node, links, self._reachability, now)
+        return Channel(self._context, node, links, now)
 
     def _apply_limits(self, links: Links, now: Nanos) -> None:
         for link, payload in self._limits.items():
             links.limit(link, payload, now)
 
     def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
-        self._silence_ns = config.silence_ns
         self._is_round_robin = config.link_mode == "rr"
-        self._reachability.reconfigure(config.links.keys(), config.votes, config.silence_ns)
         for node, channel in list(self._channels.items()):
             if node in config.links:
                 channel.reconfigure(config.links_to(node), config.link_mode, now)
@@ -274,6 +281,7 @@ class SecureTransport:
                 channel = self._channels[node] = self._open_channel(node, config, now)
                 channel.peer.share(self._keys.shared, now)
         self._packet_input.reconfigure()
+        self._reconfigure_health(config, now)
 
     def _close_channel(self, channel: Channel) -> None:
         """Send BYE to a node that was removed from the configuration, and discard its sessions."""
@@ -284,41 +292,28 @@ class SecureTransport:
         for index in [index for index, (node, _) in sessions.items() if node == channel.node]:
             del sessions[index]
 
-    @property
-    def _check_at(self) -> Nanos:
-        return Nanos(self._checked_at + self._silence_ns // CHECKS_PER_SILENCE)
-
     def _invalidate_caches(self) -> None:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._recipients.clear()
 
-    def _update_reachability(self, now: Nanos) -> None:
-        silence = self._silence_ns
-        if now - self._checked_at > silence // 2:  # this process was paused
-            self._listening_since = now
-        self._checked_at = now
-        since = self._listening_since
-        silent: list[NodeId] = []
-        one_way: list[NodeId] = []
-        unseen: list[NodeId] = []
-        for node, channel in self._channels.items():
-            if channel.is_silent(silence, since, now):
-                silent.append(node)
-            elif not channel.was_seen:
-                unseen.append(node)
-            elif channel.is_one_way(silence, since, now):
-                one_way.append(node)
-        reachability = self._reachability
-        started = [node for node, channel in self._channels.items() if channel.take_started()]
-        newly_excluded = reachability.update(silent, one_way, now, unseen, started)
-        self._effects += map(PeerExcluded, sorted(newly_excluded))
-        self._effects += reachability.log_events
-        reachability.log_events.clear()
-        if reachability.has_changed_report:
-            reachability.has_changed_report = False
-            for channel in self._channels.values():
-                channel.send_reachability(now)
+    # -- health ------------------------------------------------------------------------------------
+
+    def _reconfigure_health(self, config: LinkConfig, now: Nanos) -> None:
+        links = {node: channel.links for node, channel in self._channels.items()}
+        self._health.reconfigure(config, links, now)
+
+    def _run_health(self, now: Nanos) -> None:
+        for effect in self._health.expire(now):
+            match effect:
+                case PingPeer():
+                    channel = self._channels[effect.node]
+                    channel.links.ping_all(now)
+                    self._update_channel(channel, None, now)
+                case SendControl():
+                    self._send_control(effect.node, effect.topic, effect.payload, now)
+                case _:
+                    self._effects.append(effect)
 
     # -- sending -----------------------------------------------------------------------------------
 
@@ -332,9 +327,9 @@ class SecureTransport:
         paths: list[Path] = []
         used: list[Links] = []
         max_payload = UDP_PAYLOAD_BYTES_MAX
-        should_send_to = self._reachability.should_send_to
+        excluded = self._health.excluded
         for channel in channels:
-            if channel is not None and channel.has_key(generation) and should_send_to(channel.node):
+            if channel is not None and channel.has_key(generation) and channel.node not in excluded:
                 links = channel.links.chosen()
                 max_payload = min(max_payload, channel.links.max_payload(links))
                 paths += [(channel.node, link) for link in links]
@@ -355,6 +350,7 @@ class SecureTransport:
         count = len(frames) + max(map(len, frames), default=0) // FRAME_UNIT_BYTES
         for links in used:
             links.frames_sent += count
+        self._is_stale |= self._health.on_frames_sent(now)
         for packets in self._batches(own, frames, max_payload, target or None, now):
             self._effects.append(Transmit(paths, packets))
             if target:
@@ -417,7 +413,12 @@ class SecureTransport:
         self._collect_effects(channel, now)
 
     def _collect_effects(self, channel: Channel, now: Nanos) -> None:
-        self._effects += channel.take_effects()
+        for effect in channel.take_effects():
+            self._effects.append(effect)
+            if isinstance(effect, PeerGone):
+                self._health.on_exit(channel.node, now)
+            elif isinstance(effect, SessionEstablished) and effect.is_new_incarnation:
+                self._health.on_restart(channel.node, now)
         if channel.corrupted:
             channel.corrupted = 0
             if self._sealer.on_corrupted(now):
@@ -462,7 +463,7 @@ class SecureTransport:
 
     def _emit_received(self, node: NodeId, frames: list[Buffer]) -> None:
         """Emit received frames, merging consecutive ones from the same node into one effect."""
-        if node in self._reachability.excluded:
+        if node in self._health.excluded:
             return
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
@@ -488,11 +489,12 @@ class SecureTransport:
             self._try_switch_key(now)
             while channel.controls:
                 self._on_control_message(channel.node, *channel.controls.pop(0), now)
-            if channel.has_started or self._reachability.is_stale:
-                self._update_reachability(now)
 
     def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
-        self._effects.append(ControlReceived(node, topic, payload))
+        if topic is Topic.HEALTH:
+            self._health.on_report(node, payload, now)
+        else:
+            self._effects.append(ControlReceived(node, topic, payload))
 
     def _collect_input_effects(self) -> None:
         self._effects += self._packet_input.effects

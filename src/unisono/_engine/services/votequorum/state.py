@@ -107,6 +107,11 @@ class QuorumState:
         return self.options.wait_for_all and not self.verdict.quorate
 
     @property
+    def required_votes(self) -> int:
+        """The votes that give quorum without the help of two_node or a tie breaker."""
+        return majority(self.expected_votes)
+
+    @property
     def is_two_node(self) -> bool:
         """Whether two_node is in effect: it is configured and no third node has been seen."""
         return self.options.two_node and not self._had_third_node

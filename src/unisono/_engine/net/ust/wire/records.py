@@ -11,7 +11,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ring_interface import Buffer
-from unisono._engine.limits import UNREACHABLE_NODES_MAX
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 _HEAD: Final = Struct(">BBH")
@@ -32,7 +31,6 @@ class RecordType(IntEnum):
     PONG = 6
     BYE = 7
     SPOILED = 8
-    UNHEARD = 9
     PEERS = 10
     CONTROL = 11
 
@@ -103,18 +101,6 @@ class Corrupted(NamedTuple):
     frames: int
 
 
-class ReachabilityReport(NamedTuple):
-    """A report of the nodes that `node` cannot reach; the highest version wins.
-
-    Other nodes relay it to those that cannot reach `node`.
-    """
-
-    node: int
-    votes: int
-    version: int
-    nodes: tuple[int, ...]
-
-
 class Peers(NamedTuple):
     """The packed addresses and ports of other members that the sender can reach."""
 
@@ -129,18 +115,7 @@ class Control(NamedTuple):
 
 
 Record: TypeAlias = (
-    Pad
-    | Key
-    | KeyAck
-    | NeedKey
-    | Rotate
-    | Ping
-    | Pong
-    | Bye
-    | Corrupted
-    | ReachabilityReport
-    | Peers
-    | Control
+    Pad | Key | KeyAck | NeedKey | Rotate | Ping | Pong | Bye | Corrupted | Peers | Control
 )
 _LAYOUTS: Final[dict[RecordType, Struct]] = {
     RecordType.KEY: Struct(">I32sQI"),
@@ -164,8 +139,6 @@ _KINDS: Final = {record: record_type for record_type, record in _CLASSES.items()
 _KNOWN: Final = {int(record_type) for record_type in RecordType}
 _ROTATE: Final = Struct(">?3x4sHH")
 assert _ROTATE.size == 12
-_UNHEARD: Final = Struct(">IIQ")
-_NODE_BYTES: Final = 4
 _ADDRESS_HEADER: Final = Struct(">BH")
 assert _ADDRESS_HEADER.size == 3
 _ADDRESS_BYTES: Final = (4, 16)
@@ -173,8 +146,6 @@ PEER_ADDRESSES_MAX: Final = 48
 """The most addresses accepted in a PEERS record."""
 PEER_ADDRESSES_SENT: Final = 24
 """The most addresses sent in a PEERS record, so that its packet fits in `PAYLOAD_BYTES_MIN`."""
-UNHEARD_VERSION_MAX: Final = (1 << 63) - 1
-"""The highest valid version of a reachability report."""
 ROTATE_CHUNK_BYTES_MAX: Final = 1_024
 """The largest authkey chunk that is accepted."""
 ROTATE_CHUNK_BYTES_SENT: Final = 448
@@ -191,9 +162,6 @@ def _encode(record: Record) -> bytes:
         record_type, body = RecordType.PAD, bytes(record.size)
     elif isinstance(record, Rotate):
         record_type, body = RecordType.ROTATE, _ROTATE.pack(*record[:-1]) + record.chunk
-    elif isinstance(record, ReachabilityReport):
-        nodes = b"".join(node.to_bytes(_NODE_BYTES, "big") for node in record.nodes)
-        record_type, body = RecordType.UNHEARD, _UNHEARD.pack(*record[:-1]) + nodes
     elif isinstance(record, Control):
         record_type, body = RecordType.CONTROL, bytes([record.topic]) + record.payload
     elif isinstance(record, Peers):
@@ -236,8 +204,6 @@ def _decode(record_type: RecordType, body: bytes) -> Record:
         return Pad(len(body))
     if record_type is RecordType.ROTATE:
         return _decode_rotate(body)
-    if record_type is RecordType.UNHEARD:
-        return _decode_reachability(body)
     if record_type is RecordType.PEERS:
         return _decode_peers(body)
     if record_type is RecordType.CONTROL:
@@ -270,27 +236,6 @@ def _decode_rotate(body: bytes) -> Rotate:
             f"ROTATE chunk of {length} bytes at offset {start} exceeds the key size {size}"
         )
     return Rotate(is_active, kid, size, start, body[_ROTATE.size :])
-
-
-def _decode_reachability(body: bytes) -> ReachabilityReport:
-    count, remainder = divmod(len(body) - _UNHEARD.size, _NODE_BYTES)
-    if remainder or not 0 <= count <= UNREACHABLE_NODES_MAX:
-        raise WireError(
-            f"invalid UNHEARD record size {len(body)}: expected {_UNHEARD.size} bytes plus at "
-            f"most {UNREACHABLE_NODES_MAX} node IDs"
-        )
-    node, votes, version = _UNHEARD.unpack_from(body)
-    ids = body[_UNHEARD.size :]
-    nodes = tuple(
-        int.from_bytes(ids[start : start + _NODE_BYTES], "big")
-        for start in range(0, len(ids), _NODE_BYTES)
-    )
-    if version > UNHEARD_VERSION_MAX or not node or node in nodes or 0 in nodes:
-        raise WireError(
-            f"invalid UNHEARD record for node {node}, version {version}: version too high, "
-            "node ID 0, or the node lists itself"
-        )
-    return ReachabilityReport(node, votes, version, nodes)
 
 
 def _decode_peers(body: bytes) -> Peers:

@@ -13,19 +13,23 @@ from unisono._engine.limits import CLIQUE_STEPS_MAX
 BrokenPairs: TypeAlias = Mapping[NodeId, Collection[NodeId]]
 """For each node, the nodes that it cannot communicate with. The relation is symmetric."""
 _Score: TypeAlias = tuple[int, int, tuple[int, ...]]
-"""A clique's total votes, its size, and its negated node IDs, so that lower IDs win ties."""
+"""A clique's total weight, its size, and its negated node IDs, so that lower IDs win ties."""
 _NO_CLIQUE: Final[_Score] = (-1, 0, ())
 
 
-def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: BrokenPairs) -> frozenset[NodeId]:
-    """Partition the nodes of `votes` into cliques, and return the one that contains `me`.
+def best_clique(weights: Mapping[NodeId, int], broken: BrokenPairs) -> frozenset[NodeId]:
+    """Return the heaviest clique. Ties go to the larger clique, then to the lower IDs."""
+    return _CliqueSearch(weights, broken).best(frozenset(weights))
 
-    Cliques are chosen greedily: the one with the most votes first, then the best of the remaining
-    nodes, and so on. Ties go to the larger clique, then to the lower IDs. Nodes that `me` cannot
-    reach even indirectly are ignored.
+
+def clique_of(me: NodeId, weights: Mapping[NodeId, int], broken: BrokenPairs) -> frozenset[NodeId]:
+    """Partition the nodes of `weights` into cliques, and return the one that contains `me`.
+
+    Cliques are chosen greedily: the best one first, then the best of the remaining nodes, and so
+    on. Nodes that `me` cannot reach even indirectly are ignored.
     """
-    remaining = reachable_from(me, votes, broken)
-    search = _CliqueSearch(votes, broken)
+    remaining = _reachable_from(me, weights, broken)
+    search = _CliqueSearch(weights, broken)
     while True:
         clique = search.best(remaining)
         if me in clique:
@@ -33,7 +37,7 @@ def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: BrokenPairs) -> f
         remaining -= clique
 
 
-def reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: BrokenPairs) -> frozenset[NodeId]:
+def _reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: BrokenPairs) -> frozenset[NodeId]:
     """Return `me` and all nodes that it can reach, directly or through other nodes."""
     unvisited = {*nodes, me}
     reached: set[NodeId] = set()
@@ -56,10 +60,10 @@ class _CliqueSearch:
     pairs rather than on the number of nodes.
     """
 
-    __slots__ = ("_best", "_broken", "_steps", "_votes")
+    __slots__ = ("_best", "_broken", "_steps", "_weights")
 
-    def __init__(self, votes: Mapping[NodeId, int], broken: BrokenPairs) -> None:
-        self._votes = votes
+    def __init__(self, weights: Mapping[NodeId, int], broken: BrokenPairs) -> None:
+        self._weights = weights
         self._broken = broken
         self._steps = 0
         self._best: _Score = _NO_CLIQUE
@@ -93,11 +97,11 @@ class _CliqueSearch:
         return any(self._rank(other) > self._rank(node) for other in others)
 
     def _rank(self, node: NodeId) -> tuple[int, int]:
-        return self._votes.get(node, 1), -node
+        return self._weights.get(node, 1), -node
 
     def _degree(self, node: NodeId, among: frozenset[NodeId]) -> int:
         return len(among.intersection(self._broken.get(node, ())))
 
     def _score(self, nodes: frozenset[NodeId]) -> _Score:
-        votes = sum(self._votes.get(node, 1) for node in nodes)
-        return votes, len(nodes), tuple(-node for node in sorted(nodes))
+        weight = sum(self._weights.get(node, 1) for node in nodes)
+        return weight, len(nodes), tuple(-node for node in sorted(nodes))

@@ -1,0 +1,128 @@
+"""Distribution of health reports to all nodes, including those that the author cannot reach.
+
+A report is sent when it changes and is then repeated with back-off. An empty report is repeated
+only a few times, so a healthy cluster is quiet.
+"""
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._engine.net.health.reports import BROKEN, Envelope, Report, encode_report
+from unisono._engine.net.health.timing import NEVER, Timing
+from unisono._engine.net.links.events import SendControl, Topic
+
+EMPTY_REPEATS: Final = 3
+"""How often an empty report is repeated. If all are lost, the previous report expires instead."""
+EXPIRY_TOKENS: Final = 5
+"""How many token timeouts a report stays valid. Its author repeats it once in each."""
+
+
+class _Stored(NamedTuple):
+    envelope: Envelope
+    received_at: Nanos
+
+
+class Gossip:
+    """This node's report, and the latest one of each peer."""
+
+    __slots__ = ("_incarnation", "_me", "_repeats", "_sequence", "_stored", "own", "repeat_at")
+
+    def __init__(self, me: NodeId, incarnation: int) -> None:
+        self._me = me
+        self._incarnation = incarnation
+        self._sequence = 0
+        self._repeats = 0
+        self._stored: dict[NodeId, _Stored] = {}
+        self.own = Report()
+        self.repeat_at = NEVER
+        """When `own` must be sent next."""
+
+    # -- our report --------------------------------------------------------------------------------
+
+    def publish(self, report: Report, now: Nanos) -> None:
+        """Replace our report, and schedule it for sending if it has changed."""
+        if report != self.own:
+            self.own = report
+            self.resend(now)
+
+    def resend(self, now: Nanos) -> None:
+        """Schedule our report for sending as if it were new."""
+        self._repeats = 0
+        self.repeat_at = now
+
+    def send(self, peers: Collection[NodeId], timing: Timing, now: Nanos) -> list[SendControl]:
+        """Return the messages that carry our report to `peers`, and schedule the next repeat."""
+        if self.own.entries or self._repeats < EMPTY_REPEATS:
+            delay_ns = timing.heartbeat_ns << self._repeats
+            self.repeat_at = Nanos(now + min(delay_ns, timing.token_ns))
+            self._repeats += delay_ns < timing.token_ns or not self.own.entries
+        else:
+            self.repeat_at = NEVER
+        self._sequence += 1
+        return _messages(Envelope(self._me, self._incarnation, self._sequence, self.own), peers)
+
+    # -- the peers' reports ------------------------------------------------------------------------
+
+    def get(self, node: NodeId) -> Report | None:
+        """Return the latest report of a peer."""
+        stored = self._stored.get(node)
+        return None if stored is None else stored.envelope.report
+
+    def reports(self) -> dict[NodeId, Report]:
+        """Return the latest report of each peer, and our own."""
+        reports = {node: stored.envelope.report for node, stored in self._stored.items()}
+        return reports | {self._me: self.own}
+
+    def accept(self, envelope: Envelope, now: Nanos, *, is_trusted: bool) -> bool:
+        """Store a report, and return False if it is not newer than the stored one.
+
+        Incarnations have no order, so only a trusted copy can introduce a new one: one that came
+        from the author itself, or that of an author which we cannot reach.
+        """
+        if (stored := self._stored.get(envelope.author)) is not None:
+            if envelope.incarnation != stored.envelope.incarnation:
+                if not is_trusted:
+                    return False
+            elif envelope.sequence <= stored.envelope.sequence:
+                return False
+        self._stored[envelope.author] = _Stored(envelope, now)
+        return True
+
+    def forget(self, node: NodeId) -> None:
+        """Discard the report of a node that has exited, restarted or been removed."""
+        self._stored.pop(node, None)
+
+    def expires_at(self, timing: Timing) -> Nanos:
+        """Return when the next report expires. Empty ones never do."""
+        times = (s.received_at for s in self._stored.values() if s.envelope.report.entries)
+        return Nanos(min(min(times, default=NEVER) + EXPIRY_TOKENS * timing.token_ns, NEVER))
+
+    def expire(self, timing: Timing, now: Nanos) -> None:
+        """Discard the complaints that their authors have stopped repeating."""
+        oldest = now - EXPIRY_TOKENS * timing.token_ns
+        self._stored = {
+            node: stored
+            for node, stored in self._stored.items()
+            if stored.received_at > oldest or not stored.envelope.report.entries
+        }
+
+    def relay(self, author: NodeId, peers: Collection[NodeId]) -> list[SendControl]:
+        """Return the messages that forward a report to those `peers` that cannot reach `author`."""
+        stored = self._stored.get(author)
+        targets = [
+            peer
+            for peer in peers
+            if self._is_cut_off(peer, author) and not self._is_cut_off(peer, self._me)
+        ]
+        return _messages(stored.envelope, targets) if stored is not None and targets else []
+
+    def _is_cut_off(self, node: NodeId, other: NodeId) -> bool:
+        report = self.get(node)
+        entry = None if report is None else report.entries.get(other)
+        return entry is not None and entry.verdict in BROKEN
+
+
+def _messages(envelope: Envelope, peers: Collection[NodeId]) -> list[SendControl]:
+    payload = encode_report(envelope)
+    return [SendControl(peer, Topic.HEALTH, payload) for peer in peers]

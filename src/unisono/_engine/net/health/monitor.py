@@ -1,0 +1,375 @@
+"""The health monitor, which a transport consults about its peers.
+
+Events only record what happened. All decisions are made in `expire`, at a limited rate, so that a
+burst of reports costs one evaluation.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from statistics import median_low
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from unisono._base.errors import WireError
+from unisono._base.event import event
+from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.ring_interface import Exclude, Log, QuorumRequired, RingInstalled
+from unisono._engine.net.health.exclusions import Exclusions
+from unisono._engine.net.health.gossip import Gossip
+from unisono._engine.net.health.journal import Journal
+from unisono._engine.net.health.peer import PeerHealth
+from unisono._engine.net.health.reports import (
+    BROKEN,
+    DEGRADED,
+    ENTRIES_MAX,
+    RESPONSIVE,
+    UNRESPONSIVE,
+    Entry,
+    Report,
+    Verdict,
+    decode_report,
+)
+from unisono._engine.net.health.selection import Electorate, Selection
+from unisono._engine.net.health.timing import NEVER, Timing
+from unisono._engine.net.links.events import SendControl
+from unisono._engine.net.links.link_config import LinkConfig
+from unisono._engine.net.links.links import Links
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
+
+SPACING_PER_NODE_NS: Final = MS
+"""The minimum time between evaluations, each of which may send a report to every node."""
+OUTLIER_FACTOR: Final = 3
+"""How much worse than the median peer a degraded peer must be.
+
+If all peers look bad, the cause is this node or the whole network, and no exclusion would help.
+"""
+
+
+@event
+class PingPeer:
+    """A request to the transport to ping a peer over all links."""
+
+    node: NodeId
+
+
+HealthEffect: TypeAlias = PingPeer | SendControl | Exclude | Log
+
+
+class HealthMonitor:
+    """One node's failure detector and admission control."""
+
+    __slots__ = (
+        "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
+        "_in_ring", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq",
+        "_successor", "_timing", "deadline", "excluded", "malformed",
+    )  # fmt: skip
+
+    def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
+        """Create the monitor. `is_unisono` tells whether a peer understands control messages."""
+        self._me = me
+        self._is_unisono = is_unisono
+        self._config = LinkConfig({})
+        self._timing = Timing.derive(0, self._config.silence_ns)
+        self._peers: dict[NodeId, PeerHealth] = {}
+        self._gossip = Gossip(me, incarnation=now)
+        self._exclusions = Exclusions(me, self._peers)
+        self._journal = Journal(me, self._peers)
+        self._quorum: int | None = None
+        """The votes that the quorum service requires, if there is one."""
+        self._ring_seq = 0
+        self._in_ring: set[NodeId] = set()
+        """The peers whose exclusion would be a failure of a member."""
+        self._successor: NodeId | None = None
+        self._outbox: list[HealthEffect] = []
+        self._exclude = Exclude(frozenset())
+        self._evaluated_at = Nanos(0)
+        self._evaluate_at = NEVER
+        self.excluded: frozenset[NodeId] = frozenset()
+        """The peers with which the transport must not exchange frames."""
+        self.deadline = NEVER
+        """When `expire` must be called next."""
+        self.malformed = 0
+        """The number of reports that could not be decoded."""
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def reconfigure(self, config: LinkConfig, links: Mapping[NodeId, Links], now: Nanos) -> None:
+        """Apply new settings, and observe exactly the peers in `links`."""
+        self._config = config
+        for node in self._peers.keys() - links.keys():
+            del self._peers[node]
+            self._gossip.forget(node)
+            self._in_ring.discard(node)
+        for node in sorted(links.keys() - self._peers.keys()):
+            peer = self._peers[node] = PeerHealth(node, links[node], now)
+            peer.links.on_heartbeat = partial(self._on_link_heartbeat, peer)
+            peer.links.on_answer = partial(self._on_pong, peer)
+        self._update_timing()
+        self._request_evaluation(now)
+
+    def submit(self, request: RingInstalled | QuorumRequired, now: Nanos) -> None:
+        """Take note of a new ring, or of a change in the votes that quorum requires."""
+        if isinstance(request, QuorumRequired):
+            self._quorum = request.votes
+        else:
+            self._ring_seq = request.ring.seq
+            self._exclusions.members = members = frozenset(request.members)
+            for node, peer in self._peers.items():
+                if node not in members and peer.state is Verdict.HEALTHY:
+                    self._in_ring.discard(node)
+                elif node in members and node not in self._in_ring | self.excluded:
+                    self._in_ring.add(node)
+                    peer.quarantine.on_joined(now)
+        self._request_evaluation(now)
+
+    def on_frames_sent(self, now: Nanos) -> bool:
+        """Start the heartbeats if the ring was idle, and return True if `deadline` has changed.
+
+        It is enough to call this for the first frame to each target after each `expire`.
+        """
+        if not self._timing.is_fast or self.deadline <= now + self._timing.heartbeat_ns:
+            return False
+        self.deadline = Nanos(now + self._timing.probe_ns)
+        return True
+
+    def on_exit(self, node: NodeId, now: Nanos) -> None:
+        """Record that a peer's daemon has exited."""
+        self._peers[node].on_exit(now)
+        self.on_restart(node, now)
+
+    def on_restart(self, node: NodeId, now: Nanos) -> None:
+        """Forget what is known about a peer's previous incarnation."""
+        self._peers[node].on_restart()
+        self._gossip.forget(node)
+        self._gossip.resend(now)
+        self._in_ring.discard(node)
+        self._request_evaluation(now)
+
+    def on_report(self, sender: NodeId, payload: bytes, now: Nanos) -> None:
+        """Process a report from `sender`, which may be relaying it for another node."""
+        try:
+            envelope = decode_report(payload)
+        except WireError:
+            self.malformed += 1
+            return
+        self._notice_pause(now)
+        author, report = self._peers.get(envelope.author), envelope.report
+        if author is None:
+            return
+        previous = self._gossip.get(author.node)
+        is_trusted = author.node == sender or author.state in BROKEN
+        if not self._gossip.accept(envelope, now, is_trusted=is_trusted):
+            return
+        author.failover_ms = report.failover_ms
+        self._outbox += self._gossip.relay(author.node, self._reachable())
+        if report != previous:
+            self._check_claims(author.node, report, previous or Report(), now)
+            self._request_evaluation(now)
+        elif self._outbox:
+            self.deadline = now
+
+    def _check_claims(self, author: NodeId, report: Report, previous: Report, now: Nanos) -> None:
+        """Ping the peers on which `author` has a new opinion that differs from ours."""
+        accused = report.nodes(UNRESPONSIVE) - previous.nodes(UNRESPONSIVE)
+        vouched = report.nodes(RESPONSIVE) - previous.nodes(RESPONSIVE)
+        for node, peer in self._peers.items():
+            if node in (vouched if peer.state in BROKEN else accused):
+                peer.alert(now)
+        for node in sorted(report.nodes(BROKEN) - previous.nodes(BROKEN)):
+            if node in self._peers and self._peers[node].state not in BROKEN:
+                self._outbox += self._gossip.relay(node, [author])
+
+    def _on_link_heartbeat(self, peer: PeerHealth, now: Nanos) -> None:
+        self._notice_pause(now)
+        peer.on_link_heartbeat(now)
+        self._schedule(peer, now)
+
+    def _on_pong(self, peer: PeerHealth, _link: int, sent: Nanos, now: Nanos) -> None:
+        self._notice_pause(now)
+        state, degradation, was_checked = peer.state, peer.quality.degradation, peer.is_checked
+        peer.on_pong(sent, self._timing, now)
+        if state in BROKEN and peer.state is Verdict.HEALTHY:
+            self._gossip.resend(now)
+            if state is not Verdict.ABSENT:
+                self._exclusions.settled_at = Nanos(now + self._timing.settle_ns)
+        # Degradation is relative to the other peers, so it can change with any measurement.
+        if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
+            self._request_evaluation(now)
+        self._schedule(peer, now)
+
+    # -- timers ------------------------------------------------------------------------------------
+
+    def expire(self, now: Nanos) -> list[HealthEffect]:
+        """Send the pings that are due, update the verdicts, and return the resulting effects."""
+        self._notice_pause(now)
+        timing, outbox = self._timing, self._outbox
+        for node, peer in self._peers.items():
+            state = peer.state
+            peer.judge(timing, now)
+            if peer.state is not state:
+                self._request_evaluation(now)
+            # Sending slightly early lets the pings to all peers share one wake-up.
+            if self._ping_at(peer) <= now + timing.probe_ns // 4:
+                peer.on_pinged(now)
+                outbox.append(PingPeer(node))
+        if self._evaluate_at <= now:
+            self._evaluate(now)
+        if self._gossip.repeat_at <= now:
+            running = [n for n, peer in self._peers.items() if peer.state is not Verdict.ABSENT]
+            outbox += self._gossip.send(running, self._timing, now)
+        self.deadline = min(self._evaluate_at, self._gossip.repeat_at)
+        for peer in self._peers.values():
+            self._schedule(peer, now)
+        self._outbox = []
+        return outbox
+
+    def _ping_at(self, peer: PeerHealth) -> Nanos:
+        return peer.ping_at(self._timing, is_successor=peer.node == self._successor)
+
+    def _schedule(self, peer: PeerHealth, now: Nanos) -> None:
+        due = min(self._ping_at(peer), peer.verdict_at(self._timing))
+        self.deadline = min(self.deadline, max(due, now))
+
+    def _request_evaluation(self, now: Nanos) -> None:
+        earliest = max(now, self._evaluated_at + SPACING_PER_NODE_NS * len(self._peers))
+        self._evaluate_at = Nanos(min(self._evaluate_at, earliest))
+        self.deadline = min(self.deadline, self._evaluate_at)
+
+    def _notice_pause(self, now: Nanos) -> None:
+        """Discount the time by which our own timer is overdue."""
+        late_ns = now - self.deadline
+        if late_ns > self._timing.probe_ns:
+            for peer in self._peers.values():
+                peer.compensate_pause(late_ns, now)
+            self._exclusions.compensate_pause(self._timing, now)
+            self.deadline = now
+
+    def _update_timing(self) -> None:
+        """Use the most tolerant setting of any node, since each relies on its own being met."""
+        timeouts = [self._config.failover_ns]
+        timeouts += [p.failover_ms * MS for p in self._peers.values() if p.failover_ms is not None]
+        self._timing = Timing.derive(max(timeouts) if all(timeouts) else 0, self._config.silence_ns)
+
+    # -- decisions ---------------------------------------------------------------------------------
+
+    def _evaluate(self, now: Nanos) -> None:
+        """Combine our verdicts with the peers' reports, and update the exclusions."""
+        self._update_timing()
+        timing, exclusions, electorate = self._timing, self._exclusions, self._electorate()
+        for peer in self._peers.values():
+            peer.is_unseen &= now < peer.added_at + timing.token_ns
+        self._gossip.expire(timing, now)
+        reports = self._gossip.reports()
+        verdicts = self._verdicts(reports)
+        reports[self._me] = self._make_report(verdicts, electorate)
+        corosync = [n for n in self._peers if n not in reports and not self._is_unisono(n)]
+        selection = Selection(self._me, reports, electorate, self._reachable(), corosync)
+        exclusions.update(selection, reports, timing, now)
+        self.excluded = exclusions.effective
+        self._update_quarantines(selection, verdicts, electorate, now)
+        self._instruct_ring(selection, electorate)
+        self._outbox += self._journal.update(selection, exclusions, reports, timing, now)
+        own = self._make_report(verdicts, electorate)
+        self._gossip.publish(own, now)
+        candidates = sorted(selection.group - {self._me}, key=lambda n: (n < self._me, n))
+        self._successor = candidates[0] if candidates else None
+        self._evaluated_at = now
+        self._evaluate_at = self._next_evaluation()
+        if own != reports[self._me]:  # our decisions are input to the next selection
+            self._request_evaluation(now)
+
+    def _next_evaluation(self) -> Nanos:
+        timing, peers = self._timing, self._peers.values()
+        return min(
+            self._exclusions.due_at,
+            self._journal.due_at,
+            self._gossip.expires_at(timing),
+            *(peer.quarantine.ends_at for peer in peers),
+            *(Nanos(peer.added_at + timing.token_ns) for peer in peers if peer.is_unseen),
+        )
+
+    def _electorate(self) -> Electorate:
+        votes = {node: self._config.votes.get(node, 1) for node in (self._me, *self._peers)}
+        return Electorate(votes, self._quorum or sum(votes.values()) // 2 + 1)
+
+    def _reachable(self) -> list[NodeId]:
+        return [node for node, peer in self._peers.items() if peer.state not in BROKEN]
+
+    def _verdicts(self, reports: Mapping[NodeId, Report]) -> dict[NodeId, Verdict]:
+        """Return our complaints, and our own view of the peers that others cannot reach."""
+        accused: set[NodeId] = set()
+        for node in self._reachable():
+            if node in reports:
+                accused |= reports[node].nodes(UNRESPONSIVE)
+        verdicts: dict[NodeId, Verdict] = {}
+        for node, peer in self._peers.items():
+            degradation = peer.quality.degradation
+            if peer.is_unseen:
+                continue
+            if peer.state not in BROKEN and degradation and self._is_outlier(peer, degradation):
+                verdicts[node] = degradation
+            elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
+                verdicts[node] = peer.state
+        return verdicts
+
+    def _is_outlier(self, peer: PeerHealth, kind: Verdict) -> bool:
+        others = [
+            self._peers[n].quality.severity[kind] for n in self._reachable() if n != peer.node
+        ]
+        return bool(others) and peer.quality.severity[kind] >= OUTLIER_FACTOR * median_low(others)
+
+    def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
+        exclusions = self._exclusions
+        entries = {
+            node: Entry(
+                verdicts.get(node, Verdict.UNCHECKED),
+                node in exclusions.decided,
+                peer.quarantine.is_active,
+            )
+            for node, peer in self._peers.items()
+            if node in verdicts or node in exclusions.decided or peer.quarantine.is_active
+        }
+        if len(entries) > ENTRIES_MAX:  # omit the absent nodes first
+            kept = sorted(entries.items(), key=lambda item: item[1].verdict is Verdict.ABSENT)
+            entries = dict(kept[:ENTRIES_MAX])
+        is_quorate = electorate.is_quorum(exclusions.members - exclusions.effective)
+        return Report(entries, self._ring_seq * is_quorate, self._config.failover_ns // MS)
+
+    def _update_quarantines(
+        self,
+        selection: Selection,
+        verdicts: Mapping[NodeId, Verdict],
+        electorate: Electorate,
+        now: Nanos,
+    ) -> None:
+        # A node that has lost the majority cannot tell whose fault that is.
+        is_quorate = electorate.is_quorum(self._exclusions.members - self.excluded)
+        for node, peer in self._peers.items():
+            is_degraded = node in selection.degraded or verdicts.get(node) in DEGRADED
+            if node in self._in_ring and node in self.excluded:
+                self._in_ring.remove(node)
+                if is_quorate:
+                    base_ns = self._timing.quarantine_ns
+                    peer.quarantine.on_excluded(base_ns, now, is_degraded=is_degraded)
+            is_connected = node in selection.live and not selection.conflicts(node)
+            peer.quarantine.observe(now, is_healthy=is_connected and not is_degraded)
+
+    def _instruct_ring(self, selection: Selection, electorate: Electorate) -> None:
+        failed = self.excluded
+        if selection.group & selection.corosync:
+            # A Corosync member may reach a starting node before we do, and insist on it.
+            failed &= selection.live | self._exclusions.members
+        standby: set[NodeId] = set()
+        if self._me in selection.best:
+            standby = {node for node in selection.sick if not selection.conflicts(node)}
+        exclude = Exclude(failed)
+        if standby:
+            exclude = Exclude(failed, frozenset(standby), electorate.votes, electorate.quorum)
+        if exclude != self._exclude:
+            self._exclude = exclude
+            self._outbox.append(exclude)
+
+    def status(self) -> "TransportStatus":
+        """Return the monitor's part of the transport's status."""
+        return self._journal.status(self.excluded)

@@ -1,0 +1,175 @@
+"""The failure detector for one peer: when to ping it, and what to conclude from its answers.
+
+Silence counts only while a ping is outstanding and this process is running. As with Lifeguard's
+local health awareness (Dadgar, Phillips and Currey, 2018), a node that is slow itself therefore
+takes longer to accuse others.
+"""
+
+from typing import Final
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._engine.net.health.quality import Quality
+from unisono._engine.net.health.quarantine import Quarantine
+from unisono._engine.net.health.reports import BROKEN, Verdict
+from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, RETRY_NS, Timing
+from unisono._engine.net.links.links import Links
+
+ONE_WAY_TIMEOUTS: Final = 3
+"""How many timeouts may pass without a pong while the peer's other packets arrive.
+
+A lossy or overloaded peer can look like this for a while.
+"""
+OBSERVED_PINGS: Final = 24
+"""The number of extra pings that follow a late pong, to find out whether it was an accident."""
+
+
+class PeerHealth:
+    """One node's knowledge of one peer."""
+
+    __slots__ = (
+        "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_pinged_at",
+        "_resumed_at", "_waiting_since", "added_at", "failover_ms", "is_unseen", "links", "node",
+        "quality", "quarantine", "since", "state",
+    )  # fmt: skip
+
+    def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
+        self.node = node
+        self.links = links
+        self.added_at = now
+        self.is_unseen = True
+        """Whether the peer was added so recently that its silence means nothing yet."""
+        self.state = Verdict.ABSENT
+        """Whether the peer answers: HEALTHY, SUSPECT or one of `BROKEN`."""
+        self.since = now
+        """When `state` last changed."""
+        self.failover_ms: int | None = None
+        """The peer's own `totem.failover_timeout`, if it has reported one."""
+        self.quality = Quality()
+        self.quarantine = Quarantine()
+        self._waiting_since: Nanos | None = None
+        """When the first ping since the last pong was sent."""
+        self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
+        self._frames = 0
+        """The number of frames sent to the peer as of the last ping."""
+        self._busy_ticks = 0
+        self._extra_pings = 0
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether the peer has answered since another node last complained about it."""
+        return self._answered_at >= self._alerted_at
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def on_link_heartbeat(self, now: Nanos) -> None:
+        """Record that a link which carries traffic has sent a ping of its own accord."""
+        self._pinged_at = now
+        if self._waiting_since is None:
+            self._waiting_since = now
+
+    def on_pong(self, sent: Nanos, timing: Timing, now: Nanos) -> None:
+        """Record the answer to a ping that was sent at `sent`."""
+        overdue_ns = now - self._expected_at
+        if overdue_ns >= timing.probe_ns and self.state not in BROKEN:
+            self._extra_pings = OBSERVED_PINGS
+        if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
+            self.quality.on_stall(overdue_ns, now)
+        self._waiting_since = None
+        self._answered_at = now
+        self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None)
+        self.quality.update(timing, now)
+        # Late pongs alone do not bring a peer back until it is clear how slow it is.
+        is_usable = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW
+        if self.state not in BROKEN or (is_usable and self.links.any_up):
+            self.is_unseen = False
+            self._set_state(Verdict.HEALTHY, now)
+
+    def alert(self, now: Nanos) -> None:
+        """Check the peer immediately, because another node has a different opinion of it."""
+        if self.is_checked:
+            self._alerted_at = Nanos(now + 1)
+
+    def on_exit(self, now: Nanos) -> None:
+        """Record that the peer's daemon has exited."""
+        self.is_unseen = False
+        self._waiting_since = None
+        self._set_state(Verdict.ABSENT, now)
+        self.on_restart()
+
+    def on_restart(self) -> None:
+        """Give a new incarnation a clean record; restarting is how administrators fix things."""
+        self.quality = Quality()
+        self.quarantine = Quarantine()
+        self.failover_ms = None
+
+    def compensate_pause(self, length_ns: int, now: Nanos) -> None:
+        """Disregard `length_ns` of silence, during which this process was not running."""
+        self._resumed_at = now
+        self.since = Nanos(min(self.since + length_ns, now))
+        if self._waiting_since is not None:
+            self._waiting_since = Nanos(min(self._waiting_since + length_ns, now))
+
+    # -- timers ------------------------------------------------------------------------------------
+
+    @property
+    def _expected_at(self) -> Nanos:
+        """When the awaited pong should have arrived."""
+        if self._waiting_since is None:
+            return NEVER
+        return Nanos(self._waiting_since + self.quality.round_trip_ns)
+
+    def verdict_at(self, timing: Timing) -> Nanos:
+        """Return when `state` changes unless the peer answers."""
+        expected_at = self._expected_at
+        if expected_at == NEVER or self.state in BROKEN:
+            return NEVER
+        if self.state is Verdict.HEALTHY:
+            return Nanos(expected_at + timing.suspect_ns)
+        silent_at = max(expected_at, self.links.received_at) + timing.timeout_ns
+        return Nanos(min(silent_at, expected_at + ONE_WAY_TIMEOUTS * timing.timeout_ns))
+
+    def judge(self, timing: Timing, now: Nanos) -> None:
+        """Move on to the next worse state if it is due."""
+        if self.verdict_at(timing) > now:
+            return
+        if self.state is Verdict.HEALTHY:
+            self._set_state(Verdict.SUSPECT, now)
+        elif now - self.links.received_at >= timing.timeout_ns:
+            self._set_state(Verdict.SILENT, now)
+        else:
+            self._set_state(Verdict.ONE_WAY, now)
+
+    def ping_at(self, timing: Timing, *, is_successor: bool) -> Nanos:
+        """Return when the next ping is due, beyond those that the links send anyway."""
+        last = self._pinged_at
+        if self.state is Verdict.ABSENT:
+            return NEVER
+        if last < self._alerted_at and not self.is_checked:
+            return Nanos(max(self._alerted_at, last + timing.probe_ns))
+        if self.state in BROKEN:
+            return Nanos(last + RETRY_NS) if last - self.since < RETRY_FOR_NS else NEVER
+        probe_at = max(last, self._expected_at) + timing.probe_ns
+        if self._needs_heartbeats(timing):
+            return Nanos(min(probe_at, last + timing.heartbeat_ns))
+        if timing.is_fast and is_successor:
+            return Nanos(min(probe_at, last + timing.idle_ns))
+        return Nanos(min(probe_at, NEVER))
+
+    def _needs_heartbeats(self, timing: Timing) -> bool:
+        if self._extra_pings or self.quality.needs_observation or self.quarantine.is_active:
+            return True
+        # A busy ring that falls silent may be waiting for this peer, hence one more ping.
+        return timing.is_fast and (self.links.frames_sent != self._frames or self._busy_ticks > 1)
+
+    def on_pinged(self, now: Nanos) -> None:
+        """Record a ping that was sent because `ping_at` had come."""
+        has_sent = self.links.frames_sent != self._frames
+        self._busy_ticks = self._busy_ticks + 1 if has_sent else 0
+        self._frames = self.links.frames_sent
+        self._extra_pings = max(0, self._extra_pings - 1)
+        self.quality.on_ping(now)
+        self.on_link_heartbeat(now)
+
+    def _set_state(self, state: Verdict, now: Nanos) -> None:
+        if state is not self.state:
+            self.state, self.since = state, now

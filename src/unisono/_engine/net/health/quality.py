@@ -1,0 +1,101 @@
+"""Measurement of how well a peer answers: its round-trip time, packet loss and stalls."""
+
+from collections import deque
+from typing import Final
+
+from unisono._base.ids import Nanos
+from unisono._engine.net.health.reports import Verdict
+from unisono._engine.net.health.timing import Timing
+
+ROUND_TRIPS: Final = 8
+"""The number of samples whose minimum is taken as the path's round-trip time."""
+PINGS: Final = 64
+"""The number of pings in the loss window."""
+PINGS_MIN: Final = 24
+LOSS_RUN_MAX: Final = 3
+"""The most consecutive losses that are counted, so that an outage does not look like loss."""
+LOSSY: Final = 0.17
+"""The round-trip loss at which a peer becomes lossy. It recovers at half of that."""
+STALL_WINDOW_TIMEOUTS: Final = 6
+STUTTERING: Final = 0.4
+"""The share of the window that a stuttering peer spends in stalls. It recovers at half of that."""
+
+
+class Quality:
+    """Recent measurements for one peer, over whichever of its links answers first."""
+
+    __slots__ = ("_bad_since", "_pings", "_round_trips", "_stalls", "degradation", "severity")
+
+    def __init__(self) -> None:
+        self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS)
+        self._pings: dict[Nanos, bool] = {}
+        """Whether each recent ping was answered, by the time it was sent, oldest first."""
+        self._stalls: deque[tuple[Nanos, int]] = deque()
+        """The end and the length of each recent stall."""
+        self._bad_since: dict[Verdict, Nanos] = {}
+        self.severity = {Verdict.SLOW: 0.0, Verdict.LOSSY: 0.0, Verdict.STUTTERING: 0.0}
+        """Each measurement as a multiple of the threshold at which it degrades the peer."""
+        self.degradation: Verdict | None = None
+
+    @property
+    def round_trip_ns(self) -> int:
+        """The delay of the path itself, without queueing and stalls."""
+        return min(self._round_trips, default=0)
+
+    @property
+    def needs_observation(self) -> bool:
+        """Whether something is amiss, so that pings must continue while the ring is idle."""
+        return bool(self._bad_since or self._stalls) or self.severity[Verdict.LOSSY] > 0.25
+
+    def on_ping(self, now: Nanos) -> None:
+        """Record a ping that was sent over all links."""
+        if len(self._pings) >= PINGS:
+            del self._pings[next(iter(self._pings))]
+        self._pings[now] = False
+
+    def on_pong(self, sent: Nanos, round_trip_ns: int | None) -> None:
+        """Record an answer. The round trip is None if a pause of this process distorted it."""
+        if sent in self._pings:
+            self._pings[sent] = True
+        if round_trip_ns is not None:
+            self._round_trips.append(round_trip_ns)
+
+    def on_stall(self, length_ns: int, now: Nanos) -> None:
+        """Record that the peer has just answered after a stall."""
+        self._stalls.append((now, length_ns))
+
+    def update(self, timing: Timing, now: Nanos) -> None:
+        """Recompute `severity` and `degradation`."""
+        window_ns = STALL_WINDOW_TIMEOUTS * timing.timeout_ns
+        while self._stalls and self._stalls[0][0] < now - window_ns:
+            self._stalls.popleft()
+        # One long stall is a pause rather than stuttering.
+        stalled_ns = sum(min(length, timing.timeout_ns) for _, length in self._stalls)
+        self.severity = {
+            Verdict.SLOW: self.round_trip_ns / timing.slow_ns,
+            Verdict.LOSSY: self._loss() / LOSSY,
+            Verdict.STUTTERING: stalled_ns / window_ns / STUTTERING,
+        }
+        self._bad_since = {
+            kind: self._bad_since.get(kind, now)
+            for kind, severity in self.severity.items()
+            if severity >= (0.5 if kind is self.degradation else 1)
+        }
+        sustained = (
+            kind
+            for kind, since in self._bad_since.items()
+            if kind is Verdict.STUTTERING or now - since >= timing.sustain_ns
+        )
+        self.degradation = next(sustained, None)
+
+    def _loss(self) -> float:
+        """Return the share of the pings that were overtaken by a later ping's answer."""
+        answered = lost = run = 0
+        for is_answered in self._pings.values():
+            if is_answered:
+                answered += 1
+                lost += min(run, LOSS_RUN_MAX)
+                run = 0
+            else:
+                run += 1
+        return lost / max(answered + lost, PINGS_MIN)

@@ -1,0 +1,65 @@
+"""Exponential back-off for a node that keeps dropping out of the ring.
+
+The idea is that of route flap damping (RFC 2439). The first failure is free. After the next one the
+node must be healthy without interruption for a period that doubles each time.
+"""
+
+from typing import Final
+
+from unisono._base.ids import Nanos
+from unisono._engine.net.health.timing import NEVER
+
+DOUBLINGS_MAX: Final = 5
+MEMORY_PERIODS: Final = 30
+"""How many of the shortest periods a node must stay in the ring to clear its record."""
+
+
+class Quarantine:
+    """One peer's record of exclusions."""
+
+    __slots__ = ("_healthy_since", "_joined_at", "_strikes", "exclusions", "period_ns")
+
+    def __init__(self) -> None:
+        self.exclusions = 0
+        """The total number of times that the peer was removed from the ring."""
+        self.period_ns = 0
+        """How long the peer must be healthy before it returns, or 0 if it is not in quarantine."""
+        self._strikes = 0
+        self._joined_at = Nanos(0)
+        self._healthy_since: Nanos | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the peer is in quarantine."""
+        return self.period_ns > 0
+
+    @property
+    def ends_at(self) -> Nanos:
+        """When the quarantine ends if the peer stays healthy."""
+        if self._healthy_since is None or not self.is_active:
+            return NEVER
+        return Nanos(self._healthy_since + self.period_ns)
+
+    def on_joined(self, now: Nanos) -> None:
+        """Record that the peer is a member again, possibly early because its vote was needed."""
+        self._joined_at = now
+        self.period_ns = 0
+
+    def on_excluded(self, base_ns: int, now: Nanos, *, is_degraded: bool) -> None:
+        """Record an exclusion. Degradation tends to last, so it gets no free attempt."""
+        if now - self._joined_at > MEMORY_PERIODS * base_ns:
+            self._strikes = 0
+        self.exclusions += 1
+        self._strikes = max(self._strikes + 1, 2 * is_degraded)
+        self._healthy_since = None
+        if self._strikes > 1:
+            self.period_ns = base_ns << min(self._strikes - 2, DOUBLINGS_MAX)
+
+    def observe(self, now: Nanos, *, is_healthy: bool) -> None:
+        """Restart the period if the peer is unhealthy, and end the quarantine once it is over."""
+        if not is_healthy:
+            self._healthy_since = None
+        elif self._healthy_since is None:
+            self._healthy_since = now
+        elif self.ends_at <= now:
+            self.period_ns = 0

@@ -1,0 +1,180 @@
+"""Choosing the nodes of the ring from everyone's health reports.
+
+The choice depends only on the reports, so nodes with the same reports agree without a vote. The
+ring is the best clique of the connectivity graph. Degraded and quarantined nodes are left out of
+it, unless their votes are needed for quorum.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from unisono._base.ids import NodeId
+from unisono._engine.net.health.cliques import best_clique, clique_of
+from unisono._engine.net.health.reports import (
+    BROKEN,
+    DEGRADED,
+    RESPONSIVE,
+    UNRESPONSIVE,
+    Report,
+    Verdict,
+)
+
+_COMPLAINTS: Final = UNRESPONSIVE | DEGRADED
+# The criteria for ranking cliques are digits of one additive weight, the most significant first.
+_PER_INCUMBENT_FIRST: Final = 1 << 104
+_PER_VOTE: Final = 1 << 56
+_PER_NODE: Final = 1 << 40
+_PER_INCUMBENT: Final = 1 << 24
+
+
+@dataclass(frozen=True, slots=True)
+class Electorate:
+    """The votes of the configured nodes, and how many of them make a quorum."""
+
+    votes: Mapping[NodeId, int]
+    quorum: int
+
+    def is_quorum(self, nodes: Collection[NodeId]) -> bool:
+        """Return True if `nodes` have enough votes."""
+        return sum(self.votes.get(node, 0) for node in nodes) >= self.quorum
+
+
+class Selection:
+    """The conclusions that one node draws from the current reports.
+
+    Attributes:
+        live: This node, the peers that it reaches, and those that any of them vouches for.
+        authorities: The reports from the newest ring that has a majority.
+        broken: For each live node, the live nodes that it cannot communicate with.
+        degraded: The nodes that most of the others find degraded, and the commonest verdict.
+        sick: The live nodes that are degraded or in quarantine.
+        best: The nodes that should form the cluster's main ring.
+        group: The nodes with which this node should form a ring.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        reports: Mapping[NodeId, Report],
+        electorate: Electorate,
+        reachable: Collection[NodeId],
+        corosync: Collection[NodeId],
+    ) -> None:
+        """Evaluate `reports`. `corosync` holds the peers that send none and ignore ours."""
+        self._me = me
+        self._electorate = electorate
+        self.live = _find_live({me, *reachable}, reports, electorate.votes.keys())
+        self._reports = {node: report for node, report in reports.items() if node in self.live}
+        self.corosync = self.live.intersection(corosync)
+        # Corosync members would keep inviting one another back, so only a single one can be
+        # excluded. An excluded Unisono node withdraws by itself.
+        self._exempt = self.corosync if len(self.corosync) > 1 else set()
+        self.authorities = _find_authorities(self._reports)
+        self.broken = self._pairs(BROKEN)
+        self.degraded = self._find_degraded()
+        self.sick = self._find_sick()
+        self.best = self._choose()
+        self.group = self.best
+        if me not in self.best:
+            others = {node: self._weights()[node] for node in self.live - self.best}
+            self.group = clique_of(me, others, self.broken)
+
+    @property
+    def is_quorate(self) -> bool:
+        """Whether `best` has a quorum."""
+        return self._electorate.is_quorum(self.best)
+
+    @property
+    def is_arbiter(self) -> bool:
+        """Whether this node is the first to act on a broken pair: the lowest impartial one."""
+        impartial = [node for node in self.best - self.corosync if not self.broken[node]]
+        return self._me == min(impartial or self.best)
+
+    def is_corroborated(self, node: NodeId) -> bool:
+        """Return True if a quorum of our group is getting no answer from `node`."""
+        witnesses = [
+            witness
+            for witness, report in self._reports.items()
+            if witness in self.group and node in report.nodes(UNRESPONSIVE)
+        ]
+        return self._electorate.is_quorum(witnesses)
+
+    def conflicts(self, node: NodeId) -> set[NodeId]:
+        """Return the nodes of the main ring that the live `node` cannot communicate with."""
+        return self.broken[node] & self.best
+
+    def _pairs(self, verdicts: frozenset[Verdict]) -> dict[NodeId, set[NodeId]]:
+        """Return the symmetric relation in which either node has one of these verdicts."""
+        pairs: dict[NodeId, set[NodeId]] = {node: set() for node in self.live}
+        for author, report in self._reports.items():
+            for node in report.nodes(verdicts).intersection(self.live) - self._exempt:
+                pairs[author].add(node)
+                pairs[node].add(author)
+        return pairs
+
+    def _find_degraded(self) -> dict[NodeId, Verdict]:
+        complaints: dict[NodeId, Counter[Verdict]] = {}
+        for report in self._reports.values():
+            for node in report.nodes(DEGRADED) & self.live:
+                complaints.setdefault(node, Counter())[report.entries[node].verdict] += 1
+        witnesses = self.live - self.corosync
+        return {
+            node: max(sorted(verdicts), key=verdicts.__getitem__)
+            for node, verdicts in complaints.items()
+            if 2 * verdicts.total() > len(witnesses - {node})
+        }
+
+    def _find_sick(self) -> set[NodeId]:
+        sick = set(self.degraded)
+        for report in (self._reports[self._me], *self.authorities.values()):
+            sick |= report.quarantined
+        return (sick & self.live) - self._exempt
+
+    def _choose(self) -> frozenset[NodeId]:
+        """Return the least disruptive clique that has a quorum, or else the one with most votes."""
+        if not self.sick and not any(self.broken.values()):
+            return frozenset(self.live)
+        by_incumbency, by_votes = self._weights(_PER_INCUMBENT_FIRST), self._weights()
+        # If no ring has a quorum, the healthy nodes are evidently not enough.
+        spared = sorted(self.sick if self.authorities else (), key=self._sickness)
+        for count in range(len(spared) + 1):
+            nodes = self.live.difference(spared[count:])
+            for weights in (by_incumbency, by_votes):
+                clique = best_clique({node: weights[node] for node in nodes}, self.broken)
+                if self._electorate.is_quorum(clique):
+                    return clique
+        return clique
+
+    def _sickness(self, node: NodeId) -> tuple[bool, NodeId]:
+        return node in self.degraded, node
+
+    def _weights(self, per_incumbent: int = _PER_INCUMBENT) -> dict[NodeId, int]:
+        """Rank nodes by votes, then incumbents first, then by how few complaints involve them."""
+        outsiders = set[NodeId]().union(*(r.excluded for r in self.authorities.values()))
+        complaints = self._pairs(_COMPLAINTS)
+        return {
+            node: self._electorate.votes[node] * _PER_VOTE
+            + _PER_NODE
+            + (node not in outsiders) * per_incumbent
+            - len(complaints[node])
+            for node in self.live
+        }
+
+
+def _find_live(
+    reachable: set[NodeId], reports: Mapping[NodeId, Report], configured: Collection[NodeId]
+) -> set[NodeId]:
+    live, unvisited = set(reachable), list(reachable)
+    while unvisited:
+        if (report := reports.get(unvisited.pop())) is not None:
+            found = {node for node in report.nodes(RESPONSIVE) - live if node in configured}
+            live |= found
+            unvisited += found
+    return live
+
+
+def _find_authorities(reports: Mapping[NodeId, Report]) -> dict[NodeId, Report]:
+    newest = max(report.quorate_ring for report in reports.values())
+    return {node: report for node, report in reports.items() if 0 < report.quorate_ring == newest}

@@ -1,0 +1,78 @@
+"""The health monitor's intervals, all derived from the failover timeout or the token timeout."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from unisono._base.ids import MS, SECOND, Nanos
+
+NEVER: Final = Nanos(1 << 63)
+RETRY_NS: Final = 200 * MS
+"""The ping interval for a silent peer, which bounds the time to rejoin after a partition."""
+RETRY_FOR_NS: Final = 60 * SECOND
+"""How long a silent peer is pinged at that rate. The links' own heartbeats continue afterwards."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """A set of intervals, in nanoseconds."""
+
+    is_fast: bool
+    """Whether pauses and silence exclude a member. Otherwise that is left to Totem's timers."""
+    timeout_ns: int
+    """The silence after which a peer counts as unreachable."""
+    heartbeat_ns: int
+    """The ping interval while frames are flowing, or while a peer is under observation."""
+    probe_ns: int
+    """The ping interval while a pong is overdue."""
+    slow_ns: int
+    """The round-trip time above which a peer is slow."""
+    sustain_ns: int
+    """How long a peer must be slow or lossy before it is reported."""
+    grace_ns: int
+    """How long the choice between the two nodes of a broken pair must be stable."""
+    quarantine_ns: int
+    """The shortest quarantine."""
+    token_ns: int
+    """The token timeout, which paces whatever is not urgent."""
+
+    @classmethod
+    def derive(cls, failover_ns: int, token_ns: int) -> "Timing":
+        """Return the intervals for fast failover, or tolerant ones if `failover_ns` is 0."""
+        if failover_ns:
+            return cls(
+                is_fast=True,
+                timeout_ns=failover_ns,
+                heartbeat_ns=failover_ns // 4,
+                probe_ns=failover_ns // 12,
+                slow_ns=failover_ns,
+                sustain_ns=failover_ns,
+                grace_ns=failover_ns // 8,
+                quarantine_ns=5 * failover_ns,
+                token_ns=token_ns,
+            )
+        return cls(
+            is_fast=False,
+            timeout_ns=token_ns,
+            heartbeat_ns=min(RETRY_NS, token_ns // 4),
+            probe_ns=min(RETRY_NS // 2, token_ns // 8),
+            slow_ns=token_ns // 2,
+            sustain_ns=token_ns,
+            grace_ns=token_ns // 4,
+            quarantine_ns=2 * token_ns,
+            token_ns=token_ns,
+        )
+
+    @property
+    def suspect_ns(self) -> int:
+        """How late a pong must be before the other nodes are asked to check the peer."""
+        return self.timeout_ns // 4
+
+    @property
+    def settle_ns(self) -> int:
+        """How long to wait for the other peers to recover too, after one of them has."""
+        return self.timeout_ns // 2
+
+    @property
+    def idle_ns(self) -> int:
+        """The interval at which an idle node pings its successor, with fast failover."""
+        return self.timeout_ns * 5 // 4
