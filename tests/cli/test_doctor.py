@@ -144,3 +144,10 @@ def test_running_corosync_is_detected(
         (finding,) = check_daemon(RING, tmp_path).findings
     assert "running Corosync" in finding.text
     assert "systemctl" not in finding.remedy
+
+
+def test_unfinished_membership_change_is_not_taken_for_a_frozen_daemon() -> None:
+    status: Any = HEALTHY | {"sync": {"state": "running"}}
+    state, (finding,), _ = examine(status, SYSTEMD)
+    assert (state, finding.cause) == ("not serving", "unknown")
+    assert "systemctl restart" not in finding.remedy

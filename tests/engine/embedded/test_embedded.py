@@ -270,3 +270,16 @@ async def test_normal_start_and_stop_log_no_warnings(
     assert [each.message for each in caplog.records if each.levelno >= logging.WARNING] == []
     assert f"test: Members: {', '.join(name for (name,) in named)}" in caplog.messages
     assert "test: Majority reached" in caplog.messages
+
+
+async def test_diagnosis_includes_the_other_member(tmp_path: Path) -> None:
+    peers = unique_addresses(2)
+    here, there = (
+        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
+        for address in peers
+    )
+    async with here, there, asyncio.timeout(SECONDS_MAX):
+        assert "diagnosis" not in await here.status()
+        while len((status := await here.status(diagnosis=True))["diagnosis"]["matrix"]) < 2:
+            await asyncio.sleep(0.02)
+        assert status["names"][str(there.node_id)] == peers[1]
