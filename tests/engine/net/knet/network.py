@@ -51,7 +51,9 @@ class Network(LinkedNetwork[KnetTransport]):
 
     def is_formed(self) -> bool:
         return all(
-            host.links.is_up(link) and host.links.max_payload([link]) > 1_400
+            host.links.is_up(link)
+            and host.links.max_payload([link]) > 1_400
+            and node not in machine._health.excluded
             for machine in self.machines.values()
             for node, host in machine._hosts.items()
             if node in self.machines

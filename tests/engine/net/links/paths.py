@@ -64,7 +64,6 @@ class World:
         self.paths = paths or {one.number: Path() for one in plans}
         self.alive = True
         self.is_idle = is_idle
-        self.has_changed_report = False
         """Whether reports are sent along with the pings."""
         self.changes: list[tuple[float, int, bool]] = []
         self.logs: list[tuple[float, LogEvent, int]] = []

@@ -438,15 +438,6 @@ def test_lost_heartbeat_speeds_up_idle_pings() -> None:
     assert world.links.is_up(0) and len(world.changes) == 1
 
 
-def test_reports_keep_idle_link_at_normal_ping_rate() -> None:
-    world = idle()
-    world.has_changed_report = True
-    world.run(0.4)
-    world.sizes.clear()
-    world.run(1)
-    assert len(world.sizes) == 10
-
-
 def test_second_end_only_piggybacks_pings() -> None:
     world = idle(pings_second=True)
     world.run(0.2)

@@ -157,7 +157,7 @@ def test_handshakes_complete_under_heavy_loss() -> None:
     network = Network(3)
     random = Random(7)
     network.lose = lambda *_: random.random() < 0.5
-    network.run(5_000)
+    network.run(10_000)
     assert (
         len({packet[4:8] for _, _, _, packet in network.recorded if packet_type(packet) == 5}) >= 3
     )

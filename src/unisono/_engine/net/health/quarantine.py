@@ -6,10 +6,10 @@ node must be healthy without interruption for a period that doubles each time.
 
 from typing import Final
 
-from unisono._base.ids import Nanos
+from unisono._base.ids import SECOND, Nanos
 from unisono._engine.net.health.timing import NEVER
 
-DOUBLINGS_MAX: Final = 5
+PERIOD_NS_MAX: Final = 120 * SECOND
 MEMORY_PERIODS: Final = 30
 """How many of the shortest periods a node must stay in the ring to clear its record."""
 
@@ -17,14 +17,14 @@ MEMORY_PERIODS: Final = 30
 class Quarantine:
     """One peer's record of exclusions."""
 
-    __slots__ = ("_healthy_since", "_joined_at", "_strikes", "exclusions", "period_ns")
+    __slots__ = ("_healthy_since", "_joined_at", "_next_period_ns", "exclusions", "period_ns")
 
     def __init__(self) -> None:
         self.exclusions = 0
         """The total number of times that the peer was removed from the ring."""
         self.period_ns = 0
         """How long the peer must be healthy before it returns, or 0 if it is not in quarantine."""
-        self._strikes = 0
+        self._next_period_ns = 0
         self._joined_at = Nanos(0)
         self._healthy_since: Nanos | None = None
 
@@ -48,12 +48,11 @@ class Quarantine:
     def on_excluded(self, base_ns: int, now: Nanos, *, is_degraded: bool) -> None:
         """Record an exclusion. Degradation tends to last, so it gets no free attempt."""
         if now - self._joined_at > MEMORY_PERIODS * base_ns:
-            self._strikes = 0
+            self._next_period_ns = 0
         self.exclusions += 1
-        self._strikes = max(self._strikes + 1, 2 * is_degraded)
+        self.period_ns = min(self._next_period_ns or base_ns * is_degraded, PERIOD_NS_MAX)
+        self._next_period_ns = 2 * self.period_ns or base_ns
         self._healthy_since = None
-        if self._strikes > 1:
-            self.period_ns = base_ns << min(self._strikes - 2, DOUBLINGS_MAX)
 
     def observe(self, now: Nanos, *, is_healthy: bool) -> None:
         """Restart the period if the peer is unhealthy, and end the quarantine once it is over."""

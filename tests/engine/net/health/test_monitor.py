@@ -1,0 +1,141 @@
+"""Tests of the health monitor in simulated clusters with production settings."""
+
+import pytest
+
+from unisono._base.ids import MS, NodeId
+from unisono._base.status import TransportStatus
+from unisono.testing._simulator.checkers import Liveness
+from unisono.testing._simulator.gray.cluster import GrayCluster, gray_cluster
+from unisono.testing._simulator.gray.deployment import Deployment
+from unisono.testing._simulator.gray.meter import Report
+
+FAST = Deployment("ust")
+FAST_KNET = Deployment("knet", failover_ms=400)
+TOLERANT = Deployment("knet", token_ms=1_000)
+
+
+def formed(count: int = 3, deployment: Deployment = FAST) -> GrayCluster:
+    cluster = gray_cluster(count, deployment, checkers=[Liveness()])
+    cluster.form()
+    return cluster
+
+
+def seen(cluster: GrayCluster, node: int = 1) -> Report:
+    return cluster.meter.report(NodeId(node))
+
+
+def status(cluster: GrayCluster, node: int) -> TransportStatus:
+    result: TransportStatus = cluster.nodes[NodeId(node)].transport.status(cluster.now)
+    return result
+
+
+def health(cluster: GrayCluster, peer: int) -> tuple[str, str]:
+    """Return the state of `peer` and its cause, according to node 1."""
+    entry = next(entry for entry in status(cluster, 1)["health"] if entry["node"] == peer)
+    return entry["state"], entry["cause"]
+
+
+@pytest.mark.parametrize("deployment", [FAST, pytest.param(FAST_KNET, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [("cut 3", "silent"), ("cut 3 in", "one_way"), ("cut 1 peers=3", "partition")],
+)
+def test_majority_fails_over_quickly(deployment: Deployment, fault: str, cause: str) -> None:
+    cluster = formed(3, deployment)
+    cluster.degrade(fault)
+    cluster.wait(1.2)
+    report = seen(cluster)
+    assert (report.members, report.ring_changes, report.quorum_losses) == ((1, 2), 1, 0)
+    assert report.longest_gap_ns < 650 * MS
+    assert health(cluster, 3) == ("excluded", cause)
+    assert seen(cluster, 3).quorum_losses == 1
+    cluster.restore()
+    cluster.wait(0.6)
+    assert seen(cluster).members == (1, 2, 3)
+    assert health(cluster, 3) == ("healthy", "")
+
+
+def test_idle_cluster_notices_a_silent_node_within_a_second() -> None:
+    cluster = formed()
+    cluster.stop_probes()
+    cluster.wait(5)
+    cluster.degrade("cut 3")
+    cluster.wait(1)
+    assert seen(cluster).members == (1, 2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("deployment", "fault"),
+    [
+        (FAST, "pause 3 390"),
+        (FAST, "flap all 600 5000"),
+        (FAST, "delay 3 140"),
+        (FAST, "delay all 300"),
+        (FAST, "loss all 0.1"),
+        (FAST, "stutter all 200 250"),
+        (TOLERANT, "pause 3 1900"),
+        (TOLERANT, "stutter 3 800 1000"),
+    ],
+)
+def test_tolerable_fault_excludes_no_node(deployment: Deployment, fault: str) -> None:
+    cluster = formed(3, deployment)
+    cluster.degrade(fault)
+    cluster.wait(12)
+    for node in (1, 2, 3):
+        assert (seen(cluster, node).members, seen(cluster, node).quorum_losses) == ((1, 2, 3), 0)
+        assert not any(peer["exclusions"] for peer in status(cluster, node)["health"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("deployment", "fault", "cause"),
+    [
+        (FAST, "stutter 3 200 250", "stuttering"),
+        (FAST, "loss 3 0.2", "lossy"),
+        (FAST, "delay 3 300", "slow"),
+        (TOLERANT, "loss 3 0.2", "lossy"),
+    ],
+)
+def test_degraded_node_is_quarantined_until_it_recovers(
+    deployment: Deployment, fault: str, cause: str
+) -> None:
+    cluster = formed(3, deployment)
+    cluster.degrade(fault)
+    cluster.wait(12)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
+    assert health(cluster, 3) == ("quarantined", cause)
+    assert status(cluster, 3)["excluded_because"] == cause
+    cluster.restore()
+    cluster.wait(20)
+    assert seen(cluster).members == (1, 2, 3)
+
+
+@pytest.mark.long
+def test_flapping_node_disturbs_the_ring_only_twice() -> None:
+    cluster = formed()
+    cluster.degrade("stutter 3 5000 6000")
+    cluster.wait(30)
+    assert seen(cluster).ring_changes == 3
+
+
+@pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])
+def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
+    cluster = formed()
+    cluster.degrade("stutter 3 200 250")
+    cluster.wait(3)
+    assert seen(cluster).members == (1, 2)
+    cluster.degrade(failure)
+    cluster.wait(4)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 3), 0)
+
+
+def test_partly_reachable_newcomer_does_not_disturb_the_ring() -> None:
+    cluster = gray_cluster(3, FAST, checkers=[Liveness()])
+    cluster.form([2, 3])
+    cluster.wait(4)
+    cluster.degrade("cut 1 peers=3")
+    cluster.start(NodeId(1))
+    cluster.wait(6)
+    assert (seen(cluster, 2).members, seen(cluster, 2).ring_changes) == ((2, 3), 0)
+    assert status(cluster, 1)["excluded_because"] == "partition"

@@ -1,0 +1,82 @@
+"""Tests of the choice of a ring from health reports."""
+
+from collections.abc import Collection
+
+from unisono._base.ids import NodeId
+from unisono._engine.net.health.reports import BROKEN, Entry, Report, Verdict
+from unisono._engine.net.health.selection import Electorate, Selection
+
+OK, SUSPECT, SILENT, LOSSY = (
+    Entry(verdict) for verdict in (Verdict.HEALTHY, Verdict.SUSPECT, Verdict.SILENT, Verdict.LOSSY)
+)
+OUTSIDE = Entry(Verdict.HEALTHY, is_excluded=True)
+QUARANTINED = Entry(Verdict.HEALTHY, is_excluded=True, is_quarantined=True)
+
+
+def select(
+    count: int,
+    entries: dict[int, dict[int, Entry]],
+    *,
+    me: int = 1,
+    ring: int = 8,
+    corosync: Collection[int] = (),
+    votes: dict[int, int] | None = None,
+) -> Selection:
+    """Evaluate the reports of nodes 1 to `count`, given as entries by author, on node `me`."""
+    weights = {NodeId(node): (votes or {}).get(node, 1) for node in range(1, count + 1)}
+    reports = {
+        author: Report({NodeId(n): entry for n, entry in entries.get(author, {}).items()}, ring)
+        for author in weights
+        if author not in corosync
+    }
+    reachable = weights.keys() - reports[NodeId(me)].nodes(BROKEN)
+    electorate = Electorate(weights, sum(weights.values()) // 2 + 1)
+    return Selection(NodeId(me), reports, electorate, reachable, [*map(NodeId, corosync)])
+
+
+def test_all_nodes_resolve_a_broken_pair_alike() -> None:
+    entries = {1: {3: SILENT}, 2: {1: OK, 3: OK}, 3: {1: SILENT}}
+    selections = [select(3, entries, me=me) for me in (1, 2, 3)]
+    assert [selection.best for selection in selections] == [{1, 2}] * 3
+    assert [selection.is_arbiter for selection in selections] == [False, True, False]
+
+
+def test_silent_node_needs_a_majority_of_witnesses() -> None:
+    assert not select(5, {1: {5: SILENT}, 2: {5: SUSPECT}}).is_corroborated(NodeId(5))
+    witnesses = {1: {5: SILENT}, 2: {5: SUSPECT}, 3: {5: SUSPECT}}
+    assert select(5, witnesses).is_corroborated(NodeId(5))
+
+
+def test_node_with_more_complaints_loses_a_tie() -> None:
+    assert select(3, {1: {3: SILENT, 2: SUSPECT}}, me=2).best == {2, 3}
+
+
+def test_newcomer_does_not_displace_a_member() -> None:
+    entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
+    assert select(5, entries, me=2, votes={1: 2}).best == {2, 3, 4, 5}
+
+
+def test_newcomer_displaces_a_member_if_that_gives_quorum() -> None:
+    entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
+    assert select(3, entries, me=2, votes={1: 2}).best == {1, 2}
+
+
+def test_degradation_needs_most_of_the_other_nodes() -> None:
+    assert select(5, {1: {5: LOSSY}, 2: {5: LOSSY}}).best == {1, 2, 3, 4, 5}
+    assert select(5, {1: {5: LOSSY}, 2: {5: LOSSY}, 3: {5: LOSSY}}).best == {1, 2, 3, 4}
+
+
+def test_only_as_many_sick_nodes_return_as_quorum_needs() -> None:
+    entries = {author: {3: SILENT, 4: LOSSY, 5: QUARANTINED} for author in (1, 2)}
+    entries[5] = {4: LOSSY}
+    assert select(5, entries).best == {1, 2, 5}
+
+
+def test_nobody_is_kept_out_while_no_ring_has_quorum() -> None:
+    assert select(3, {1: {3: QUARANTINED}}, ring=0).best == {1, 2, 3}
+
+
+def test_only_a_lone_corosync_node_is_excluded() -> None:
+    entries = {1: {4: LOSSY}, 2: {4: LOSSY}}
+    assert select(4, entries, corosync=[4]).best == {1, 2, 3}
+    assert select(4, entries, corosync=[3, 4]).best == {1, 2, 3, 4}
