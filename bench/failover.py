@@ -58,9 +58,9 @@ def _writer(cluster: Cluster, victim: int) -> int:
 
 
 def _observed(cluster: Cluster) -> Observations:
+    """Return what the writer has observed."""
     cluster.refresh()
-    (seen,) = cluster.observers.values()
-    return seen
+    return next(iter(cluster.observers.values()))
 
 
 def _longest_gap(cluster: Cluster, inject: Callable[[], None]) -> float:
@@ -74,7 +74,8 @@ def _longest_gap(cluster: Cluster, inject: Callable[[], None]) -> float:
     if not cluster.wait(has_recovered, FAULT_SECONDS_MAX):
         raise ClusterError(f"no steady service {FAULT_SECONDS_MAX} s after the fault")
     end = time.monotonic()
-    return max(_observed(cluster).gaps(start, end))
+    cluster.refresh()
+    return max(max(seen.gaps(start, end)) for seen in cluster.observers.values())
 
 
 def silent_host(cluster: Cluster, victim: int) -> float:
@@ -193,6 +194,8 @@ def _start(cluster: Cluster, series: Series, trial: int, options: argparse.Names
         assert isinstance(cluster, Daemons)
         cluster.start(*cluster.nodes)
         cluster.observe(_writer(cluster, victim), *cluster.probe("send", PROBE_INTERVAL_MS))
+        # A node that holds the token can deliver its own messages alone, so observe another too.
+        cluster.observe(_successor(cluster, victim), *cluster.probe("watch"))
         cluster.wait_for_ring(cluster.nodes)
     return victim
 

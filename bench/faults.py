@@ -180,6 +180,10 @@ def failures(result: Metrics, control: Metrics | None) -> list[str]:
     if control is None or "error" in control:
         return [*reasons, "no result of Corosync to compare with"]
     limits = {name: control[name] * TOLERANCE_FACTOR + slack for name, slack in TOLERANCES.items()}
+    if control["stalled_s"]:
+        del limits[
+            "latency_s"
+        ]  # A stalled sender takes no samples, so the median would flatter it.
     if not has_healthy_majority:
         limits["quorum_losses"] = control["quorum_losses"]
     return reasons + [
