@@ -29,6 +29,7 @@ class AbsentNodes:
         "_absent_seconds",
         "_settings",
         "_timer",
+        "on_poll",
     )
 
     def __init__(
@@ -48,10 +49,13 @@ class AbsentNodes:
         """
         self._reported_mismatches: set[tuple[int, int]] = set()
         self._timer: asyncio.TimerHandle | None = None
+        self.on_poll: Callable[[], None] = lambda: None
+        """Called with every check, so that related checks need no timer of their own."""
 
     def start(self) -> None:
         """Check now and then every `POLL_INTERVAL_SECONDS`."""
         self.poll()
+        self.on_poll()
         self._timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self.start)
 
     def is_new_mismatch(self, node: int, other: int) -> bool:

@@ -40,6 +40,7 @@ from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
+from unisono._engine.daemon.nodelist_check import NodelistCheck
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
 from unisono._engine.daemon.status_socket import StatusSocket
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
@@ -200,6 +201,14 @@ class Node:
         self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
+        nodelists = NodelistCheck(
+            lambda: self._settings,
+            lambda: self._totem.members,
+            send=self._network.send_control,
+            on_log=self.on_log,
+        )
+        self._absent_nodes.on_poll = nodelists.poll
+        self._network.on_control.append(nodelists.on_control)
         self._driver.register_handler(self._on_settings, SettingsChanged)
         self._driver.register_handler(self._on_reopen, ReopenLogs)
 
