@@ -94,7 +94,8 @@ class PeerHealthStatus(TypedDict):
     state: str
     """`healthy`, `suspect`, `excluded`, `quarantined`, or `absent` if its daemon is not running."""
     cause: str
-    """`silent`, `one_way`, `partition`, `slow`, `lossy`, `stuttering`, `unstable`, or empty."""
+    """`silent`, `one_way`, `narrow`, `partition`, `slow`, `lossy`, `stuttering`, `unstable`; or empty.
+    """
     exclusions: int
     """How often the peer's current incarnation has been removed from the ring."""
     quarantine_ms: int

@@ -20,6 +20,7 @@ _VERDICTS: Final = {
     "silent": (Cause.SILENT, "it did not answer"),
     "one_way": (Cause.ONE_WAY, "its links worked in one direction only"),
     "partition": (Cause.PARTITION, "it could not reach all members"),
+    "narrow": (Cause.MTU, "its links dropped all but the smallest packets"),
     "slow": (Cause.LATENCY, "it answered too slowly"),
     "lossy": (Cause.LOSS, "too many of its packets were lost"),
     "stuttering": (Cause.PAUSED, "it stalled again and again"),

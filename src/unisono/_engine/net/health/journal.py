@@ -117,6 +117,9 @@ def _find_cause(node: NodeId, selection: Selection, reports: Mapping[NodeId, Rep
         return selection.degraded[node].name.lower()
     witnesses = [reports[witness] for witness in selection.best - {node} if witness in reports]
     verdicts = {report.entries[node].verdict for report in witnesses if node in report.entries}
+    narrow = reports[node].nodes(frozenset((Verdict.NARROW,))) if node in reports else set()
+    if Verdict.NARROW in verdicts or narrow & selection.best:
+        return "narrow"
     if node not in selection.live:
         return "one_way" if Verdict.ONE_WAY in verdicts else "silent"
     if node in reports and reports[node].nodes(BROKEN) >= selection.best - {node}:

@@ -80,7 +80,10 @@ class PeerHealth:
         self.quality.update(timing, now)
         # Late pongs alone do not bring a peer back until it is clear how slow it is.
         is_usable = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW
-        if self.state not in BROKEN or (is_usable and self.links.any_up):
+        if self.links.is_too_narrow:
+            self.is_unseen = False
+            self._set_state(Verdict.NARROW, now)
+        elif self.state not in BROKEN or (is_usable and self.links.carries_frames):
             self.is_unseen = False
             self._set_state(Verdict.HEALTHY, now)
 

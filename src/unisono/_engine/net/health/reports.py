@@ -31,9 +31,11 @@ class Verdict(IntEnum):
     STUTTERING = 7
     UNCHECKED = 8
     """The peer has not answered since another node complained about it, but is not overdue."""
+    NARROW = 9
+    """The peer answers pings, but no link to it carries frames."""
 
 
-BROKEN: Final = frozenset((Verdict.SILENT, Verdict.ONE_WAY, Verdict.ABSENT))
+BROKEN: Final = frozenset((Verdict.SILENT, Verdict.ONE_WAY, Verdict.ABSENT, Verdict.NARROW))
 """The verdicts on a peer with which a ring cannot work."""
 UNRESPONSIVE: Final = BROKEN | {Verdict.SUSPECT}
 DEGRADED: Final = frozenset((Verdict.SLOW, Verdict.LOSSY, Verdict.STUTTERING))

@@ -357,7 +357,7 @@ class Link:
         return {
             "link": self.config.number,
             "up": self.is_up,
-            "one_way": self.is_one_way,
+            "one_way": self.is_one_way and not (self.is_late or self.is_too_narrow),
             "latency_us": self.latency_ns // 1_000,
             "last_latency_us": self._last_latency_ns // 1_000,
             "answers": self._answers,

@@ -86,6 +86,8 @@ class Links:
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
         """The number of frames sent to the peer (see `FRAME_UNIT_BYTES`); set by the transport."""
+        self.uses_late_links = False
+        """Whether frames are still sent while all pongs are late; set by the transport."""
         self.last_unicast: tuple[Nanos, Sequence[bytes]] | None = None
         """The time and packets of the last frame for this peer alone; set by the transport."""
         self.received_at = now
@@ -172,6 +174,12 @@ class Links:
     def any_up(self) -> bool:
         """Whether any link is up."""
         return any(link.is_up for link in self._links.values())
+
+    @property
+    def carries_frames(self) -> bool:
+        """Whether the transport sends frames over a link that answers."""
+        is_late = any(link.is_late and not link.is_too_narrow for link in self._links.values())
+        return self.any_up or (self.uses_late_links and is_late)
 
     @property
     def is_too_narrow(self) -> bool:
