@@ -8,6 +8,8 @@ import pytest
 from unisono import ais
 from unisono.testing import Cluster, Process
 
+pytestmark = pytest.mark.long
+
 FAULTS: dict[str, Callable[[Cluster], None]] = {
     "hung": lambda cluster: cluster.pause(3),
     "partitioned": lambda cluster: cluster.partition([1, 2], [3]),
@@ -47,7 +49,7 @@ def hand_over(fault: str, failover_timeout: float, seconds: float) -> dict[str, 
 
 
 @pytest.mark.parametrize("fault", ["hung", "partitioned"])
-@pytest.mark.parametrize(("failover_timeout", "seconds"), [(0, 13)])
+@pytest.mark.parametrize(("failover_timeout", "seconds"), [(0.4, 6), (0, 13)])
 def test_holder_is_told_a_second_before_the_next_grant(
     fault: str, failover_timeout: float, seconds: float
 ) -> None:
@@ -60,7 +62,7 @@ def test_lock_passes_on_immediately_if_the_daemon_exits() -> None:
     assert times["lost"] < times["acquired"]
 
 
-@pytest.mark.parametrize(("failover_timeout", "seconds"), [(0, 20)])
+@pytest.mark.parametrize(("failover_timeout", "seconds"), [(0.4, 6), (0, 20)])
 def test_holder_keeps_its_lock_when_another_node_fails(
     failover_timeout: float, seconds: float
 ) -> None:
