@@ -61,8 +61,8 @@ class HealthMonitor:
 
     __slots__ = (
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
-        "_in_ring", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq",
-        "_successor", "_timing", "deadline", "excluded", "malformed",
+        "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq", "_successor",
+        "_timing", "deadline", "excluded", "malformed",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
@@ -78,8 +78,6 @@ class HealthMonitor:
         self._quorum: int | None = None
         """The votes that the quorum service requires, if there is one."""
         self._ring_seq = 0
-        self._in_ring: set[NodeId] = set()
-        """The peers whose exclusion would be a failure of a member."""
         self._successor: NodeId | None = None
         self._outbox: list[HealthEffect] = []
         self._exclude = Exclude(frozenset())
@@ -100,7 +98,6 @@ class HealthMonitor:
         for node in self._peers.keys() - links.keys():
             del self._peers[node]
             self._gossip.forget(node)
-            self._in_ring.discard(node)
         for node in sorted(links.keys() - self._peers.keys()):
             peer = self._peers[node] = PeerHealth(node, links[node], now)
             peer.links.on_heartbeat = partial(self._on_link_heartbeat, peer)
@@ -117,9 +114,9 @@ class HealthMonitor:
             self._exclusions.members = members = frozenset(request.members)
             for node, peer in self._peers.items():
                 if node not in members and peer.state is Verdict.HEALTHY:
-                    self._in_ring.discard(node)
-                elif node in members and node not in self._in_ring | self.excluded:
-                    self._in_ring.add(node)
+                    peer.is_member = False
+                elif node in members and not peer.is_member and node not in self.excluded:
+                    peer.is_member = True
                     peer.quarantine.on_joined(now)
         self._request_evaluation(now)
 
@@ -143,7 +140,6 @@ class HealthMonitor:
         self._peers[node].on_restart()
         self._gossip.forget(node)
         self._gossip.resend(now)
-        self._in_ring.discard(node)
         self._request_evaluation(now)
 
     def on_report(self, sender: NodeId, payload: bytes, now: Nanos) -> None:
@@ -347,8 +343,8 @@ class HealthMonitor:
         is_quorate = electorate.is_quorum(self._exclusions.members - self.excluded)
         for node, peer in self._peers.items():
             is_degraded = node in selection.degraded or verdicts.get(node) in DEGRADED
-            if node in self._in_ring and node in self.excluded:
-                self._in_ring.remove(node)
+            if peer.is_member and node in self.excluded:
+                peer.is_member = False
                 if is_quorate:
                     base_ns = self._timing.quarantine_ns
                     peer.quarantine.on_excluded(base_ns, now, is_degraded=is_degraded)

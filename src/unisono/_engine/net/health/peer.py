@@ -28,8 +28,8 @@ class PeerHealth:
 
     __slots__ = (
         "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_pinged_at",
-        "_resumed_at", "_waiting_since", "added_at", "failover_ms", "is_unseen", "links", "node",
-        "quality", "quarantine", "since", "state",
+        "_resumed_at", "_waiting_since", "added_at", "failover_ms", "is_member", "is_unseen",
+        "links", "node", "quality", "quarantine", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -38,6 +38,8 @@ class PeerHealth:
         self.added_at = now
         self.is_unseen = True
         """Whether the peer was added so recently that its silence means nothing yet."""
+        self.is_member = False
+        """Whether the peer has joined the ring, and has neither left cleanly nor been excluded."""
         self.state = Verdict.ABSENT
         """Whether the peer answers: HEALTHY, SUSPECT or one of `BROKEN`."""
         self.since = now
@@ -104,6 +106,7 @@ class PeerHealth:
         self.quality = Quality()
         self.quarantine = Quarantine()
         self.failover_ms = None
+        self.is_member = False
 
     def compensate_pause(self, length_ns: int, now: Nanos) -> None:
         """Disregard `length_ns` of silence, during which this process was not running."""
@@ -149,7 +152,7 @@ class PeerHealth:
             return NEVER
         if last < self._alerted_at and not self.is_checked:
             return Nanos(max(self._alerted_at, last + timing.probe_ns))
-        if self.state in BROKEN:
+        if self.state in BROKEN and not (self.is_member and timing.is_fast):
             return Nanos(last + RETRY_NS) if last - self.since < RETRY_FOR_NS else NEVER
         probe_at = max(last, self._expected_at) + timing.probe_ns
         if self._needs_heartbeats(timing):

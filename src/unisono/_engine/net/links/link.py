@@ -32,11 +32,11 @@ class Link:
     """One link to one peer. It sends pings only between `start` and `stop`."""
 
     __slots__ = (
-        "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at", "_outstanding", "_ping_at",
-        "_pings_second", "_pong_streak", "_pongs_needed", "_probes", "_resumed_at", "_silent_since",
-        "_timely_at", "_up_since", "_was_late", "answered_at", "changes", "config", "heartbeats",
-        "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "quality",
-        "_answers", "_arrivals", "_last_latency_ns", "late_handshakes",
+        "_answers", "_arrivals", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
+        "_last_latency_ns", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
+        "_pongs_needed", "_probes", "_resumed_at", "_silent_since", "_timely_at", "_up_since",
+        "_was_late", "answered_at", "changes", "config", "heartbeats", "interval_ns", "is_idle",
+        "is_one_way", "is_up", "late_handshakes", "latency_ns", "losses", "path", "quality",
     )  # fmt: skip
 
     def __init__(
@@ -212,11 +212,16 @@ class Link:
         self._resumed_at = now
         self._silent_since = Nanos(min(self._silent_since + late, now))
 
-    def check_timeout(self, now: Nanos) -> bool:
-        """Mark the link as down and return True if its pings have timed out."""
+    def check_timeout(self, now: Nanos, *, has_alternative: bool) -> bool:
+        """Mark the link as down and return True if its pings have timed out.
+
+        Flapping is penalised only if another link works. Otherwise it is the peer that has paused
+        or failed, and the health monitor decides when it may return.
+        """
         if not self.is_up or now < self._down_at:
             return False
-        self._update_flap_penalty()
+        if has_alternative:
+            self._update_flap_penalty()
         self._set_down()
         self.path.stop()
         return True

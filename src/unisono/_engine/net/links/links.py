@@ -357,7 +357,8 @@ class Links:
         self._compensate_pause(due, now)
         is_undecided = False
         for number, link in self._links.items():
-            if link.check_timeout(now):
+            has_alternative = self.answered_at > link.answered_at + link.config.ping_timeout_ns // 2
+            if link.check_timeout(now, has_alternative=has_alternative):
                 self._on_link_changed(number)
             is_undecided |= link.is_up and link.quality.count_miss(now)
         if is_undecided:
