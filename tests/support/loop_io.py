@@ -17,16 +17,35 @@ from pathlib import Path
 from typing import Any
 
 AUDITED = frozenset(
-    "import open os.chmod os.chown os.link os.listdir os.mkdir os.posix_spawn os.remove os.rename "  # noqa: SIM905
-    "os.rmdir os.scandir os.symlink os.truncate socket.getaddrinfo socket.gethostbyaddr "
-    "socket.gethostbyname socket.getnameinfo sqlite3.connect subprocess.Popen".split()
+    [
+        "import",
+        "open",
+        "os.chmod",
+        "os.chown",
+        "os.link",
+        "os.listdir",
+        "os.mkdir",
+        "os.posix_spawn",
+        "os.remove",
+        "os.rename",
+        "os.rmdir",
+        "os.scandir",
+        "os.symlink",
+        "os.truncate",
+        "socket.getaddrinfo",
+        "socket.gethostbyaddr",
+        "socket.gethostbyname",
+        "socket.getnameinfo",
+        "sqlite3.connect",
+        "subprocess.Popen",
+    ]
 )
 UNAUDITED = {
     os: ("stat", "lstat", "access", "readlink", "statvfs", "fsync", "fdatasync"),
     pwd: ("getpwnam", "getpwuid"),
     grp: ("getgrnam", "getgrgid"),
 }
-IN_MEMORY = ("/proc/", "/dev/shm/", "/sys/")  # noqa: S108
+IN_MEMORY = ("/proc/", "/dev/shm/", "/sys/")
 """File systems without a disk. Names relative to a descriptor count only in `IN_MEMORY_MODULES`."""
 IN_MEMORY_MODULES = ("_engine/ipc/directory.py", "_linux/qb/ring.py")
 ring_threads: set[int] = set()

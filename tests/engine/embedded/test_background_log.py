@@ -25,7 +25,7 @@ class HungHandler(logging.Handler):
 async def test_hung_handler_costs_only_the_records_beyond_the_limit(monkeypatch):
     monkeypatch.setattr(background_log, "RECORDS_MAX", 2)
     monkeypatch.setattr(background_log, "FLUSH_SECONDS_MAX", 30)
-    logger, handler = logging.Logger("test"), HungHandler()  # noqa: LOG001
+    logger, handler = logging.Logger("test"), HungHandler()  # noqa: LOG001  not registered
     logger.addHandler(handler)
     log = BackgroundLog(logger)
     log.acquire()

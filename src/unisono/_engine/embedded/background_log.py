@@ -55,7 +55,7 @@ class BackgroundLog(logging.Filter):
         """Wait for a limited time until the queued records have been handled."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_SECONDS_MAX):
-                while self._is_delivering:  # noqa: ASYNC110  another thread clears it
+                while self._is_delivering:  # the delivering thread clears it
                     await asyncio.sleep(FLUSH_POLL_SECONDS)
 
     def filter(self, record: logging.LogRecord) -> bool:
