@@ -91,7 +91,7 @@ def sigkill(cluster: Cluster, victim: int) -> float:
 
 
 def dead_link(cluster: Cluster, victim: int) -> float:
-    """Cut the victim off from the node to which it passes the token."""
+    """Cut the victim off from the next host, and from no other."""
     return _longest_gap(
         cluster, partial(cluster.drop, *between(victim, _successor(cluster, victim)))
     )
