@@ -11,7 +11,6 @@ from typing import Final
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
-from unisono._client.aio.group import Group
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
 from unisono.replicated._aio.envelope import unwrap, wrap
@@ -391,6 +390,6 @@ def _replica_group(
 ) -> AbstractAsyncContextManager[OrderedGroup]:
     """Return the group to join, marked so that the other replicas do not wait if this one hangs."""
     group = node.group(name, rings=True)
-    if isinstance(group, Group):
+    if hasattr(group, "_is_replica"):  # a `unisono.Group`, which this layer cannot import
         group._is_replica = True
     return group
