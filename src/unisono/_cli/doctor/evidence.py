@@ -22,7 +22,7 @@ LEAD_SECONDS: Final = 3.0
 LAG_SECONDS: Final = 6.0
 """How long after a fault has ended a symptom may still begin."""
 RECOVERY_SECONDS: Final = 30.0
-"""How long after a fault has ended a symptom may last."""
+"""How long after a fault has ended a symptom other than latency may last."""
 RECURRENCE_SECONDS_MAX: Final = 15.0
 """A fault that has occurred repeatedly counts as ongoing for up to this long after it last did."""
 ROW_AGE_MS_MAX: Final = 10_000
@@ -227,7 +227,8 @@ class Evidence:
             return None if covering(min(end, self.now)) else episode
         if claims := covering(episode.last):
             until = max(claim.end for claim in claims)
-            if min(end, self.now) > until + RECOVERY_SECONDS:  # it has outlasted its cause
+            recovery = LAG_SECONDS if episode.kind == Kind.LATENCY else RECOVERY_SECONDS
+            if min(end, self.now) > until + recovery:  # it has outlasted its cause
                 return episode._replace(period=Period(until, end), last=until, occurrences=1)
             if covering(episode.period.start):
                 return None

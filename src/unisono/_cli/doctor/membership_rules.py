@@ -24,6 +24,7 @@ _VERDICTS: Final = {
     "slow": (Cause.LATENCY, "it answered too slowly"),
     "lossy": (Cause.LOSS, "too many of its packets were lost"),
     "stuttering": (Cause.PAUSED, "it stalled again and again"),
+    "unstable": (Cause.UNKNOWN, "it had dropped out repeatedly, for a reason that is not known"),
 }
 """The cause and the description of each reason for which a node is excluded."""
 
@@ -43,15 +44,16 @@ def _is_explained(node: int | None, at: float, findings: Sequence[Finding]) -> b
 def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
     """Report the failure detector's own verdict where the measurements show no cause."""
     for node, group in evidence.by_node(Kind.EXCLUDED):
-        episode = max(group, key=lambda item: (item.reporter == evidence.me, item.last))
-        if any(_is_explained(end, episode.last, findings) for end in (node, episode.reporter)):
+        local = [episode for episode in group if episode.reporter == evidence.me]
+        if not local or any(
+            _is_explained(end, local[-1].last, findings) for end in (node, evidence.me)
+        ):
             continue
-        verdict = episode.detail.rpartition(" ")[2]
-        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, episode.detail))
-        if episode.reporter == evidence.me:
-            text = f"{evidence.name(node)} was excluded from the ring because {reason}"
-            remedy = "Check the load and the network of that node; `unisono view` shows its links"
-            yield evidence.finding(cause, [node], span(group), text, remedy)
+        verdict = local[-1].detail.rpartition(" ")[2]
+        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, f"of the verdict {verdict}"))
+        text = f"{evidence.name(node)} was excluded from the ring because {reason}"
+        remedy = "Check the load and the network of that node; `unisono view` shows its links"
+        yield evidence.finding(cause, [node], span(local), text, remedy)
 
 
 def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
@@ -88,13 +90,24 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
         if any(link["up"] for link in peer["links"])
     }
     explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    quarantines = {
+        peer["node"]: peer["quarantine_ms"]
+        for peer in transport.get("health", ())
+        if peer["state"] == "quarantined"
+    }
     for node in sorted(evidence.nodes - evidence.members - explained - {evidence.me}):
         name = evidence.name(node)
         recent = [item for item in findings if node in item.nodes]
-        if recent and _is_explained(node, evidence.now, recent):
-            text = f"{name} has not rejoined the ring yet"
-            remedy = "Wait: a node that has failed repeatedly must first stay healthy for a while"
-            yield Finding(text, remedy, recent[0].cause, recent[0].nodes)
+        cause, nodes = (recent[0].cause, recent[0].nodes) if recent else (Cause.UNKNOWN, (node,))
+        if node in quarantines:
+            text = f"{name} is in quarantine after its recent faults"
+            remedy = (
+                f"Wait: it rejoins once it has been healthy for {quarantines[node] / 1e3:.0f} s"
+            )
+            yield Finding(text, remedy, cause, nodes)
+        elif node in answering and _is_explained(node, evidence.now, recent):
+            remedy = "Wait a few seconds, then run `unisono doctor` again"
+            yield Finding(f"{name} has not rejoined the ring yet", remedy, cause, nodes)
         elif node in answering or node in evidence.rows:
             text = f"{name} answers but is not in the ring, and the cause is not known"
             remedy = f"Unless it has just started, check {evidence.commands.log} on that node"

@@ -25,6 +25,8 @@ BACKLOG_SECONDS_MIN: Final = 5.0
 """How long a client may lag behind a burst of messages, unless it stops reading."""
 BRIEF_OUTAGE_SECONDS: Final = 2.0
 """The longest outage of a link that a pause of under a second can explain."""
+SIMILAR_PAUSE_RATIO: Final = 0.7
+"""Nodes that were paused for this share of the longest total are reported together."""
 SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
 _PAUSE_REMEDY: Final = (
@@ -115,15 +117,30 @@ def check_pauses(evidence: Evidence) -> Iterator[Finding]:
     for group in concurrent(pauses):
         # A long pause of one node must not implicate others that were briefly busy meanwhile.
         serious = [episode for episode in group if episode.kind != Kind.SHORT_PAUSE] or group
-        nodes, period = {episode.node for episode in serious}, span(serious)
         for episode in group:
             evidence.claim([episode.node], episode.period)
-        text = _describe_pauses(evidence, serious)
-        finding = evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
-        if serious[0].kind != Kind.SHORT_PAUSE or evidence.removals(nodes, period):
-            yield finding
-        elif period.end >= evidence.since:
-            evidence.notes.append(f"{finding.text}; the ring was not affected")
+        for alike in _by_severity(serious, evidence.now):
+            nodes, period = {episode.node for episode in alike}, span(alike)
+            text = _describe_pauses(evidence, alike)
+            finding = evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
+            if alike[0].kind != Kind.SHORT_PAUSE or evidence.removals(nodes, period):
+                yield finding
+            elif period.end >= evidence.since:
+                evidence.notes.append(f"{finding.text}; the ring was not affected")
+
+
+def _by_severity(pauses: list[Episode], now: float) -> Iterator[list[Episode]]:
+    """Yield the pauses of the nodes that were paused longest, and then those of the others."""
+    seconds: dict[int, float] = {}
+    for pause in pauses:
+        total = pause.occurrences * pause.value / 1_000
+        if pause.kind == Kind.STUTTERING:
+            total = (min(pause.period.end, now) - pause.period.start) * pause.value / 100
+        seconds[pause.node] = max(total, seconds.get(pause.node, 0))
+    limit = SIMILAR_PAUSE_RATIO * max(seconds.values())
+    yield [pause for pause in pauses if seconds[pause.node] >= limit]
+    if rest := [pause for pause in pauses if seconds[pause.node] < limit]:
+        yield rest
 
 
 def _describe_pauses(evidence: Evidence, pauses: list[Episode]) -> str:

@@ -105,7 +105,8 @@ def _rank(finding: Finding, now: float) -> tuple[bool, bool]:
     """Return a sort key. A fault that has only just ended may still be causing the others."""
     is_past = finding.end is not None and finding.end < now - RECOVERY_SECONDS
     is_restart = finding.cause is Cause.STOPPED and finding.end is not None
-    return is_past, is_restart or finding.cause is Cause.UNKNOWN
+    is_overload = finding.cause is Cause.PAUSED and len(finding.nodes) > 1
+    return is_past, is_restart or is_overload or finding.cause is Cause.UNKNOWN
 
 
 def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Finding]:

@@ -47,6 +47,9 @@ RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.NODE_LEAVING: Rule(Kind.STOPPED, _OCCURS, "announced that it is stopping", "a"),
     LogEvent.PEER_GONE: Rule(Kind.EXITED, _OCCURS, "its daemon has exited", "a"),
     LogEvent.TOKEN_LOST: Rule(Kind.TOKEN_LOST, _OCCURS, "the token timed out", ""),
+    LogEvent.NODE_EXCLUDED: Rule(Kind.EXCLUDED, _BEGINS, "excluded from the ring: {text}", "a"),
+    LogEvent.EXCLUDED_BY_PEER: Rule(Kind.EXCLUDED, _BEGINS, "excluded by node {a}: {text}"),
+    LogEvent.NODE_READMITTED: Rule(Kind.EXCLUDED, _ENDS, node="a"),
     LogEvent.LINK_DOWN: Rule(Kind.LINK_DOWN, _BEGINS, "link {b} is down", "a", "b"),
     LogEvent.LINK_UP: Rule(Kind.LINK_DOWN, _ENDS, "", "a", "b"),
     LogEvent.LINK_NOT_OPENED: Rule(

@@ -186,6 +186,8 @@ class Observer:
         self._members = self._members.difference(left).union(joined, [self._me])
         stopped = tuple(node for node in left if node in self._leaving)
         self._leaving.clear()
+        for node in set(joined) - {self._me}:  # one that restarts is not readmitted explicitly
+            self._history.end(Subject(Kind.EXCLUDED, node), now)
         detail = f"ring {RingId(NodeId(entry.a), RingSeq(entry.b))}"
         incident = self._history.record(Subject(Kind.RING), now, detail)
         incident.ring = RingChange(tuple(sorted(self._members)), joined, left, stopped)
