@@ -19,8 +19,7 @@ from unisono.testing._simulator.trace import (
     QuorumReported,
 )
 
-QUARANTINE_MIN_NS: Final = 2 * SECOND
-QUARANTINE_MAX_NS: Final = 120 * SECOND
+QUARANTINE_DOUBLINGS_MAX: Final = 5
 FREE_DISTURBANCES: Final = 4
 """The ring changes that a change of faults may cause before back-off must take effect."""
 
@@ -35,7 +34,8 @@ class Bounds:
     retransmit_ns: int = 238 * MS
     poll_ns: int = 100 * MS
     """The interval between probes, which is part of every gap."""
-    quarantine_max_ns: int = QUARANTINE_MAX_NS
+    quarantine_ns: int = 2 * SECOND
+    """The shortest quarantine."""
 
     @classmethod
     def of(cls, settings: Settings, poll_ns: int) -> "Bounds":
@@ -46,6 +46,7 @@ class Bounds:
             detection_ns=ring.token_timeout_ns + ring.consensus_ns,
             retransmit_ns=ring.token_retransmit_ns,
             poll_ns=poll_ns,
+            quarantine_ns=5 * settings.failover.timeout_ns or 2 * ring.token_timeout_ns,
         )
 
     @property
@@ -75,9 +76,14 @@ class Bounds:
         """
         return self.detection_ns - self.retransmit_ns
 
+    @property
+    def quarantine_max_ns(self) -> int:
+        """The longest quarantine."""
+        return self.quarantine_ns << QUARANTINE_DOUBLINGS_MAX
+
     def disturbances(self, elapsed_ns: int) -> int:
         """Return how often one sick node may disturb the ring: twice per doubling quarantine."""
-        doublings = (min(elapsed_ns, self.quarantine_max_ns) // QUARANTINE_MIN_NS).bit_length()
+        doublings = (min(elapsed_ns, self.quarantine_max_ns) // self.quarantine_ns).bit_length()
         return FREE_DISTURBANCES + 2 * (doublings + elapsed_ns // self.quarantine_max_ns)
 
     def stalled_ns(self, elapsed_ns: int) -> int:
@@ -86,7 +92,7 @@ class Bounds:
 
     def readmission_ns(self, exclusions: int) -> int:
         """Return the time within which a recovered node must commit again."""
-        quarantine_ns = min(QUARANTINE_MIN_NS << exclusions, self.quarantine_max_ns)
+        quarantine_ns = min(self.quarantine_ns << exclusions, self.quarantine_max_ns)
         return quarantine_ns + self.degraded_outage_ns
 
 
