@@ -56,6 +56,14 @@ def test_newcomer_does_not_displace_a_member() -> None:
     assert select(5, entries, me=2, votes={1: 2}).best == {2, 3, 4, 5}
 
 
+def test_restarted_node_does_not_displace_a_member() -> None:
+    """Node 2 has returned with a nodelist that lacks node 3, before anyone could exclude it."""
+    one, two, three = nodes = [NodeId(node) for node in (1, 2, 3)]
+    reports = {one: Report({}, 8), two: Report({}, 0), three: Report({two: SILENT}, 8)}
+    electorate = Electorate(dict.fromkeys(nodes, 1), 2)
+    assert Selection(one, reports, electorate, nodes, []).best == {1, 3}
+
+
 def test_newcomer_displaces_a_member_if_that_gives_quorum() -> None:
     entries = {2: {1: OUTSIDE}, 3: {1: SILENT}}
     assert select(3, entries, me=2, votes={1: 2}).best == {1, 2}
@@ -64,6 +72,13 @@ def test_newcomer_displaces_a_member_if_that_gives_quorum() -> None:
 def test_degradation_needs_most_of_the_other_nodes() -> None:
     assert select(5, {1: {5: LOSSY}, 2: {5: LOSSY}}).best == {1, 2, 3, 4, 5}
     assert select(5, {1: {5: LOSSY}, 2: {5: LOSSY}, 3: {5: LOSSY}}).best == {1, 2, 3, 4}
+
+
+def test_degraded_path_costs_one_of_its_ends() -> None:
+    assert select(5, {1: {3: LOSSY}, 3: {1: LOSSY}}).best == {1, 2, 4, 5}
+    hub = {1: {2: LOSSY, 3: LOSSY}, 2: {1: LOSSY}, 3: {1: LOSSY}}
+    assert select(5, hub).best == {2, 3, 4, 5}
+    assert select(5, {1: {3: LOSSY}, 2: {1: OUTSIDE}, 3: {1: LOSSY}}).best == {2, 3, 4, 5}
 
 
 def test_only_as_many_sick_nodes_return_as_quorum_needs() -> None:

@@ -48,7 +48,8 @@ class Selection:
         live: This node, the peers that it reaches, and those that any of them vouches for.
         authorities: The reports from the newest ring that has a majority.
         broken: For each live node, the live nodes that it cannot communicate with.
-        degraded: The nodes that most of the others find degraded, and the commonest verdict.
+        degraded: The nodes that most of the others find degraded, and one end of each path that
+            both its ends find degraded, with the verdict.
         sick: The live nodes that are degraded or in quarantine.
         best: The nodes that should form the cluster's main ring.
         group: The nodes with which this node should form a ring.
@@ -74,6 +75,7 @@ class Selection:
         self.authorities = _find_authorities(self._reports)
         self.broken = self._pairs(BROKEN)
         self.degraded = self._find_degraded()
+        self._blame_degraded_paths()
         self.sick = self._find_sick()
         self.best = self._choose()
         self.group = self.best
@@ -126,6 +128,32 @@ class Selection:
             if 2 * verdicts.total() > len(witnesses - {node})
         }
 
+    def _blame_degraded_paths(self) -> None:
+        """Count one end of each degraded path as degraded, since the ring uses every path.
+
+        Both ends must complain. A node with a fault of its own does not, as all peers look alike.
+        """
+        paths = {
+            (author, node): report.entries[node].verdict
+            for author, report in self._reports.items()
+            for node in report.nodes(DEGRADED).intersection(self._reports)
+            if author in self._reports[node].nodes(DEGRADED)
+        }
+        while paths := {p: v for p, v in paths.items() if self.degraded.keys().isdisjoint(p)}:
+            outsiders, ends = self._outsiders(), Counter(author for author, _ in paths)
+            _, _, blamed = max((node in outsiders, count, node) for node, count in ends.items())
+            self.degraded[blamed] = min(v for (author, _), v in paths.items() if author == blamed)
+
+    def _outsiders(self) -> set[NodeId]:
+        """Return the nodes that the main ring excludes, or that say they are not part of it.
+
+        The latter include a member that has just restarted, which no one has excluded yet.
+        """
+        if not self.authorities:
+            return set()
+        ringless = {node for node, report in self._reports.items() if not report.quorate_ring}
+        return ringless.union(*(report.excluded for report in self.authorities.values()))
+
     def _find_sick(self) -> set[NodeId]:
         sick = set(self.degraded)
         for report in (self._reports[self._me], *self.authorities.values()):
@@ -152,7 +180,7 @@ class Selection:
 
     def _weights(self, per_incumbent: int = _PER_INCUMBENT) -> dict[NodeId, int]:
         """Rank nodes by votes, then incumbents first, then by how few complaints involve them."""
-        outsiders = set[NodeId]().union(*(r.excluded for r in self.authorities.values()))
+        outsiders = self._outsiders()
         complaints = self._pairs(_COMPLAINTS)
         return {
             node: self._electorate.votes[node] * _PER_VOTE

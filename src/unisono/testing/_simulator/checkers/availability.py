@@ -19,7 +19,7 @@ from unisono.testing._simulator.trace import (
     QuorumReported,
 )
 
-QUARANTINE_DOUBLINGS_MAX: Final = 5
+QUARANTINE_MAX_NS: Final = 120 * SECOND
 FREE_DISTURBANCES: Final = 4
 """The ring changes that a change of faults may cause before back-off must take effect."""
 
@@ -36,6 +36,7 @@ class Bounds:
     """The interval between probes, which is part of every gap."""
     quarantine_ns: int = 2 * SECOND
     """The shortest quarantine."""
+    quarantine_max_ns: int = QUARANTINE_MAX_NS
 
     @classmethod
     def of(cls, settings: Settings, poll_ns: int) -> "Bounds":
@@ -75,11 +76,6 @@ class Bounds:
         The token timer may have been running for as long as an idle ring holds the token.
         """
         return self.detection_ns - self.retransmit_ns
-
-    @property
-    def quarantine_max_ns(self) -> int:
-        """The longest quarantine."""
-        return self.quarantine_ns << QUARANTINE_DOUBLINGS_MAX
 
     def disturbances(self, elapsed_ns: int) -> int:
         """Return how often one sick node may disturb the ring: twice per doubling quarantine."""
