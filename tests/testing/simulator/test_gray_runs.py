@@ -60,7 +60,9 @@ SEEDS_IN_CI = (3, 14)
 
 def cell(*values: str) -> Any:
     name = "/".join(values)
-    return pytest.param(*values, id=name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow)
+    return pytest.param(
+        *values, id=name, marks=pytest.mark.long if name in IN_CI else pytest.mark.slow
+    )
 
 
 @pytest.mark.parametrize(
