@@ -173,7 +173,7 @@ class Selection:
                 clique = best_clique({node: weights[node] for node in nodes}, self.broken)
                 if self._electorate.is_quorum(clique):
                     return clique
-        return clique
+        return best_clique(by_votes, self.broken)
 
     def _sickness(self, node: NodeId) -> tuple[bool, NodeId]:
         return node in self.degraded, node
