@@ -25,6 +25,17 @@ def test_ring_survives_shrinking_path(transport: str, fault: str) -> None:
     assert_undisturbed(cluster, gap_ms=1_000)
 
 
+@pytest.mark.parametrize("direction", ["in", "out"])
+def test_member_behind_unusable_path_is_excluded(transport: str, direction: str) -> None:
+    cluster = gray_cluster(3, Deployment(transport))
+    cluster.form()
+    cluster.degrade(f"mtu 3 400 {direction}")
+    cluster.wait(4)
+    report = cluster.meter.report(NodeId(1))
+    assert report.members == (1, 2) and report.ring_changes == 1 and not report.quorum_losses
+    assert report.longest_gap_ns < 3_000 * MS
+
+
 def test_newcomer_on_narrow_path_joins_without_delay(transport: str) -> None:
     cluster = gray_cluster(3, Deployment(transport))
     cluster.degrade("mtu 3 576")
@@ -56,7 +67,7 @@ def test_degraded_link_stops_delaying_the_ring(transport: str, fault: str) -> No
     cluster = gray_cluster(3, Deployment(transport, links=2))
     cluster.form()
     cluster.degrade(fault)
-    cluster.wait(4)
+    cluster.wait(8 if transport == "knet" else 4)  # knet sends fewer heartbeats
     cluster.meter.reset()
     cluster.wait(2)
     assert_undisturbed(cluster, gap_ms=120)

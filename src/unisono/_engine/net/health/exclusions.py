@@ -76,7 +76,7 @@ class Exclusions:
             return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
         if peer.state is Verdict.ABSENT:
             return Nanos(0)
-        if not timing.is_fast:
+        if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
             return NEVER
         # A node without witnesses is probably the one that is cut off, or the whole network is
         # down. It gives up its quorum one timeout after the others may have moved on.
