@@ -89,6 +89,11 @@ def run_with_mutant(mutant: Mutant, seed: int) -> Catch | None:
     return Catch(outcome.name, seed) if outcome.name else None
 
 
+def is_caught(mutant: Mutant, seeds: Iterable[int]) -> bool:
+    """Return True if one of `seeds` fails with the mutant and passes without it."""
+    return any(run_with_mutant(mutant, seed) and not _run(mutant, seed).name for seed in seeds)
+
+
 def find_catch(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
     """Return the first catch among `seeds`, or None if the mutant survives them all."""
     crash: Catch | None = None

@@ -1,4 +1,4 @@
-"""Tests for the mutation harness, and that each mutant is caught at its recorded seed."""
+"""Tests for the mutation harness, and that each mutant is caught."""
 
 import pytest
 
@@ -9,10 +9,11 @@ from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.replication import REPLICATION
-from tests.mutants.search import CRASH_KINDS, run_with_mutant
+from tests.mutants.search import CRASH_KINDS, is_caught, run_with_mutant
 from unisono._engine.totem.timers import Timers
 
 RECORDED = {result.mutant: result for result in results.load()}
+FALLBACK_SEEDS = range(1, 101)
 
 
 def test_mutant_names_are_unique() -> None:
@@ -39,10 +40,12 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTANTS)
-def test_mutant_is_caught_at_recorded_seed(name: str) -> None:
-    seed = RECORDED[name].seed
-    assert run_with_mutant(MUTANTS[name], seed), (
-        f"survived its seed {seed}: run make mutants MUTANTS={name}"
+def test_mutant_is_caught(name: str) -> None:
+    """A change to the engine's timing alters every run, so the recorded seed is only a shortcut."""
+    mutant, seed = MUTANTS[name], RECORDED[name].seed
+    assert run_with_mutant(mutant, seed) or is_caught(mutant, FALLBACK_SEEDS), (
+        f"survived its seed {seed} and seeds up to {FALLBACK_SEEDS[-1]}: "
+        f"run make mutants MUTANTS={name}"
     )
 
 

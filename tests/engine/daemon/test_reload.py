@@ -209,9 +209,10 @@ async def test_removed_node_is_excluded_after_reload(ring_class, tmp_path):
         ring.files = dict.fromkeys((1, 2), lambda settings: replace(settings, nodes=two))
         ring.nodes[1].on_sighup()
         await ring.until_agreed(1, 2)
-        async with asyncio.timeout(SECONDS_MAX):  # the transport gives node 3 a moment to leave
-            while len(ring.nodes[1].status_report()["transport"].get("peers", [])) > 1:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+        # The transport gives node 3 a moment to leave.
+        await ring.until(
+            lambda: len(ring.nodes[1].status_report()["transport"].get("peers", [])) <= 1
+        )
         ring.nodes[3].close()
 
 

@@ -26,4 +26,4 @@ async def test_large_status_is_sent_only_to_permitted_clients(tmp_path: Path) ->
             await asyncio.to_thread(read_status, status_endpoint(tmp_path))
     finally:
         server.close()
-    assert not list(tmp_path.iterdir())
+    assert not await asyncio.to_thread(lambda: list(tmp_path.iterdir()))

@@ -6,7 +6,6 @@ burst of reports costs one evaluation.
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from statistics import median_low
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.errors import WireError
@@ -310,10 +309,13 @@ class HealthMonitor:
         return verdicts
 
     def _is_outlier(self, peer: PeerHealth, kind: Verdict) -> bool:
-        others = [
+        others = sorted(
             self._peers[n].quality.severity[kind] for n in self._reachable() if n != peer.node
-        ]
-        return bool(others) and peer.quality.severity[kind] >= OUTLIER_FACTOR * median_low(others)
+        )
+        if not others:
+            return False
+        low_median = others[(len(others) - 1) // 2]
+        return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
 
     def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
         exclusions = self._exclusions

@@ -164,11 +164,11 @@ class GrayCluster(LinkedCluster):
             self.probes[record.process.node].on_commit()
 
 
-class _SecureGrayCluster(GrayCluster, SecureCluster):  # type: ignore[misc]  # The bases narrow the type of `nodes`.
+class _SecureGrayCluster(GrayCluster, SecureCluster):
     pass
 
 
-class _KnetGrayCluster(GrayCluster, KnetCluster):  # type: ignore[misc]  # The bases narrow the type of `nodes`.
+class _KnetGrayCluster(GrayCluster, KnetCluster):
     pass
 
 

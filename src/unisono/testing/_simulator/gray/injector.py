@@ -9,7 +9,10 @@ from unisono.testing._simulator.gray.fault import NETWORK_KINDS, GrayFault
 from unisono.testing._simulator.linked_cluster import LinkedCluster
 
 IPV4_UDP_HEADER_BYTES: Final = 28
-_CLIENTS: Final = {"greedy_client": GreedyClient, "stopped_client": StoppedClient}
+_CLIENTS: Final[dict[str, type[GreedyClient | StoppedClient]]] = {
+    "greedy_client": GreedyClient,
+    "stopped_client": StoppedClient,
+}
 
 
 class Injector:
