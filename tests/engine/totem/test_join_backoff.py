@@ -38,6 +38,15 @@ def test_node_that_stalls_a_majority_uses_up_its_free_attempts() -> None:
         assert waits(backoff, 0.5) == is_blamed
 
 
+def test_second_stall_costs_only_the_initial_delay() -> None:
+    """A node that has crashed twice while joining may be healthy the third time."""
+    backoff = JoinBackoff()
+    for _ in range(2):
+        backoff.proposers.add(OTHER)
+        backoff.on_ring_formed(RING, RING, SECOND, Nanos(0), stalled_majority=True)
+    assert backoff.until == SECOND
+
+
 def test_disagreeing_node_is_ignored_indefinitely() -> None:
     backoff = JoinBackoff()
     fail(backoff, FREE_ATTEMPTS + 1)

@@ -263,6 +263,11 @@ class ServiceManager:
         """Whether this partition is quorate. Always True without a quorum provider."""
         return self._context.is_quorate
 
+    @property
+    def is_quorum_withheld(self) -> bool:
+        """Whether this partition has quorum, but clients learn that only after a disk write."""
+        return self._context.find(Quorum).is_withheld
+
     def reader(self, client: ClientId) -> Reader | None:
         """Return what flow control needs to know about a local client, or None if it is gone."""
         connection = self._connections.get(client)

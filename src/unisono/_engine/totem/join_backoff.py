@@ -70,10 +70,10 @@ class JoinBackoff:
         has_lost_member = not set(previous) <= set(members)
         if has_lost_member:
             self.end_delay(self._entries.keys(), now)
-        attempts = FREE_ATTEMPTS if stalled_majority and not has_lost_member else 1
+        is_blamed = stalled_majority and not has_lost_member
         if len(members) > 1:  # a single node has no ring to protect
             for node in self.proposers.difference(previous, members):
-                self._record_failure(node, attempts, base_delay_ns, now)
+                self._record_failure(node, base_delay_ns, now, is_blamed=is_blamed)
         self.proposers.clear()
 
     def on_rejected_proposal(self, node: NodeId, now: Nanos) -> None:
@@ -110,9 +110,11 @@ class JoinBackoff:
             self._entries[node] = entry
         return entry
 
-    def _record_failure(self, node: NodeId, attempts: int, base_delay_ns: int, now: Nanos) -> None:
+    def _record_failure(
+        self, node: NodeId, base_delay_ns: int, now: Nanos, *, is_blamed: bool
+    ) -> None:
         entry = self._entry(node, now)
-        entry.attempts += attempts
+        entry.attempts = max(entry.attempts + 1, FREE_ATTEMPTS if is_blamed else 0)
         doublings = entry.attempts - FREE_ATTEMPTS - 1
         if doublings >= 0:
             entry.until = Nanos(now + (base_delay_ns << min(doublings, DOUBLINGS_MAX)))

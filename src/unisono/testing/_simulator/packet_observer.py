@@ -194,7 +194,7 @@ class PacketObserver:
         votes = status.get("votes")
         if votes is not None:
             total, expected, quorum = votes["total"], votes["expected"], votes["quorum"]
-            now, quorate = self._scheduler.now, group.quorate
+            now, quorate = self._scheduler.now, group.quorate or group.is_quorum_withheld
             fact = trace.QuorumEvaluated(now, self.process, quorate, total, expected, quorum)
             for listener in self._quorum_listeners:
                 listener(fact)
