@@ -706,6 +706,17 @@ def test_joins_are_discarded_after_process_pause() -> None:
     assert ring.machines[1].state is State.OPERATIONAL
 
 
+def test_pause_while_gathering_fails_no_candidate() -> None:
+    ring = Ring(3)
+    ring.form()
+    one = ring.machines[1]
+    one.submit(ReformRing(), ring.now)
+    resumed = Nanos(ring.now + SETTINGS.consensus_ns + MS)
+    one.expire(resumed)
+    assert one.state is State.GATHER
+    assert one.counters["consensus_timeouts"] == 0
+
+
 def test_representative_holds_idle_token_until_cancelled() -> None:
     ring = Ring(3)
     ring.form()

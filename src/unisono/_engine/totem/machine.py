@@ -182,7 +182,9 @@ class Totem:
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due at `now`."""
         pause = self._ring.pause
-        if pause.has_missed_token(now):
+        if self._ring.state is State.GATHER and pause.was_paused(now):
+            self._ring.resume_after_pause(now)
+        elif pause.has_missed_token(now):
             pause.flush_stale_input(now)
             # Handle the token loss first, so that a token held during the pause is not used.
             self._context.timers.deadlines[Timer.TOKEN] = 0

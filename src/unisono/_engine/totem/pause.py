@@ -11,7 +11,7 @@ from unisono._base.ids import MS, Nanos
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Discard, Log
 from unisono._engine.totem.context import Context
-from unisono._engine.totem.timers import Timer
+from unisono._engine.totem.timers import NEVER, Timer
 
 TICKS_PER_TOKEN_TIMEOUT: Final = 5
 
@@ -38,6 +38,12 @@ class PauseDetector:
     def has_missed_token(self, now: Nanos) -> bool:
         """Return True if the token timeout expired while the process was paused."""
         return self._context.timers.deadlines[Timer.TOKEN] <= now and self.was_paused(now)
+
+    def extend(self, timer: Timer, now: Nanos) -> None:
+        """Postpone a running timer by the length of the pause."""
+        deadlines = self._context.timers.deadlines
+        if deadlines[timer] != NEVER:
+            deadlines[timer] += now - self._ticked_at
 
     def flush_stale_input(self, now: Nanos) -> None:
         """Log the pause and ask the driver to discard all unread datagrams."""

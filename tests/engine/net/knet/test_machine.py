@@ -10,7 +10,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import SendAll, SendTo
+from unisono._base.ring_interface import RingInstalled, SendAll, SendTo
 from unisono._engine.net.knet.context import KnetContext
 from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
 from unisono._engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
@@ -151,6 +151,25 @@ def test_traffic_fails_over_and_back() -> None:
     assert network.statistics(1, 2, 0) | {"connected": 1, "down_count": 1, "up_count": 2} == (
         network.statistics(1, 2, 0)
     )
+
+
+@pytest.mark.parametrize("is_recent", [True, False])
+def test_recent_unicast_is_sent_when_the_link_comes_up(is_recent: bool) -> None:
+    network = Network(2)
+    network.form()
+    for number in (1, 2):  # A silent node that is not a member would be excluded.
+        network.submit(number, RingInstalled(RingId(NodeId(1), RingSeq(4)), (NodeId(1), NodeId(2))))
+    network.lose = lambda *_: True
+    network.run_until(lambda: bool(network.logged(1, LogEvent.LINK_DOWN)))
+    network.submit(1, SendTo(NodeId(2), b"old"))
+    network.run(2_000)
+    network.lose = lambda *_: False
+    for _ in range(50):
+        if is_recent and len(network.logged(1, LogEvent.LINK_UP)) == 1:
+            network.submit(1, SendTo(NodeId(2), b"recent"))
+        network.run(100)
+    assert len(network.logged(1, LogEvent.LINK_UP)) == 2
+    assert network.frames[2] == ([(1, b"recent")] if is_recent else [])
 
 
 def test_process_pause_does_not_take_link_down() -> None:

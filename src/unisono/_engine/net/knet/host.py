@@ -51,7 +51,7 @@ class Host:
 
     __slots__ = (
         "_assembly", "_has_sent", "_mtu_probes", "_window", "compressed", "control", "counters",
-        "links", "node", "statistics",
+        "links", "node", "statistics", "unsent",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, config: LinkConfig, now: Nanos, nonce: bytes) -> None:
@@ -73,6 +73,8 @@ class Host:
         self._window = MessageWindow()
         self._assembly: Assembly[None] = Assembly()
         self._has_sent = False
+        self.unsent: tuple[Nanos, Sequence[bytes]] | None = None
+        """The last unicast that was submitted while no link was up, and when."""
         """Whether we have sent a message to this host."""
         self._mtu_probes: dict[tuple[int, int], int] = {}
         """The timestamp of the last MTU probe for each link and IP packet size."""

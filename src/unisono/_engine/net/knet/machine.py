@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
@@ -68,6 +68,8 @@ RELOAD_BACKOFF_NS: Final = SECOND
 """The initial interval between `CryptoDiffers` effects; it doubles, as the cause can be forged."""
 RELOAD_BACKOFF_NS_MAX: Final = 64 * SECOND
 """The longest interval between `CryptoDiffers` effects, and the quiet period that resets it."""
+UNSENT_AGE_NS_MAX: Final = 500 * MS
+"""How long a unicast may wait for a link to come up."""
 OLD_CRYPTO_TIMEOUT_NS: Final = 10 * SECOND
 """How long the old settings stay accepted after we follow a peer to the new ones.
 
@@ -267,6 +269,8 @@ class KnetTransport:
     def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
         recipients = self._find_recipients(target)
         if not recipients.paths:
+            if target in self._hosts and target not in self._health.excluded:
+                self._hosts[target].unsent = now, datagrams
             return
         self._is_stale |= self._health.on_frames_sent(now)
         small: list[bytes] = []
@@ -432,12 +436,27 @@ class KnetTransport:
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, host.node, number))
         self._effects += host.links.take_effects(host.node)
+        if host.unsent is not None and host.links.any_up:
+            self._send_unsent(host, *host.unsent, now)
         if host.links.gone:
             self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
             host.links.stop(now)
             host.control.on_exit()
             self._health.on_exit(host.node, now)
             self._start_host(host, now)
+
+    def _send_unsent(
+        self, host: Host, submitted: Nanos, datagrams: Sequence[bytes], now: Nanos
+    ) -> None:
+        """Send a recent token to a host whose link has just come up.
+
+        The joins of a host that resumes after a pause arrive before its link counts as up. The
+        commit token that answers them would otherwise wait a second for its retransmission.
+        """
+        host.unsent = None
+        if now - submitted <= UNSENT_AGE_NS_MAX:
+            self._invalidate_caches()
+            self._send(datagrams, host.node, now)
 
     def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
         """Send the pings and MTU probes that the host's links have queued."""
