@@ -40,26 +40,27 @@ def test_full_disk_is_reported_to_other_targets(make_log, syslog):
     assert error_text.endswith("Log target /dev/full is losing lines: No space left on device")
 
 
-@pytest.fixture
-def small_files() -> Iterator[None]:
-    """Limit files to 100 bytes for the duration of the block."""
+@contextmanager
+def files_limited_to(size: int) -> Iterator[None]:
+    """Limit the size of all files. Keep the block short: pytest's output may be a file too."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     before = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (100, hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    signal.signal(signal.SIGXFSZ, before)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+        signal.signal(signal.SIGXFSZ, before)
 
 
-def test_line_after_partial_write_starts_on_new_line(tmp_path, small_files):
+def test_line_after_partial_write_starts_on_new_line(tmp_path):
     descriptor = os.open(tmp_path / "log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     stream = LineStream(descriptor)
-    stream.write("a" * 59 + "\n")
-    for line in ("b" * 59 + "\n", "lost\n"):
-        with pytest.raises(OSError, match="File too large"):
-            stream.write(line)
-    hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
-    resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))
+    with files_limited_to(100):
+        stream.write("a" * 59 + "\n")
+        for line in ("b" * 59 + "\n", "lost\n"):
+            with pytest.raises(OSError, match="File too large"):
+                stream.write(line)
     stream.write("c\n")
     stream.write("d\n")
     stream.close()

@@ -279,9 +279,10 @@ class Lock:
                 opened = link.request_on(connection, request, now() + link.timeout)
                 link.release(Close(opened.handle))
             except ClusterError as error:
-                if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT, CsError.BAD_HANDLE):
-                    raise self._lost_error(error) from error
+                # A loss that was reported in the meantime explains more than the request's error.
                 if connection.core.loss_reason is None:
+                    if error.code in (CsError.TRY_AGAIN, CsError.TIMEOUT, CsError.BAD_HANDLE):
+                        raise self._lost_error(error) from error
                     raise
         if (reason := connection.core.loss_reason) is not None:
             raise self._lost_error(reason)
