@@ -81,9 +81,20 @@ def test_degraded_path_costs_one_of_its_ends() -> None:
     assert select(5, {1: {3: LOSSY}, 2: {1: OUTSIDE}, 3: {1: LOSSY}}).best == {2, 3, 4, 5}
 
 
+def test_sick_member_stays_until_its_replacement_has_joined() -> None:
+    one, two, three = nodes = [NodeId(node) for node in (1, 2, 3)]
+    electorate = Electorate(dict.fromkeys(nodes, 1), 2)
+    for ring, best in ((0, {1, 2, 3}), (8, {2, 3})):
+        reports = {one: Report({}, 8), two: Report({one: LOSSY}, 8)}
+        reports[three] = Report({one: LOSSY}, ring)
+        assert Selection(two, reports, electorate, nodes, []).best == best
+
+
 def test_only_as_many_sick_nodes_return_as_quorum_needs() -> None:
     entries = {author: {3: SILENT, 4: LOSSY, 5: QUARANTINED} for author in (1, 2)}
     entries[5] = {4: LOSSY}
+    assert select(5, entries).best == {1, 2, 4, 5}  # node 4 is a member, and 5 has yet to join
+    entries[1][4] = Entry(Verdict.LOSSY, is_excluded=True)
     assert select(5, entries).best == {1, 2, 5}
 
 

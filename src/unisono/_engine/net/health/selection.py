@@ -77,7 +77,7 @@ class Selection:
         self.degraded = self._find_degraded()
         self._blame_degraded_paths()
         self.sick = self._find_sick()
-        self.best = self._choose()
+        self.best = self._keep_needed_members(self._choose())
         self.group = self.best
         if me not in self.best:
             others = {node: self._weights()[node] for node in self.live - self.best}
@@ -174,6 +174,17 @@ class Selection:
                 if self._electorate.is_quorum(clique):
                     return clique
         return best_clique(by_votes, self.broken)
+
+    def _keep_needed_members(self, clique: frozenset[NodeId]) -> frozenset[NodeId]:
+        """Add the sick members whose votes the ring needs until their replacements have joined.
+
+        Otherwise the ring would lose its quorum, call them back, and drop them again, indefinitely.
+        """
+        ring = {*self.authorities, *self.corosync} - self._outsiders()
+        for node in sorted((self.sick & ring) - clique, key=self._sickness):
+            if not self._electorate.is_quorum(ring & clique) and not self.broken[node] & clique:
+                clique |= {node}
+        return clique
 
     def _sickness(self, node: NodeId) -> tuple[bool, NodeId]:
         return node in self.degraded, node

@@ -20,6 +20,8 @@ from unisono.testing._simulator.trace import (
 )
 
 QUARANTINE_MAX_NS: Final = 120 * SECOND
+LOSS_WINDOW_PINGS: Final = 64
+TOLERANT_PING_NS: Final = 200 * MS
 FREE_DISTURBANCES: Final = 4
 """The ring changes that a change of faults may cause before back-off must take effect."""
 
@@ -89,7 +91,9 @@ class Bounds:
     def readmission_ns(self, exclusions: int) -> int:
         """Return the time within which a recovered node must commit again."""
         quarantine_ns = min(self.quarantine_ns << exclusions, self.quarantine_max_ns)
-        return quarantine_ns + self.degraded_outage_ns
+        # Before its quarantine starts, a lossy node's lost pings must leave the loss window.
+        window_ns = LOSS_WINDOW_PINGS * (self.failover_ns // 4 or TOLERANT_PING_NS)
+        return window_ns + quarantine_ns + self.degraded_outage_ns
 
 
 BOUNDS: Final = Bounds()

@@ -1,0 +1,33 @@
+"""Tests that the availability checkers catch every mutant of failure detection and quarantine."""
+
+import pytest
+
+from tests.mutants.gray import GRAY, GrayCase
+from unisono.testing._simulator.checkers import Violation
+from unisono.testing._simulator.gray.cluster import gray_cluster
+from unisono.testing._simulator.gray.deployment import Deployment
+
+each_case = pytest.mark.parametrize("case", GRAY, ids=[case.mutant.name for case in GRAY])
+
+
+def run(case: GrayCase) -> None:
+    cluster = gray_cluster(3, Deployment("knet", case.failover_ms, token_ms=1_000))
+    cluster.form()
+    for fault in case.faults:
+        cluster.degrade(fault)
+        cluster.wait(3)
+    cluster.wait(28)
+
+
+@pytest.mark.long
+@each_case
+def test_mutant_is_caught_by_gray_faults(case: GrayCase) -> None:
+    with case.mutant.applied(), pytest.raises(Violation) as caught:
+        run(case)
+    assert caught.value.name == case.checker
+
+
+@pytest.mark.slow
+@each_case
+def test_same_faults_pass_without_the_mutant(case: GrayCase) -> None:
+    run(case)
