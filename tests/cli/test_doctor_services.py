@@ -85,6 +85,8 @@ def crash_and_read_dump(
     assert main([*arguments, "--request"]) == 0
     requested = json.loads(capsys.readouterr().out)
     assert (requested["pid"], requested["why"], requested["running"]) == (pid, "requested", True)
+    # The file appears before the daemon learns that it has been written.
+    daemon.wait_until(lambda: "Wrote blackbox dump" in daemon.log.read_text(), "log the dump")
     daemon.send_signal(signal.SIGSEGV)
     daemon.wait(60)
     daemon.kill()
