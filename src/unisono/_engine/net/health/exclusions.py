@@ -73,6 +73,8 @@ class Exclusions:
         if node in selection.live:
             is_first = selection.is_quorate and selection.is_arbiter
             wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
+            if is_first and timing.is_fast and selection.is_conclusive(node):
+                wait_ns = 0  # every node has spoken, so there is nothing to wait for
             return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
         if peer.state is Verdict.ABSENT:
             return Nanos(0)

@@ -103,6 +103,17 @@ class Selection:
         ]
         return self._electorate.is_quorum(witnesses)
 
+    def is_conclusive(self, node: NodeId) -> bool:
+        """Return True if each node of the main ring vouches for `node` or has mutually lost it."""
+        lost = self._reports.get(node, Report()).nodes(UNRESPONSIVE)
+        return all(
+            node
+            in self._reports.get(other, Report()).nodes(
+                UNRESPONSIVE if other in lost else RESPONSIVE
+            )
+            for other in self.best - {node}
+        )
+
     def conflicts(self, node: NodeId) -> set[NodeId]:
         """Return the nodes of the main ring that the live `node` cannot communicate with."""
         return self.broken[node] & self.best
