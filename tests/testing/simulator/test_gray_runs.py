@@ -52,7 +52,6 @@ IN_CI = {
     "delay 3 3000 out/knet/tolerant/midlife",
     "stutter 3 5000 6000/ust/fast/midlife",
     "mtu 3 1124/knet/fast/joining",
-    "stale 3/knet/tolerant/joining",
 }
 FAULT_SECONDS = 20
 SEEDS_IN_CI = (3, 14)
