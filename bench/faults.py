@@ -181,9 +181,10 @@ def failures(result: Metrics, control: Metrics | None) -> list[str]:
         return [*reasons, "no result of Corosync to compare with"]
     limits = {name: control[name] * TOLERANCE_FACTOR + slack for name, slack in TOLERANCES.items()}
     if control["stalled_s"]:
-        del limits[
-            "latency_s"
-        ]  # A stalled sender takes no samples, so the median would flatter it.
+        # A stalled sender takes no samples, so the median would flatter it.
+        del limits["latency_s"]
+    if result["stalled_s"] + TOLERANCES["stalled_s"] < control["stalled_s"]:
+        del limits["ring_changes"]  # changing the ring is better than stalling it
     if not has_healthy_majority:
         limits["quorum_losses"] = control["quorum_losses"]
     return reasons + [

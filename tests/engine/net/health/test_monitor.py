@@ -130,6 +130,22 @@ def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 3), 0)
 
 
+@pytest.mark.parametrize("fault", ["stutter 3 1500 1800", "flap 3 1200 1500"])
+def test_node_that_stutters_from_its_start_is_kept_out(fault: str) -> None:
+    cluster = gray_cluster(3, TOLERANT, checkers=[Liveness()])
+    cluster.form([1, 2])
+    cluster.start(NodeId(3))
+    cluster.wait(0.3)
+    cluster.degrade(fault)
+    cluster.wait(3)
+    cluster.meter.reset()
+    cluster.wait(6)
+    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2), 0)
+    cluster.restore()
+    cluster.wait(6)
+    assert seen(cluster).members == (1, 2, 3)
+
+
 def test_partly_reachable_newcomer_does_not_disturb_the_ring() -> None:
     cluster = gray_cluster(3, FAST, checkers=[Liveness()])
     cluster.form([2, 3])

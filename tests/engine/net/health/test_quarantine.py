@@ -33,6 +33,6 @@ def test_relapse_restarts_the_period() -> None:
     assert fail(quarantine, is_degraded=True) == 2
     for seconds, is_healthy in ((2, True), (3, False), (4, True), (5, True)):
         quarantine.observe(at(seconds), is_healthy=is_healthy)
-    assert quarantine.ends_at == at(6)
-    quarantine.observe(at(6), is_healthy=True)
+    assert not quarantine.try_end(at(5))
+    assert quarantine.try_end(at(6))
     assert not quarantine.is_active

@@ -8,7 +8,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.peer import PeerHealth
-from unisono._engine.net.health.reports import BROKEN, DEGRADED, Report, Verdict
+from unisono._engine.net.health.reports import BROKEN, DEGRADED, UNRESPONSIVE, Report, Verdict
 from unisono._engine.net.health.selection import Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 
@@ -122,7 +122,7 @@ def _find_cause(node: NodeId, selection: Selection, reports: Mapping[NodeId, Rep
         return "narrow"
     if node not in selection.live:
         return "one_way" if Verdict.ONE_WAY in verdicts else "silent"
-    if node in reports and reports[node].nodes(BROKEN) >= selection.best - {node}:
+    if node in reports and reports[node].nodes(UNRESPONSIVE) >= selection.best - {node}:
         return "one_way"  # its reports arrive, but it receives nothing
     if Verdict.HEALTHY not in verdicts and verdicts & {Verdict.SUSPECT, Verdict.SILENT}:
         return "silent"

@@ -60,12 +60,15 @@ class HealthMonitor:
 
     __slots__ = (
         "_config", "_evaluate_at", "_evaluated_at", "_exclude", "_exclusions", "_gossip",
-        "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq", "_successor",
-        "_timing", "deadline", "excluded", "malformed",
+        "_is_knet", "_is_unisono", "_journal", "_me", "_outbox", "_peers", "_quorum", "_ring_seq",
+        "_successor", "_timing", "deadline", "excluded", "malformed",
     )  # fmt: skip
 
-    def __init__(self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool]) -> None:
+    def __init__(
+        self, me: NodeId, now: Nanos, is_unisono: Callable[[NodeId], bool], *, is_knet: bool = False
+    ) -> None:
         """Create the monitor. `is_unisono` tells whether a peer understands control messages."""
+        self._is_knet = is_knet
         self._me = me
         self._is_unisono = is_unisono
         self._config = LinkConfig({})
@@ -188,6 +191,12 @@ class HealthMonitor:
             self._gossip.resend(now)
             if state is not Verdict.ABSENT:
                 self._exclusions.settled_at = Nanos(now + self._timing.settle_ns)
+            elif self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
+                # libknet needs about this long for a link. Being quicker would let in stuttering
+                # nodes that Corosync keeps out, and then Corosync's timers would protect them.
+                peer.quarantine.begin(self._timing.token_ns * 5 // 8)
+        if peer.quarantine.try_end(now):
+            self._request_evaluation(now)
         # Degradation is relative to the other peers, so it can change with any measurement.
         if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
             self._request_evaluation(now)
@@ -280,7 +289,6 @@ class HealthMonitor:
             self._exclusions.due_at,
             self._journal.due_at,
             self._gossip.expires_at(timing),
-            *(peer.quarantine.ends_at for peer in peers),
             *(Nanos(peer.added_at + timing.token_ns) for peer in peers if peer.is_unseen),
         )
 
@@ -351,7 +359,9 @@ class HealthMonitor:
                     base_ns = self._timing.quarantine_ns
                     peer.quarantine.on_excluded(base_ns, now, is_degraded=is_degraded)
             is_connected = node in selection.live and not selection.conflicts(node)
-            peer.quarantine.observe(now, is_healthy=is_connected and not is_degraded)
+            # With fast failover, a peer becomes suspect too easily for that to count.
+            is_steady = self._timing.is_fast or peer.state is Verdict.HEALTHY
+            peer.quarantine.observe(now, is_healthy=is_connected and is_steady and not is_degraded)
 
     def _instruct_ring(self, selection: Selection, electorate: Electorate) -> None:
         failed = self.excluded

@@ -12,8 +12,8 @@ ROUND_TRIPS: Final = 8
 PINGS: Final = 64
 """The number of pings in the loss window."""
 PINGS_MIN: Final = 24
-LOSS_RUN_MAX: Final = 3
-"""The most consecutive losses that are counted, so that an outage does not look like loss."""
+LOSS_RUN_MAX: Final = 6
+"""The most consecutive losses that count as such. A longer run is an outage."""
 LOSSY: Final = 0.17
 """The round-trip loss at which a peer becomes lossy. It recovers at half of that."""
 STALL_WINDOW_TIMEOUTS: Final = 6
@@ -94,7 +94,7 @@ class Quality:
         for is_answered in self._pings.values():
             if is_answered:
                 answered += 1
-                lost += min(run, LOSS_RUN_MAX)
+                lost += run if run <= LOSS_RUN_MAX else 0
                 run = 0
             else:
                 run += 1

@@ -7,7 +7,6 @@ node must be healthy without interruption for a period that doubles each time.
 from typing import Final
 
 from unisono._base.ids import SECOND, Nanos
-from unisono._engine.net.health.timing import NEVER
 
 PERIOD_NS_MAX: Final = 120 * SECOND
 MEMORY_PERIODS: Final = 30
@@ -33,12 +32,10 @@ class Quarantine:
         """Whether the peer is in quarantine."""
         return self.period_ns > 0
 
-    @property
-    def ends_at(self) -> Nanos:
-        """When the quarantine ends if the peer stays healthy."""
-        if self._healthy_since is None or not self.is_active:
-            return NEVER
-        return Nanos(self._healthy_since + self.period_ns)
+    def begin(self, period_ns: int) -> None:
+        """Keep the peer out until it has been healthy for `period_ns`."""
+        self.period_ns = period_ns
+        self._healthy_since = None
 
     def on_joined(self, now: Nanos) -> None:
         """Record that the peer is a member again, possibly early because its vote was needed."""
@@ -50,15 +47,19 @@ class Quarantine:
         if now - self._joined_at > MEMORY_PERIODS * base_ns:
             self._next_period_ns = 0
         self.exclusions += 1
-        self.period_ns = min(self._next_period_ns or base_ns * is_degraded, PERIOD_NS_MAX)
+        self.begin(min(self._next_period_ns or base_ns * is_degraded, PERIOD_NS_MAX))
         self._next_period_ns = 2 * self.period_ns or base_ns
-        self._healthy_since = None
 
     def observe(self, now: Nanos, *, is_healthy: bool) -> None:
-        """Restart the period if the peer is unhealthy, and end the quarantine once it is over."""
+        """Start the period if the peer is healthy, and discard it if not."""
         if not is_healthy:
             self._healthy_since = None
         elif self._healthy_since is None:
             self._healthy_since = now
-        elif self.ends_at <= now:
-            self.period_ns = 0
+
+    def try_end(self, now: Nanos) -> bool:
+        """End the quarantine if the peer, which has just answered, has served its period."""
+        if self._healthy_since is None or not 0 < self.period_ns <= now - self._healthy_since:
+            return False
+        self.period_ns = 0
+        return True

@@ -107,7 +107,9 @@ class KnetTransport:
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
         self._hosts = {node: self._make_host(node, config, now) for node in config.links}
-        self._health = HealthMonitor(context.me, now, lambda node: self._hosts[node].is_unisono)
+        self._health = HealthMonitor(
+            context.me, now, lambda node: self._hosts[node].is_unisono, is_knet=True
+        )
         self._reconfigure_health(config, now)
         self._mode = config.link_mode
         self._rejected = RejectedPackets()
