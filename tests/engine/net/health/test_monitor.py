@@ -55,6 +55,14 @@ def test_majority_fails_over_quickly(deployment: Deployment, fault: str, cause: 
     assert health(cluster, 3) == ("healthy", "")
 
 
+def test_observers_that_were_paused_themselves_are_more_patient() -> None:
+    cluster = formed()
+    for fault in ("pause 1,2 390", "pause 3 650"):
+        cluster.degrade(fault)
+        cluster.wait(1.5)
+    assert seen(cluster).ring_changes == 0
+
+
 def test_idle_cluster_notices_a_silent_node_within_a_second() -> None:
     cluster = formed()
     cluster.stop_probes()

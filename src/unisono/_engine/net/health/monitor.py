@@ -245,7 +245,7 @@ class HealthMonitor:
         late_ns = now - self.deadline
         if late_ns > self._timing.probe_ns:
             for peer in self._peers.values():
-                peer.compensate_pause(late_ns, now)
+                peer.compensate_pause(late_ns, self._timing, now)
             self._exclusions.compensate_pause(self._timing, now)
             self.deadline = now
 

@@ -7,7 +7,7 @@ takes longer to accuse others.
 
 from typing import Final
 
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._engine.net.health.quality import Quality
 from unisono._engine.net.health.quarantine import Quarantine
 from unisono._engine.net.health.reports import BROKEN, Verdict
@@ -21,6 +21,8 @@ A lossy or overloaded peer can look like this for a while.
 """
 OBSERVED_PINGS: Final = 24
 """The number of extra pings that follow a late pong, to find out whether it was an accident."""
+SLACK_FOR_NS: Final = 10 * SECOND
+"""How long a pause of this process makes it more patient with its peers."""
 
 
 class PeerHealth:
@@ -28,8 +30,8 @@ class PeerHealth:
 
     __slots__ = (
         "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_pinged_at",
-        "_resumed_at", "_waiting_since", "added_at", "failover_ms", "is_member", "is_unseen",
-        "links", "node", "quality", "quarantine", "since", "state",
+        "_resumed_at", "_slack", "_waiting_since", "added_at", "failover_ms", "is_member",
+        "is_unseen", "links", "node", "quality", "quarantine", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -53,6 +55,8 @@ class PeerHealth:
         self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
         self._frames = 0
         """The number of frames sent to the peer as of the last ping."""
+        self._slack = 0, now
+        """The extension of the timeout after our own pause, and when it lapses."""
         self._busy_ticks = 0
         self._extra_pings = 0
 
@@ -108,8 +112,14 @@ class PeerHealth:
         self.failover_ms = None
         self.is_member = False
 
-    def compensate_pause(self, length_ns: int, now: Nanos) -> None:
-        """Disregard `length_ns` of silence, during which this process was not running."""
+    def compensate_pause(self, length_ns: int, timing: Timing, now: Nanos) -> None:
+        """Disregard `length_ns` of silence, during which this process was not running.
+
+        A long pause also extends the timeout for a while, since overload is rarely ours alone.
+        """
+        slack_ns = min(2 * (length_ns - timing.suspect_ns), timing.timeout_ns)
+        if slack_ns > self._slack_at(now):
+            self._slack = slack_ns, Nanos(now + SLACK_FOR_NS)
         self._resumed_at = now
         self.since = Nanos(min(self.since + length_ns, now))
         if self._waiting_since is not None:
@@ -124,6 +134,10 @@ class PeerHealth:
             return NEVER
         return Nanos(self._waiting_since + self.quality.round_trip_ns)
 
+    def _slack_at(self, time: Nanos) -> int:
+        slack_ns, until = self._slack
+        return slack_ns if time < until else 0
+
     def verdict_at(self, timing: Timing) -> Nanos:
         """Return when `state` changes unless the peer answers."""
         expected_at = self._expected_at
@@ -132,6 +146,7 @@ class PeerHealth:
         if self.state is Verdict.HEALTHY:
             return Nanos(expected_at + timing.suspect_ns)
         silent_at = max(expected_at, self.links.received_at) + timing.timeout_ns
+        silent_at += self._slack_at(expected_at) if timing.is_fast else 0
         return Nanos(min(silent_at, expected_at + ONE_WAY_TIMEOUTS * timing.timeout_ns))
 
     def judge(self, timing: Timing, now: Nanos) -> None:
