@@ -11,6 +11,7 @@ import os
 import pty
 import re
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -41,9 +42,10 @@ MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
 SIMULATION: Final = ("sim", "--nodes", "3", "--profile", "partitions", "--seed", "7")
 PAGE_SIZE: Final = "1280,672"
-VIEW_SIZE: Final = "1000,560"
-VIEW_SECONDS: Final = 5.0
-"""How long to watch the cluster before and after killing a node."""
+VIEW_SIZE: Final = "1200,1040"
+VIEW_SECONDS: Final = 30
+"""How long to watch the cluster before and after a node begins to hang."""
+VIEW_PAUSES: Final = 3
 
 CONTROL: Final = re.compile(r"\x1b\[\??([0-9;]*)([A-Za-z])|[\r\n]|[^\x1b\r\n]+")
 
@@ -175,24 +177,34 @@ def screenshot_simulation(target: Path) -> None:
 
 
 def screenshot_cluster(target: Path) -> None:
-    """Save a screenshot of `unisono view` after one of three nodes has been killed."""
+    """Save a screenshot of `unisono view` after one of five nodes has hung repeatedly."""
     with ExitStack() as stack:
-        daemons = make_daemons(stack.enter_context(private_directory("unisono-view-")), 3)
+        directory = stack.enter_context(private_directory("unisono-view-"))
+        daemons = make_daemons(directory, 5, failover_ms=800)
         for daemon in daemons:
             stack.callback(daemon.stop)
             daemon.start()
         await_members(daemons)
-        for daemon, name in zip(daemons, ("orders", "stock"), strict=False):
-            node = stack.enter_context(blocking.connect(daemon.directory))
-            stack.enter_context(node.group(name))
         command = [str(PROGRAM), "view", "--instance", str(daemons[0].directory)]
         view = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(view.terminate)
         assert view.stdout is not None
         address = view.stdout.readline().strip()
-        time.sleep(VIEW_SECONDS)
-        daemons[2].kill()
-        time.sleep(VIEW_SECONDS)
+        node = stack.enter_context(blocking.connect(daemons[0].directory))
+        group = stack.enter_context(node.group("orders"))
+
+        def send_for(seconds: int) -> None:
+            for _ in range(10 * seconds):
+                group.send(b"order")
+                time.sleep(0.1)
+
+        send_for(VIEW_SECONDS)
+        stack.callback(daemons[-1].send_signal, signal.SIGCONT)
+        for _ in range(VIEW_PAUSES):
+            daemons[-1].send_signal(signal.SIGCONT)
+            send_for(3)
+            daemons[-1].send_signal(signal.SIGSTOP)
+            send_for(VIEW_SECONDS // VIEW_PAUSES - 3)
         screenshot(address, VIEW_SIZE, target)
 
 

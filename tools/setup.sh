@@ -6,7 +6,7 @@
 #   setup.sh daemons       install the Debian packages for interoperability tests and benchmarks
 #   setup.sh libvirt VENV  build libvirt-python, which needs some of those packages
 #   setup.sh spin          install spin and gcc, to check the model of the replication protocol
-#   setup.sh browser       install Chromium, for the tests of the simulator's web page
+#   setup.sh browser       install Chromium, for the tests of the web pages
 #
 # $PYTHON selects the interpreter; the default is Debian's. Debian packages are installed only when running as root,
 # after reporting their number and size. Their services are neither started nor left enabled.

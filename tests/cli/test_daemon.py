@@ -36,7 +36,7 @@ def test_status_shows_members_groups_and_rates(
     output, errors = capsys.readouterr()
     assert errors == ""
     rows = [line.split() for line in output.splitlines()]
-    assert ["members", "only", "node", "1"] in rows
+    assert ["members", "only", "here", "(node", "1)"] in rows
     assert ["orders", "1", f"1:{os.getpid()}"] in rows
     assert any(row[:2] == ["ring", "token"] for row in rows)
 

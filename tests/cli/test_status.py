@@ -1,5 +1,6 @@
 """Tests for the text output of `unisono status`."""
 
+from tests.cli.view_status import healthy, incident, ring, troubled
 from tests.support.cases import in_one_test
 from unisono._cli.rates import counters
 from unisono._cli.status import describe
@@ -12,7 +13,7 @@ def lines(**status: object) -> dict[str, str]:
 
 @in_one_test(
     ("members", "text"),
-    [((2,), "only node 2"), ((1, 2), "2 nodes: 1 2 (all Unisono)"), ((), "none yet")],
+    [((2,), "only node 2"), ((1, 2), "2 nodes: node 1, node 2 (all Unisono)"), ((), "none yet")],
 )
 def test_single_member_is_not_shown_as_a_count(members: tuple[int, ...], text: str) -> None:
     assert lines(members=members, all_unisono=True)["members"] == text
@@ -23,6 +24,33 @@ def test_missing_quorum_shows_reason() -> None:
         "NO: 1 of 3 votes present, 2 needed"
     )
     assert lines(quorate=True, quorum_shortage="")["quorum"] == "yes"
+
+
+def test_nodes_are_named_and_exclusions_explained() -> None:
+    shown = lines(**troubled(5) | {"nodes": [1, 2, 3, 4, 5, 6]})
+    assert shown["node"].startswith("host1 (node 1) of")
+    assert shown["members"].startswith("3 nodes: host1, host2, host3 ")
+    assert shown["excluded"] == "host5 (node 5): it does not answer"
+    assert shown["quarantined"] == (
+        "host4 (node 4): it pauses repeatedly; excluded 3 times; must be healthy for 8 s"
+    )
+    assert shown["missing"] == "node 6"
+
+
+def test_excluded_node_is_told_why() -> None:
+    shown = lines(**healthy(transport={"excluded_because": "narrow"}))
+    assert shown["EXCLUDED"].endswith("this node: its path MTU is too small")
+
+
+def test_ongoing_incident_is_not_displaced_by_later_ones() -> None:
+    status = healthy()
+    rings = [ring(-at, [1, 2, 3]) for at in range(20)]
+    status["diagnosis"]["incidents"] = [incident("disk_error", 2, "disk\x1bfull", -99), *rings]
+    shown = list(describe(status))
+    omitted, oldest, *others = shown[shown.index("incidents") + 1 : shown.index("groups")]
+    assert omitted.startswith("  11 more")
+    assert oldest.endswith(r"host2: disk\x1bfull (ongoing)")
+    assert len(others) == 9
 
 
 def test_counters_have_readable_labels() -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._cli import peers
+from unisono._cli.health import Names
 from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 
 SECONDS_MAX = 60.0
@@ -59,8 +60,8 @@ def test_status_shows_links_and_exits_with_2_on_key_mismatch(tmp_path: Path) -> 
         lines = [line.split() for line in result.stdout.splitlines()]
         key = _transport(tmp_path / "n0")["key"]
         assert ["transport", "ust,", "key", key, "(no", "totem.transport)"] in lines
-        assert any(line[:5] == ["node", "2", "link", "0", "up"] for line in lines)
-        assert any(line == ["node", "3", "no", "session"] for line in lines)
+        assert any(line[:6] == ["node2", "(node", "2)", "link", "0", "up"] for line in lines)
+        assert any(line == ["node3", "(node", "3)", "no", "session"] for line in lines)
 
         stack.callback(daemons[2].stop)
         daemons[2].start()
@@ -97,26 +98,29 @@ def _peer(*links: dict, **changes: object) -> dict:
     ("peer", "lines"),
     [
         (
-            _peer(_link(), _link(link=1, up=False, one_way=True, latency_us=0, losses=4)),
+            _peer(
+                _link(is_active=True, loss_percent=3),
+                _link(link=1, up=False, one_way=True, latency_us=0, losses=4),
+            ),
             [
-                "  node 2     link 0  up      0.21 ms  MTU 1500",
-                "             link 1  DOWN, one way         -  MTU 1500  4 pings lost",
+                "  node 2  link 0  up      0.21 ms  MTU 1500  in use, 3% loss",
+                "          link 1  DOWN, one way         -  MTU 1500  4 pings lost",
             ],
         ),
-        (_peer(_link(), session=""), ["  node 2     no session"]),
-        (_peer(_link(), gone=True), ["  node 2     gone"]),
+        (_peer(_link(), session=""), ["  node 2  no session"]),
+        (_peer(_link(), gone=True), ["  node 2  gone"]),
         (
             _peer(_link(), key="cc"),
             [
-                "  node 2     link 0  up      0.21 ms  MTU 1500",
-                "             session uses key cc, which this node does not have",
+                "  node 2  link 0  up      0.21 ms  MTU 1500",
+                "          session uses key cc, which this node does not have",
             ],
         ),
     ],
 )
 def test_each_link_of_a_peer_gets_a_line(peer: dict, lines: list[str]) -> None:
     transport = {"kind": "ust", "key": "aa", "peers": [peer]}
-    assert list(peers.describe_peers(transport)) == ["peers", *lines]
+    assert list(peers.describe_peers(transport, Names({}))) == ["peers", *lines]
 
 
 @in_one_test(
@@ -149,11 +153,3 @@ def test_rejected_packets_count_as_faults() -> None:
 )  # fmt: skip
 def test_transport_is_described_in_one_line(transport: dict, text: str) -> None:
     assert peers.describe_transport(transport) == text
-
-
-def test_nodes_excluded_by_partial_connectivity_are_listed() -> None:
-    transport = {"kind": "ust", "peers": [], "left_out": [2, 5]}
-    assert list(peers.describe_peers(transport)) == [
-        "peers",
-        "  node 2 5 excluded from the ring: partial connectivity, see the log for details",
-    ]

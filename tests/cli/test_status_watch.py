@@ -11,12 +11,12 @@ from pathlib import Path
 from termios import TIOCSWINSZ
 
 import pytest
-from rich.console import Console
+from rich.console import Console, Group
 
-from tests.cli.test_watch_history import history_of, peer, reply
+from tests.cli.view_status import healthy, history_of, incident, troubled
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
-from unisono._cli.watch.terminal import render_plain
+from unisono._cli.watch.terminal import render
 
 SECONDS_MAX = 60
 COLUMNS, ROWS = 80, 24
@@ -31,41 +31,63 @@ def instance(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def rendered(*replies: "dict[str, object] | str", width: int = COLUMNS) -> str:
-    return render_plain(history_of(*replies).snapshot, Console(width=width, highlight=False))
+def rendered(*replies: object, width: int = COLUMNS, height: int = ROWS) -> list[str]:
+    """Return the lines that a terminal shows, with runs of spaces collapsed."""
+    console = Console(width=width, height=height)
+    with console.capture() as capture:
+        console.print(Group(*render(history_of(*replies).snapshot, console)))
+    lines = capture.get().splitlines()
+    assert len(lines) <= height
+    assert max(map(len, lines)) <= width
+    return [" ".join(line.split()) for line in lines]
 
 
-def test_view_shows_nodes_quorum_rates_and_events() -> None:
-    text = rendered(reply(1, 2, 3), reply(1, 2, peers=[peer(2), peer(3, gone=True)]))
-    rows = [" ".join(line.split()) for line in text.splitlines()]
-    assert "quorate: 2 of 3 votes present" in rows[0]
-    assert "node 2 member link 0 up 1.50 ms" in rows
-    assert "node 3 not a member its daemon has exited" in rows
-    assert any(row.startswith("CPG messages delivered 0.0") for row in rows)
-    assert any(row.endswith("node 3 left; members now: 1 2") for row in rows)
+@pytest.mark.parametrize("size", [5, 16, 32])
+def test_problems_and_events_fit_80_by_24(size: int) -> None:
+    lines = rendered(troubled(size), troubled(size))
+    assert lines[0].endswith("quorate: enough votes")
+    assert "2 host2 member link 0* 1.50 ms link 1 1.50 ms 12% loss" in lines
+    assert "3 host3 member link 0 165.00 ms! link 1* 1.50 ms" in lines
+    assert f"{size} host{size} excluded it does not answer" in lines
+    assert any(f"host{size - 1} quarantined it pauses repeatedly" in line for line in lines)
+    events = lines[lines.index("recent events newest first") + 1 :]
+    assert len(events) >= 7
+    assert f"host{size} dropped out: ring 1.15 has {size - 2} members" in events[0]
+    assert f"host{size}: excluded from the ring: silent (ongoing)" in events[1]
+
+
+def test_omitted_nodes_are_called_healthy_only_if_they_are() -> None:
+    status = troubled(32)
+    assert any(line.startswith("and 22 healthy members: host") for line in rendered(status))
+    status["members"] = [1]
+    assert "and 22 more, 21 of them with problems" in rendered(status)
+
+
+def test_large_terminal_shows_all_nodes_and_rates() -> None:
+    text = "\n".join(rendered(troubled(16), troubled(16), height=60))
+    assert all(f"{node} host{node} " in text for node in range(1, 17))
+    assert "bytes received 0.0" in text
 
 
 def test_markup_and_control_characters_are_escaped() -> None:
-    overrides = {
-        "groups": {HOSTILE_NAME: [{"node": 1, "pid": 2}]},
-        "daemon": {"cluster_name": HOSTILE_NAME},
-    }
-    text = rendered(reply(1, 2, **overrides))
-    assert text.count(r"[bold]a[/bold]\x1b[2J\n\u202e") == 2
+    status = healthy(cluster_name=HOSTILE_NAME)
+    status["groups"][HOSTILE_NAME] = [{"node": 1, "pid": 2}]
+    status["names"]["1"] = HOSTILE_NAME
+    status["diagnosis"]["incidents"] = [incident("disk_error", 2, HOSTILE_NAME, 0)]
+    text = "\n".join(rendered(status))
+    assert text.count(r"[bold]a[/bold]\x1b[2J\n\u202e") == 4
     assert not {"\x1b", "\u202e"} & set(text)
 
 
 def test_unreachable_daemon_shows_unknown_state() -> None:
-    text = rendered(reply(1, 2), "is it running?")
-    assert "cluster state unknown" in text
-    assert text.count("\n  unknown\n") == 3
-    assert "is it running?" in text
+    lines = rendered(healthy(), "is it running?")
+    assert lines[0].endswith("cluster state unknown")
+    assert lines[1:5] == ["is it running?", "nodes unknown", "groups unknown", "per second unknown"]
 
 
-@pytest.mark.parametrize("width", [40, COLUMNS])
-def test_lines_fit_terminal_width(width: int) -> None:
-    text = rendered(reply(1, 2, 3), reply(1, 2, 3), width=width)
-    assert max(map(len, text.splitlines())) <= width
+@pytest.mark.parametrize(("width", "height"), [(40, 12), (10, 3)])
+def test_small_terminal_is_not_overrun(width: int, height: int) -> None:
+    assert len(rendered(troubled(5), width=width, height=height)) == height
 
 
 def test_interrupt_restores_terminal(
@@ -96,7 +118,7 @@ def test_piped_output_is_plain_text(instance: Path) -> None:
     with forked.start(*WATCH, stdout=subprocess.PIPE, text=True, env=environ) as process:
         assert process.stdout
         lines = []
-        while sum("seen from node 1" in line for line in lines) < 3:
+        while sum("seen from " in line for line in lines) < 3:
             lines.append(process.stdout.readline())
             assert lines[-1]
         process.send_signal(signal.SIGINT)

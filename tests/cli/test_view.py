@@ -13,12 +13,14 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.cli.browser import open_page
+from tests.cli.browser import Tab, open_page
+from tests.cli.scrapes import expected_samples, query_status
+from tests.cli.view_status import history_of, incident, serve, troubled
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
 from unisono._cli.http_server import HttpError, Request
-from unisono._cli.local_cluster import await_members, make_daemons
+from unisono._cli.local_cluster import await_members, make_daemons, member_status
 from unisono._cli.watch.history import History, Timestamp
 from unisono._cli.watch.page_server import is_loopback, serve_page
 
@@ -89,7 +91,7 @@ async def test_page_loads_no_external_resources() -> None:
     assert "default-src 'none'" in dict(page.headers)["Content-Security-Policy"]
     names = re.findall(r'(?:href|src)="([^"]*)"', page.body.decode())
     assert len(names) == 4
-    for name in set(names) - {"data:,"}:
+    for name in {*names, "dom.js", "matrix.js", "charts.js"} - {"data:,"}:
         part = await HANDLER(Request("GET", f"/secret/{name}", host="localhost"))
         assert part.body
         assert not re.findall(rb"(?i)https?:|@import|url\(|innerHTML|insertAdjacent", part.body)
@@ -98,7 +100,7 @@ async def test_page_loads_no_external_resources() -> None:
 async def test_snapshot_is_unknown_before_first_response() -> None:
     response = await HANDLER(Request("GET", "/secret/snapshot.json", host="localhost"))
     snapshot = json.loads(response.body)
-    assert (snapshot["daemon"], snapshot["rates"], snapshot["since"]) == (None, None, 5.0)
+    assert (snapshot["daemon"], snapshot["rates"], snapshot["time"]) == (None, None, 5.0)
 
 
 def test_shared_stylesheet_is_packaged() -> None:
@@ -138,9 +140,13 @@ def test_unix_socket_is_removed_on_exit(tmp_path: Path) -> None:
 # -- in a browser ----------------------------------------------------------------------------------
 
 
+def count(tab: Tab, selector: str) -> int:
+    return tab.evaluate(f"document.querySelectorAll({json.dumps(selector)}).length")
+
+
 @pytest.mark.long
-def test_page_follows_membership_changes_and_daemon_restarts(tmp_path: Path) -> None:
-    daemons = make_daemons(tmp_path, 3)
+def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> None:
+    daemons = make_daemons(tmp_path, 3, failover_ms=800)
     first, second, third = daemons
     with ExitStack() as stack:
         for daemon in daemons:
@@ -149,28 +155,64 @@ def test_page_follows_membership_changes_and_daemon_restarts(tmp_path: Path) -> 
         await_members(daemons)
         node = stack.enter_context(blocking.connect(second.directory))
         stack.enter_context(node.group(HOSTILE_NAME))
+        third.send_signal(signal.SIGSTOP)
+        stack.callback(third.send_signal, signal.SIGCONT)
+        first.wait_until(lambda: (member_status(first) or {}).get("members") == [1, 2], "exclude")
         address = stack.enter_context(run_view(first.directory))
         (tmp_path / "browser").mkdir()
         tab = stack.enter_context(open_page(address, tmp_path / "browser"))
 
-        tab.await_text("#verdict", "quorate")
-        tab.await_text("#nodes", "Node 1", "Node 2", "Node 3", " ms")
+        tab.await_text("#events", "node3 dropped out: ring", "node3: excluded from the ring")
+        tab.await_text("#timeline", "Cluster", "node3")
+        tab.await_text("#nodes .missing", "node3", "it does not answer")
+        tab.await_text("#matrix tbody tr:nth-child(2)", "node2", "\N{BLACK CIRCLE}", "ms", "down")
+        tab.await_text("#matrix tbody tr:nth-child(3)", "node3", "no report")
+        tab.await_text("#graphs", "Latency", "to node2", "Loss", "Ring messages", "Pauses")
         tab.await_text("#groups", "<img src=x", "<b id=evil>&amp;", "1 process")
         tab.await_text("#rates", "token visits")
-        assert tab.evaluate("document.querySelector('#evil, img') === null")
+        assert count(tab, "#evil, img") == 0
         assert tab.evaluate("document.title") == "demo: quorate"
 
-        third.kill()
-        tab.await_text("#events", "node 3 left; members now: 1 2", "link 0 to node 3 is DOWN")
-        tab.await_text("#nodes .missing", "Node 3", "its daemon has exited")
-        third.start()
-        tab.await_text("#events", "node 3 joined; members now: 1 2 3")
+        third.send_signal(signal.SIGCONT)
+        tab.await_text("#events", "node3: the process did not run")
+        tab.await_text("#matrix tbody tr:nth-child(3) .pauses", "\N{BLACK UP-POINTING TRIANGLE}")
+        await_members(daemons)
+        assert expected_samples(query_status(third.directory))["unisono_paused_seconds_total",] > 1
+        assert expected_samples(query_status(first.directory))["unisono_peer_exclusions_total", "3"]
 
         first.kill()
         tab.await_text("#error", "unknown", "running?")
-        assert tab.text("#verdict") == "unknown"
-        assert [tab.text(part) for part in ("#nodes", "#groups", "#rates")] == ["unknown"] * 3
+        parts = ("#verdict", "#nodes", "#matrix", "#groups", "#rates")
+        assert [tab.text(part) for part in parts] == ["unknown"] * len(parts)
         first.start()
-        tab.await_text("#events", "the daemon was restarted")
         tab.await_text("#verdict", "quorate")
-        assert tab.text("#error") == ""
+        tab.await_text("#events", "no response from the daemon", "node3 dropped out: ring")
+
+
+@pytest.mark.long
+def test_matrix_marks_bad_links_in_small_and_large_clusters(tmp_path: Path) -> None:
+    history = history_of()
+    with serve(history) as address, open_page(address, tmp_path) as tab:
+        for size in (5, 32):
+            status = troubled(size)
+            status["names"]["2"] = HOSTILE_NAME
+            status["diagnosis"]["incidents"].append(incident("disk_error", 2, HOSTILE_NAME, 0))
+            history.record_status(status, Timestamp(status["diagnosis"]["time"], size))
+            tab.await_text("#matrix .stale", f"host{size}", "stale, 30 s old")
+            tab.await_text("#matrix .silent", f"host{size - 1}", "no report")
+            tab.await_text("#nodes .missing", "quarantined", "it pauses repeatedly")
+            assert count(tab, "#evil, img") == 0
+            assert count(tab, "#matrix tbody tr:first-child td:not(.pauses) .link") == 2 * size - 2
+            assert count(tab, "#latency path:not(.grid)") == 2 * size - 2
+            assert "to host3 link 0" in tab.text("#latency")
+
+            from_1_to = "#matrix tbody tr:first-child td:nth-child({})"
+            tab.evaluate("document.querySelector('[value=latency_ms]').click()")
+            assert "165" in tab.text(from_1_to.format(5) + " .bad:not(.active)")
+            assert "1.5" in tab.text(from_1_to.format(5) + " .good.active")
+            tab.evaluate("document.querySelector('[value=loss_percent]').click()")
+            assert "12" in tab.text(from_1_to.format(4) + " .bad")
+
+            for width in (1280, 360):
+                tab.screenshot(tmp_path / f"{size}-{width}.png", width, 800)
+                assert tab.evaluate("document.documentElement.scrollWidth") <= width

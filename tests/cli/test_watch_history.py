@@ -1,66 +1,102 @@
-"""Tests for the event history and status summary behind the live views."""
+"""Tests for the events and the status summary behind the live views."""
 
+from pathlib import Path
 from typing import Any
 
+import pytest
+
+from tests.cli.view_status import (
+    START,
+    cells,
+    health,
+    healthy,
+    history_of,
+    incident,
+    ring,
+    troubled,
+)
 from tests.support.cases import in_one_test
+from unisono._cli.events import read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
-from unisono._cli.watch.history import ALWAYS_SHOWN, History, Timestamp
-from unisono._cli.watch.snapshot import Link
+from unisono._cli.watch import poll
+from unisono._cli.watch.history import ALWAYS_SHOWN, History
+from unisono._cli.watch.snapshot import Link, Measurement
 from unisono._cli.watch.summary import summarize_status
 
-START = 1_000.0
+
+def reporting(*incidents: Any, size: int = 5, **daemon: Any) -> Any:
+    status = healthy(size, **daemon)
+    status["diagnosis"]["incidents"] = list(incidents)
+    return status
 
 
-def link(**overrides: Any) -> dict[str, Any]:
-    defaults = {"link": 0, "up": True, "one_way": False, "latency_us": 1_500, "changes": 1}
-    return {**defaults, **overrides}
+def texts(*incidents: Any) -> list[str]:
+    return [event.text for event in read_events(reporting(*incidents))]
 
 
-def peer(node: int, *links: dict[str, Any], **overrides: Any) -> dict[str, Any]:
-    return {
-        "node": node,
-        "session": "ab",
-        "gone": False,
-        "links": list(links or [link()]),
-        **overrides,
-    }
+def extents(history: History) -> list[tuple[str, str]]:
+    return [(event.text, event.extent) for event in history.snapshot.events]
 
 
-def reply(*members: int, **overrides: Any) -> dict[str, Any]:
-    """Return a status of node 1 in a three-node cluster."""
-    peers = overrides.pop("peers", [peer(2), peer(3)])
-    daemon = {
-        "pid": overrides.pop("pid", 77),
-        "ring": overrides.pop("ring", "1.4"),
-        "transport": {"kind": "ust", "peers": peers, "bytes_sent": overrides.pop("bytes_sent", 0)},
-    }
-    return {
-        "node_id": 1,
-        "members": list(members),
-        "nodes": [1, 2, 3],
-        "quorate": len(members) > 1,
-        "quorum_reason": f"{len(members)} of 3 votes present",
-        "votes": {"total": len(members), "expected": 3, "quorum": 2},
-        "daemon": {**daemon, **overrides.pop("daemon", {})},
-        **overrides,
-    }
+def link_down(reporter: int, node: int, at: float = 0, **overrides: Any) -> Any:
+    return incident("link_down", node, "link 0 is down", at, link=0, reporter=reporter, **overrides)
 
 
-def history_of(*replies: "dict[str, Any] | str") -> History:
-    """Return the history after one response per second. A string stands for a failed query."""
-    history = History(Timestamp(START, 0.0))
-    for second, response in enumerate(replies, 1):
-        now = Timestamp(START + second, float(second))
-        if isinstance(response, str):
-            history.record_error(response, now)
-        else:
-            history.record_status(response, now)
-    return history
+# -- events ----------------------------------------------------------------------------------------
 
 
-def texts(history: History) -> list[str]:
-    """Return the event texts, oldest first, without the initial event."""
-    return [event.text for event in reversed(history.snapshot.events)][1:]
+@in_one_test(
+    ("change", "text"),
+    [
+        ({"left": [5]}, "host5 dropped out"),
+        ({"left": [4, 5], "stopped": [4]}, "host5 dropped out; host4 left cleanly"),
+        ({"left": [3], "joined": [2, 3]}, "host3 dropped out; host2 and host3 joined"),
+        ({}, "same members"),
+    ],
+)
+def test_ring_change_names_the_nodes(change: dict[str, list[int]], text: str) -> None:
+    assert texts(ring(0, [1, 2, 3], **change)) == [f"{text}: ring 1.15 has 3 members"]
+
+
+def test_rings_in_quick_succession_are_not_merged() -> None:
+    assert len(texts(ring(0, [1], left=[2]), ring(0.1, [1, 2], joined=[2]))) == 2
+
+
+def test_reports_of_one_link_fault_are_merged() -> None:
+    reports = [link_down(*ends) for peer in (1, 2, 4, 5) for ends in ((peer, 3), (3, peer))]
+    assert texts(*reports) == ["host3 to host1, host2 and 2 others: link 0 is down"]
+
+
+def test_separate_faults_are_not_merged() -> None:
+    assert texts(link_down(1, 2), link_down(4, 5), link_down(3, 2, at=60)) == [
+        "host3 to host2: link 0 is down",
+        "host5 to host4: link 0 is down",
+        "host2 to host1: link 0 is down",
+    ]
+
+
+def test_merged_event_shows_the_typical_measurement() -> None:
+    losses = {1: 20, 2: 21, 4: 100}
+    reports = [incident("loss", 3, f"{n}%", 0, reporter=by, value=n) for by, n in losses.items()]
+    assert texts(*reports) == ["host3 to host1, host2 and host4: 21%"]
+
+
+def test_recurring_event_is_listed_at_its_latest_occurrence() -> None:
+    again = link_down(1, 2, -90, last=START - 5, end=START - 2, count=3)
+    first, _ = read_events(reporting(again, ring(-50, [1])))
+    assert (first.time, first.extent) == (START - 5, "lasted 3 s, 3 times")
+
+
+def test_unreachable_node_cannot_keep_an_event_ongoing() -> None:
+    status = troubled(5)
+    for reporter, extent in ((2, "ongoing"), (5, "end unknown")):
+        status["diagnosis"]["incidents"] = [
+            incident("slow_disk", reporter, "", 0, reporter=reporter)
+        ]
+        assert read_events(status)[0].extent == extent
+
+
+# -- history ---------------------------------------------------------------------------------------
 
 
 def test_state_is_unknown_before_first_response() -> None:
@@ -69,76 +105,55 @@ def test_state_is_unknown_before_first_response() -> None:
     assert snapshot.error == "waiting for the first response"
 
 
-def test_leave_and_rejoin_are_recorded_with_timestamps() -> None:
-    history = history_of(reply(1, 2, 3), reply(1, 2), reply(1, 2), reply(1, 2, 3))
-    assert texts(history) == [
-        "node 3 left; members now: 1 2",
-        "node 3 joined; members now: 1 2 3",
+def test_earlier_events_are_listed_once() -> None:
+    status = reporting(link_down(1, 2, -500))
+    assert extents(history_of(status, status)) == [("host2 to host1: link 0 is down", "ongoing")]
+
+
+def test_events_survive_an_outage_and_a_restart() -> None:
+    of_peer = incident("slow_disk", 2, "slow", -9, reporter=2)
+    replies = [reporting(link_down(1, 3, -5), of_peer), "gone", "gone"]
+    outage, link = "no response from the daemon: gone", "host3 to host1: link 0 is down"
+    history = history_of(*replies)
+    assert (history.snapshot.daemon, history.snapshot.error) == (None, "gone")
+    assert extents(history) == [
+        (outage, "ongoing"),
+        (link, "end unknown"),
+        ("host2: slow", "end unknown"),
     ]
-    assert [event.time - START for event in history.snapshot.events] == [4, 2, 1]
-
-
-def test_new_ring_with_same_members_is_recorded() -> None:
-    history = history_of(reply(1, 2), reply(1, 2, ring="1.8"))
-    assert texts(history) == ["new ring 1.8 with the same members"]
-
-
-def test_quorum_change_includes_reason() -> None:
-    history = history_of(
-        reply(1, 2), reply(1, quorum_shortage="1 of 3 votes, 2 needed"), reply(1, 2)
-    )
-    quorum = [event for event in history.snapshot.events if event.kind == "quorum"]
-    assert [(event.is_good, event.text) for event in quorum] == [
-        (True, "quorum reached: 2 of 3 votes present"),
-        (False, "quorum LOST: 1 of 3 votes, 2 needed"),
+    assert extents(history_of(*replies, reporting(of_peer, pid=78))) == [
+        (outage, "lasted 2 s"),
+        (link, "end unknown"),
+        ("host2: slow", "ongoing"),
     ]
-
-
-def test_link_flap_between_responses_is_detected() -> None:
-    down = peer(2, link(up=False, changes=2))
-    history = history_of(
-        reply(1, 2, peers=[peer(2)]),
-        reply(1, 2, peers=[down]),
-        reply(1, 2, peers=[down]),
-        reply(1, 2, peers=[peer(2, link(changes=3))]),
-        reply(1, 2, peers=[peer(2, link(changes=5))]),
-    )
-    assert texts(history) == [
-        "link 0 to node 2 is DOWN",
-        "link 0 to node 2 is up",
-        "link 0 to node 2 went down and up again",
-    ]
-
-
-def test_changes_during_outage_are_reported_on_recovery() -> None:
-    history = history_of(reply(1, 2, 3), reply(1, 2, 3), "is it running?", "is it running?")
-    snapshot = history.snapshot
-    assert (snapshot.daemon, snapshot.rates, snapshot.error) == (None, None, "is it running?")
-    assert texts(history) == ["no response from the daemon: is it running?"]
-    history.record_status(reply(1, 2, pid=78), Timestamp(START + 9, 9.0))
-    assert history.snapshot.daemon
-    assert history.snapshot.error == ""
-    assert texts(history)[1:] == ["the daemon was restarted", "node 3 left; members now: 1 2"]
-
-
-def test_recovery_from_timeout_is_recorded() -> None:
-    assert texts(history_of(reply(1), "slow", reply(1)))[1:] == ["the daemon is responding again"]
 
 
 def test_rates_are_averaged_and_reset_on_restart() -> None:
-    sent = [reply(1, bytes_sent=number) for number in (0, 100, 400)]
+    sent = [healthy(transport={"bytes_sent": number}) for number in (0, 100, 400)]
     assert history_of(sent[0]).snapshot.rates is None
     rates = history_of(*sent).snapshot.rates
     assert rates
     assert rates["bytes sent"] == 200.0
     assert set(ALWAYS_SHOWN.values()) <= set(rates), "zero rates must be shown"
-    assert history_of(*sent, reply(1, bytes_sent=900, pid=78)).snapshot.rates is None
+    assert history_of(*sent, healthy(pid=78)).snapshot.rates is None
 
 
-def test_only_newest_events_are_kept() -> None:
-    history = history_of(*[reply(1), reply(1, 2)] * WATCH_EVENTS_MAX)
-    assert len(history.snapshot.events) == WATCH_EVENTS_MAX
-    assert history.snapshot.events[0].time == START + 2 * WATCH_EVENTS_MAX
+def test_only_newest_and_ongoing_events_are_kept() -> None:
+    rings = [ring(-at, [1]) for at in range(300)]
+    events = history_of(reporting(link_down(1, 2, -999), *rings)).snapshot.events
+    assert (len(events), events[0].time) == (WATCH_EVENTS_MAX, START)
+    assert events[-1].is_ongoing
+
+
+async def test_status_socket_is_used_if_clients_are_not_served(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(poll, "read_status", lambda *_: healthy(state="gather"))
+    history = history_of()
+    await anext(poll.poll(tmp_path, history, 1))
+    daemon = history.snapshot.daemon
+    assert daemon
+    assert (daemon.state, daemon.groups) == ("gather", None)
 
 
 # -- status summary --------------------------------------------------------------------------------
@@ -147,49 +162,64 @@ def test_only_newest_events_are_kept() -> None:
 def test_long_group_list_is_truncated_but_counted() -> None:
     processes = [{"node": 1, "pid": number} for number in range(WATCH_GROUPS_MAX + 1)]
     groups = {f"g{number:04}": processes for number in range(WATCH_GROUPS_MAX + 5)}
-    daemon = summarize_status(reply(1, groups=groups))
+    daemon = summarize_status(healthy() | {"groups": groups})
+    assert daemon.groups
     assert (len(daemon.groups), daemon.groups_total) == (WATCH_GROUPS_MAX, WATCH_GROUPS_MAX + 5)
     assert daemon.groups[0].size == WATCH_GROUPS_MAX + 1
     assert len(daemon.groups[0].processes) == WATCH_GROUPS_MAX
 
 
 @in_one_test(
-    ("overrides", "links", "note"),
+    ("change", "field", "expected"),
     [
-        (peer(2), (Link(0, "up", 1.5),), ""),
-        (peer(2, link(latency_us=0)), (Link(0, "up", None),), ""),
-        (peer(2, link(up=False)), (Link(0, "down", None),), ""),
-        (peer(2, link(up=False, one_way=True)), (Link(0, "one way", None),), ""),
-        (peer(2, gone=True), (), "its daemon has exited"),
-        (peer(2, session=""), (), "no connection"),
+        ({"latency_us": 10_000}, "latency_ms", Measurement(10, "good")),
+        ({"latency_us": 40_000}, "latency_ms", Measurement(40, "warn")),
+        ({"latency_us": 165_000}, "latency_ms", Measurement(165, "bad")),
+        ({"latency_us": 0}, "latency_ms", None),
+        ({"state": "down"}, "latency_ms", None),
+        ({"state": "down"}, "is_active", False),
+        ({"state": "one_way"}, "state", "one way"),
+        ({"loss_percent": 8}, "loss_percent", Measurement(8, "bad")),
+        ({"mtu": 1_124}, "mtu", Measurement(1_124, "warn")),
     ],
 )
-def test_peer_links_are_summarized(
-    overrides: dict[str, Any], links: tuple[Link, ...], note: str
-) -> None:
-    node = summarize_status(reply(1, peers=[overrides])).nodes[1]
-    assert (node.links, node.note, node.is_member) == (links, note, False)
+def test_links_are_rated(change: dict[str, Any], field: str, expected: object) -> None:
+    status = healthy()
+    cells(status, 2, 0)[0].update(change)
+    assert getattr(summarize_status(status).nodes[1].links[0], field) == expected
 
 
-def test_transport_without_link_monitoring_gets_a_note() -> None:
-    nodes = summarize_status(reply(1, 2, daemon={"transport": {"kind": "udpu"}})).nodes
-    assert [node.links for node in nodes] == [None] * 3
-    assert [node.note for node in nodes] == ["", *["udpu does not measure links"] * 2]
+def test_stale_and_missing_reports_are_distinguished() -> None:
+    *_, current, missing, stale = (node.report for node in summarize_status(troubled(5)).nodes)
+    assert current
+    assert stale
+    assert (current.stale_seconds, missing, stale.stale_seconds) == (None, None, 30)
+
+
+def test_excluded_node_does_not_blame_its_peers() -> None:
+    transport = {"excluded_because": "lossy", "health": [health(2, "excluded", "lossy")]}
+    daemon = summarize_status(healthy(2, transport=transport) | {"members": [1]})
+    assert [node.state for node in daemon.nodes] == ["excluded", "not a member"]
+    assert daemon.warnings == (
+        "the other nodes have excluded this node: it loses too many packets",
+    )
+
+
+def test_older_daemon_shows_its_own_links() -> None:
+    link = {"link": 0, "up": True, "one_way": False, "latency_us": 1_500}
+    status = healthy(transport={"peers": [{"node": 2, "links": [link]}]})
+    del status["diagnosis"], status["names"]
+    daemon = summarize_status(status)
+    assert daemon.nodes[1].name == "node 2"
+    assert daemon.nodes[1].links == (Link(2, 0, "up", False, Measurement(1.5, "good")),)
+    assert "no incident history" in daemon.warnings[0]
 
 
 def test_missing_quorum_provider_is_explained() -> None:
-    status = reply(1)
+    status = healthy()
     del status["votes"], status["quorum_reason"]
     daemon = summarize_status(status)
     assert (daemon.votes_needed, daemon.quorum_reason) == (None, "no quorum provider is configured")
-
-
-def test_partial_connectivity_produces_warning() -> None:
-    transport = {"kind": "ust", "peers": [], "left_out": [3]}
-    assert summarize_status(reply(1, daemon={"transport": transport})).warnings == (
-        "node 3 excluded from the ring: partial connectivity",
-    )
-    assert summarize_status(reply(1)).warnings == ()
 
 
 def test_empty_status_is_tolerated() -> None:

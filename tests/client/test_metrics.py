@@ -166,6 +166,32 @@ def test_unknown_state_is_exported_alongside_known_states() -> None:
     assert states == {**dict.fromkeys(RING_STATES, 0.0), "levitating": 1.0}
 
 
+def test_exclusions_loss_and_pauses_are_exported() -> None:
+    health = {"state": "quarantined", "cause": "lossy", "exclusions": 2, "quarantine_ms": 4_000}
+    transport = {
+        "health": [{"node": 2, **health}, {"node": 3, "cause": ""}],
+        "excluded_because": "",
+        "peers": [{"node": 2, "links": [{"link": 1, "loss_percent": 25}]}],
+    }
+    status = {"daemon": {"transport": transport}, "pauses": {"count": 3, "total_ms": 1_500}}
+    values = {
+        (family.name.removeprefix("unisono_"), *labels): value
+        for family, samples in measure_status(status)
+        for labels, value in samples
+        if value
+    }
+    assert values == {
+        ("up",): 1,
+        ("pauses_total",): 3,
+        ("paused_seconds_total",): 1.5,
+        ("link_loss_ratio", "2", "1"): 0.25,
+        ("peer_state", "2", "quarantined"): 1,
+        ("peer_fault", "2", "lossy"): 1,
+        ("peer_exclusions_total", "2"): 2,
+        ("peer_quarantine_seconds", "2"): 4,
+    }
+
+
 def test_state_names_match_the_engine() -> None:
     assert tuple(state.value for state in State) == RING_STATES
     assert tuple(state.value for state in SyncState) == SYNC_STATES

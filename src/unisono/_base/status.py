@@ -253,6 +253,13 @@ class MessageCounts(TypedDict):
     batches: int
 
 
+class PauseCounts(TypedDict):
+    """The pauses of 100 ms or more that the local process has had since it started."""
+
+    count: int
+    total_ms: int
+
+
 class RingChangeStatus(TypedDict):
     """The members of a new ring, and how they differ from those of the previous one."""
 
@@ -389,6 +396,7 @@ class Status(TypedDict, total=False):
     groups_left_out: int
     """Number of groups omitted from `groups` to keep the response within its size limit."""
     messages: MessageCounts
+    pauses: PauseCounts
     daemon: DaemonStatus
     diagnosis: Diagnosis
     """Present only on request, because it is large and makes the node query its peers."""

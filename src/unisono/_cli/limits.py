@@ -18,9 +18,5 @@ WATCH_EVENTS_MAX: Final = 200
 """Number of recent events that `unisono view` and `unisono status --watch` keep."""
 WATCH_GROUPS_MAX: Final = 100
 """Maximum number of groups, and of processes per group, that the live views list."""
-WATCH_TIMEOUT_SECONDS: Final = 5
-"""Time after which the live views report a daemon as unresponsive.
-
-A daemon does not read from clients while a new ring forms, which can take as long as the `token`
-and `consensus` timeouts together.
-"""
+WATCH_TIMEOUT_SECONDS: Final = 2
+"""Time that the live views wait for the client socket, and then for the status socket."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from unisono._base.status import LinkStatus, PeerStatus, RejectionStatus, TransportStatus
+    from unisono._cli.health import Names
 
 SECURE: Final = "ust"
 KNET: Final = "knet"
@@ -40,29 +41,29 @@ def _describe_kind(transport: TransportStatus) -> str:
     return text
 
 
-def describe_peers(transport: TransportStatus) -> Iterator[str]:
+def describe_peers(transport: TransportStatus, names: Names) -> Iterator[str]:
     """Yield lines that describe each peer's links and the packets rejected in the last minute."""
     if "peers" not in transport:
         return
     yield "peers"
-    for peer in transport.get("peers", ()):
-        name = f"node {peer['node']}"
-        if not peer.get("session", True) or peer.get("gone"):  # knet reports neither key
-            yield f"  {name:<10} {'gone' if peer['gone'] else 'no session'}"
-            continue
-        for link in peer["links"]:
-            yield f"  {name:<10} {_describe_link(link)}"
+    width = max((len(names.full(peer["node"])) for peer in transport["peers"]), default=0)
+    for peer in transport["peers"]:
+        name = names.full(peer["node"])
+        for line in _describe_peer(transport, peer):
+            yield f"  {name:<{width}}  {line}"
             name = ""
-        if _uses_unknown_key(transport, peer):
-            yield f"  {name:<10} session uses key {peer['key']}, which this node does not have"
-    if excluded := transport.get("left_out"):
-        nodes = " ".join(map(str, excluded))
-        yield (
-            f"  node {nodes} excluded from the ring: partial connectivity, see the log for details"
-        )
     if rejections := transport.get("complaints"):
         yield "complaints"
         yield from (f"  {format_rejection(rejection)}" for rejection in rejections)
+
+
+def _describe_peer(transport: TransportStatus, peer: PeerStatus) -> Iterator[str]:
+    if not peer.get("session", True) or peer.get("gone"):  # knet reports neither key
+        yield "gone" if peer.get("gone") else "no session"
+        return
+    yield from map(_describe_link, peer["links"])
+    if _uses_unknown_key(transport, peer):
+        yield f"session uses key {peer['key']}, which this node does not have"
 
 
 def count_key_faults(transport: TransportStatus) -> int:
@@ -87,7 +88,13 @@ def _describe_link(link: LinkStatus) -> str:
     state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
     latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
     text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
-    return text + (f"  {link['losses']} pings lost" if link["losses"] else "")
+    notes = (
+        link["up"] and link.get("is_active") and "in use",
+        link["up"] and link.get("degraded") and "degraded",
+        link["up"] and link.get("loss_percent") and f"{link['loss_percent']}% loss",
+        link["losses"] and f"{link['losses']} pings lost",
+    )
+    return f"{text}  {', '.join(str(note) for note in notes if note)}".rstrip()
 
 
 def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Final, cast
 
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, UnisonoError
+from unisono._cli.events import format_event, read_events, without_short_pauses
+from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
 from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
 from unisono._linux.command import EXIT_INTERRUPTED, between
@@ -25,13 +27,15 @@ SECONDS_MAX: Final = 3600
 EXIT_NO_DAEMON: Final = 1
 EXIT_KEY_FAULTS: Final = 2
 LABEL_WIDTH: Final = 12
+INCIDENTS_SHOWN_MAX: Final = 10
 
 
 def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "status",
-        "Show members, quorum, links, groups and rates, as seen by the local daemon.",
+        "Show members, quorum, exclusions, links, recent incidents, groups and rates, as seen "
+        "by the local daemon.",
         {
             0: "no problem found",
             EXIT_NO_DAEMON: "cannot connect to the daemon",
@@ -79,11 +83,13 @@ def describe(status: Status) -> Iterator[str]:
         return f"{label:<{LABEL_WIDTH}}{text}"
 
     cluster = daemon.get("cluster_name") or "(unnamed)"
-    yield line("node", f"{status.get('node_id')} of cluster {cluster}")
+    names = Names(status)
+    yield line("node", f"{names.full(status.get('node_id', 0))} of cluster {cluster}")
     yield line("daemon", f"pid {daemon.get('pid')}, up {daemon.get('uptime_seconds', 0):.0f} s")
     yield line("state", daemon.get("state"))
     yield line("ring", daemon.get("ring"))
-    yield line("members", _format_members(status))
+    yield line("members", _format_members(status, names))
+    yield from (line(state, text) for state, text in _describe_absences(status, names))
     shortage = status.get("quorum_shortage")
     yield line(
         "quorum", "yes" if status.get("quorate") else f"NO: {shortage}" if shortage else "NO"
@@ -97,8 +103,8 @@ def describe(status: Status) -> Iterator[str]:
         yield line("failover", f"after {timeout_ms} ms of silence ({reason})")
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if held := status.get("groups_held"):
-        nodes = " ".join(map(str, status.get("lagging_nodes", ())))
-        yield line("held", f"{', '.join(held)}: senders wait for a client on node {nodes}")
+        nodes = ", ".join(map(names.full, status.get("lagging_nodes", ())))
+        yield line("held", f"{', '.join(held)}: senders wait for a client on {nodes}")
     for unread in daemon.get("unread", ()):
         backlog_state = "unread" if unread["reads"] else "unread, has stopped reading"
         yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {backlog_state}")
@@ -108,8 +114,38 @@ def describe(status: Status) -> Iterator[str]:
     yield line("clients", ", ".join(f"{count} {name}" for name, count in clients.items()) or "none")
     transport = daemon.get("transport", {})
     yield line("transport", describe_transport(transport))
-    yield from describe_peers(transport)
+    yield from describe_peers(transport, names)
+    yield from _describe_incidents(status)
     yield from _describe_groups_and_rates(status)
+
+
+def _describe_absences(status: Status, names: Names) -> Iterator[tuple[str, str]]:
+    """Yield a label and a text for the nodes that are outside the ring, or at risk of it."""
+    missing = set(status.get("nodes", ())).difference(status.get("members", ()))
+    if cause := describe_own_exclusion(status):
+        yield "EXCLUDED", f"the other nodes have excluded this node: {cause}"
+    else:
+        for health in status.get("daemon", {}).get("transport", {}).get("health", ()):
+            if health["state"] in UNHEALTHY_STATES:
+                missing.discard(health["node"])
+                parts = (names.full(health["node"]), describe_health(health))
+                yield health["state"], ": ".join(filter(None, parts))
+    if missing:
+        yield "missing", ", ".join(map(names.full, sorted(missing)))
+
+
+def _describe_incidents(status: Status) -> Iterator[str]:
+    """Yield the latest incidents, oldest first. Ongoing ones are the last to be omitted."""
+    if "diagnosis" not in status:
+        return
+    events = without_short_pauses(read_events(status))
+    shown = sorted(events, key=lambda event: not event.is_ongoing)[:INCIDENTS_SHOWN_MAX]
+    yield "incidents"
+    if omitted := len(events) - len(shown):
+        yield f"  {omitted} more; run `unisono view` to list all"
+    shown.reverse()  # the sort is stable, and simultaneous events must also be oldest first
+    for event in sorted(shown, key=lambda event: event.time):
+        yield "  " + "  ".join(format_event(event, status["diagnosis"]["time"]))
 
 
 def _describe_groups_and_rates(status: Status) -> Iterator[str]:
@@ -126,13 +162,12 @@ def _describe_groups_and_rates(status: Status) -> Iterator[str]:
         yield from (f"  {name:<24} {rate:>12,.1f}" for name, rate in status["rates"].items())
 
 
-def _format_members(status: Status) -> str:
-    """Format the member list so that a single node ID cannot be mistaken for a count."""
+def _format_members(status: Status, names: Names) -> str:
     members = status.get("members", ())
     if len(members) < 2:
-        return f"only node {members[0]}" if members else "none yet"
+        return f"only {names.full(members[0])}" if members else "none yet"
     kind = "all Unisono" if status.get("all_unisono") else "with Corosync members"
-    return f"{len(members)} nodes: {_join_or_none(members)} ({kind})"
+    return f"{len(members)} nodes: {', '.join(map(names.short, members))} ({kind})"
 
 
 def _join_or_none(values: Iterable[object]) -> str:

@@ -8,11 +8,11 @@ import ipaddress
 import json
 import time
 from collections.abc import Callable
-from dataclasses import asdict
 from hmac import compare_digest
 from importlib.resources import files
-from typing import Final
+from typing import Any, Final
 
+from unisono._cli.events import Event
 from unisono._cli.http_server import Handler, HttpError, Request, Response
 from unisono._cli.watch.snapshot import Snapshot
 
@@ -20,6 +20,9 @@ _FILES: Final = {
     "": ("_cli/watch/page/page.html", "text/html; charset=utf-8"),
     "style.css": ("_base/style.css", "text/css; charset=utf-8"),
     "watch.css": ("_cli/watch/page/watch.css", "text/css; charset=utf-8"),
+    "dom.js": ("_cli/watch/page/dom.js", "text/javascript; charset=utf-8"),
+    "matrix.js": ("_cli/watch/page/matrix.js", "text/javascript; charset=utf-8"),
+    "charts.js": ("_cli/watch/page/charts.js", "text/javascript; charset=utf-8"),
     "watch.js": ("_cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
 }
 """The resource path and content type of each static file, by URL path below the token."""
@@ -76,6 +79,12 @@ def is_loopback(host: str) -> bool:
         return False
 
 
+def _as_json(value: Any) -> dict[str, object]:
+    """Convert one level of a dataclass. `asdict` would copy the whole matrix and every series."""
+    members = {name: getattr(value, name) for name in value.__slots__}
+    return members | {"extent": value.extent} if isinstance(value, Event) else members
+
+
 def _snapshot_response(snapshot: Snapshot) -> Response:
-    body = json.dumps({**asdict(snapshot), "now": time.time()})
+    body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
     return Response(body.encode(), "application/json", _HEADERS)

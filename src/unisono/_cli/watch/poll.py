@@ -12,6 +12,8 @@ from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import WATCH_TIMEOUT_SECONDS
 from unisono._cli.watch.history import History, Timestamp
 from unisono._client import aio
+from unisono._client.daemon_status import read_status
+from unisono._client.discovery import status_endpoint
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
@@ -34,7 +36,10 @@ async def poll(instance: Path | None, history: History, seconds: float) -> Async
                     yield
                     await asyncio.sleep(seconds)
         except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
-            history.record_error(str(error), now())
+            if status := await _query_status_socket(instance):
+                history.record_status(status, now())
+            else:
+                history.record_error(str(error), now())
             yield
         await asyncio.sleep(seconds)
 
@@ -42,7 +47,18 @@ async def poll(instance: Path | None, history: History, seconds: float) -> Async
 async def _query_status(node: aio.Node) -> Status:
     try:
         async with asyncio.timeout(WATCH_TIMEOUT_SECONDS):
-            return cast("Status", await node.status())
+            return cast("Status", await node.status(diagnosis=True))
     except TimeoutError:
         text = f"status request timed out after {WATCH_TIMEOUT_SECONDS} s"
         raise ClusterError(CsError.TIMEOUT, text) from None
+
+
+async def _query_status_socket(instance: Path | None) -> Status | None:
+    """Query the socket that answers even during a membership change, but lists no groups."""
+    try:
+        endpoint = status_endpoint(instance)
+        status = await asyncio.to_thread(read_status, endpoint, WATCH_TIMEOUT_SECONDS)
+    except (UnisonoError, OSError):
+        return None
+    status.pop("groups", None)
+    return cast("Status", status)

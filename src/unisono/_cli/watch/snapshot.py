@@ -1,16 +1,50 @@
 """The data that the live views display. None means that a value is unknown."""
 
+from __future__ import annotations
+
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+from unisono._cli.events import Event
+
+if TYPE_CHECKING:
+    from unisono._base.status import TimeSeries
+
+Level: TypeAlias = Literal["good", "warn", "bad"]
+
+
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """A measured value, and how worrying it is."""
+
+    value: float
+    level: Level
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A link from the local node to a peer."""
+    """One node's measurements of its link to `node`. A link that is not up has none."""
 
+    node: int
     number: int
     state: str
     """`up`, `down`, or `one way` if packets arrive but outgoing packets go unanswered."""
-    latency_ms: float | None
+    is_active: bool
+    """Whether the link carries the traffic."""
+    latency_ms: Measurement | None = None
+    loss_percent: Measurement | None = None
+    mtu: Measurement | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What a node reports about itself: its row of the link matrix."""
+
+    links: tuple[Link, ...]
+    paused_ms: Measurement | None
+    """The sum of its pauses during the last minute."""
+    stale_seconds: int | None
+    """The age of the report, if the node has stopped sending new ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,13 +52,16 @@ class Node:
     """A node that is configured, a member of the ring, or both."""
 
     node_id: int
+    name: str
     is_local: bool
-    is_member: bool
+    state: str
+    """`member`, `suspect`, `excluded`, `quarantined` or `not a member`."""
+    cause: str
+    """The reason for a state other than `member`, if known."""
     addresses: tuple[str, ...]
-    links: tuple[Link, ...] | None
-    """The links to this node, or None if it is local or the transport does not monitor links."""
-    note: str
-    """The reason why there are no links, if known."""
+    links: tuple[Link, ...]
+    """The local node's links to this node."""
+    report: Report | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,22 +74,11 @@ class Group:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
-    """A change in the cluster, observed at `time` (seconds since the Unix epoch)."""
-
-    time: float
-    kind: str
-    """The category: `members`, `quorum`, `link` or `daemon`."""
-    is_good: bool | None
-    """True for a recovery, False for a failure, and None for a neutral event."""
-    text: str
-
-
-@dataclass(frozen=True, slots=True)
 class Daemon:
     """A summary of the daemon's latest status response."""
 
     node_id: int
+    name: str
     cluster: str
     version: str
     uptime_seconds: float
@@ -62,10 +88,12 @@ class Daemon:
     quorum_reason: str
     votes_needed: int | None
     transport: str
+    measures_links: bool
     nodes: tuple[Node, ...]
-    groups: tuple[Group, ...]
+    groups: tuple[Group, ...] | None
     groups_total: int
     warnings: tuple[str, ...]
+    series: TimeSeries | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +102,6 @@ class Snapshot:
 
     time: float
     """The time of the last update, in seconds since the Unix epoch."""
-    since: float
-    """The time at which watching started. Earlier events are unknown."""
     error: str
     """The reason why `daemon` is None, or an empty string if the daemon is responding."""
     daemon: Daemon | None

@@ -8,21 +8,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
 from unisono._cli.limits import WATCH_GROUPS_MAX
-from unisono._cli.peers import KNET, SECURE, format_rejection
-from unisono._cli.watch.snapshot import Daemon, Group, Link, Node
+from unisono._cli.peers import format_rejection
+from unisono._cli.watch.matrix import read_reports
+from unisono._cli.watch.snapshot import Daemon, Group, Node
 
 if TYPE_CHECKING:
-    from unisono._base.status import DaemonStatus, GroupMember, LinkStatus, PeerStatus, Status
+    from unisono._base.status import GroupMember, Status
 
 
 def summarize_status(status: Status) -> Daemon:
     """Extract the displayed fields from a status response."""
     daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
     groups = status.get("groups", {})
-    listed_names = sorted(groups)[:WATCH_GROUPS_MAX]
+    listed = tuple(_group(name, groups[name]) for name in sorted(groups)[:WATCH_GROUPS_MAX])
     return Daemon(
         node_id=status.get("node_id", 0),
+        name=Names(status).short(status.get("node_id", 0)),
         cluster=daemon.get("cluster_name") or "",
         version=daemon.get("version", ""),
         uptime_seconds=daemon.get("uptime_seconds", 0.0),
@@ -31,11 +35,13 @@ def summarize_status(status: Status) -> Daemon:
         quorate=bool(status.get("quorate")),
         quorum_reason=_quorum_reason(status),
         votes_needed=status["votes"]["quorum"] if "votes" in status else None,
-        transport=daemon.get("transport", {}).get("kind", ""),
+        transport=transport.get("kind", ""),
+        measures_links="peers" in transport,
         nodes=tuple(_nodes(status)),
-        groups=tuple(_group(name, groups[name]) for name in listed_names),
-        groups_total=len(groups),
-        warnings=tuple(_warnings(daemon)),
+        groups=listed if "groups" in status else None,
+        groups_total=len(groups) + status.get("groups_left_out", 0),
+        warnings=tuple(_warnings(status)),
+        series=status["diagnosis"]["series"] if "diagnosis" in status else None,
     )
 
 
@@ -54,46 +60,54 @@ def _group(name: str, processes: list[GroupMember]) -> Group:
 
 
 def _nodes(status: Status) -> Iterator[Node]:
-    members = set(status.get("members", ()))
-    daemon = status.get("daemon", {})
-    transport = daemon.get("transport", {})
-    peers = {peer["node"]: peer for peer in transport.get("peers", ())}
-    addresses = daemon.get("nodelist", {})
-    for node in sorted({*status.get("nodes", ()), *members}):
-        is_local = node == status.get("node_id")
-        links: tuple[Link, ...] | None = None
-        note = ""
-        if peer := peers.get(node):
-            links, note = _links(peer)
-        elif not is_local:
-            kind = transport.get("kind", "this transport")
-            note = "" if kind in (SECURE, KNET) else f"{kind} does not measure links"
-        node_addresses = tuple(addresses.get(str(node), ()))
-        yield Node(node, is_local, node in members, node_addresses, links, note)
+    names, reports, local = Names(status), read_reports(status), status.get("node_id", 0)
+    addresses = status.get("daemon", {}).get("nodelist", {})
+    local_links = reports[local].links if local in reports else ()
+    for node in sorted({*status.get("nodes", ()), *status.get("members", ())}):
+        state, cause = _state(status, node)
+        yield Node(
+            node_id=node,
+            name=names.short(node),
+            is_local=node == local,
+            state=state,
+            cause=cause,
+            addresses=tuple(addresses.get(str(node), ())),
+            links=tuple(link for link in local_links if link.node == node),
+            report=reports.get(node),
+        )
 
 
-def _links(peer: PeerStatus) -> tuple[tuple[Link, ...], str]:
-    if peer.get("gone"):
-        return (), "its daemon has exited"
-    if not peer.get("session", True):  # knet has no sessions
-        return (), "no connection"
-    return tuple(map(_link, peer["links"])), ""
+def _state(status: Status, node: int) -> tuple[str, str]:
+    """Return a node's state and the reason for it."""
+    own_exclusion = describe_own_exclusion(status)
+    if node == status.get("node_id") and own_exclusion:
+        return "excluded", own_exclusion
+    is_member = node in status.get("members", ())
+    transport = status.get("daemon", {}).get("transport", {})
+    if not own_exclusion:  # an excluded node's verdicts on the others have no effect
+        for health in transport.get("health", ()):
+            if health["node"] == node and health["state"] in UNHEALTHY_STATES:
+                is_outside = health["state"] == "suspect" and not is_member
+                return "not a member" if is_outside else health["state"], describe_health(health)
+    if is_member:
+        return "member", ""
+    for peer in transport.get("peers", ()):
+        if peer["node"] == node and not any(link["up"] for link in peer["links"]):
+            return "not a member", "its daemon has exited" if peer.get("gone") else "no connection"
+    return "not a member", "not in this node's ring" if own_exclusion else ""
 
 
-def _link(link: LinkStatus) -> Link:
-    state = "up" if link["up"] else "one way" if link["one_way"] else "down"
-    latency = link["latency_us"] / 1000 if link["up"] and link["latency_us"] else None
-    return Link(link["link"], state, latency)
-
-
-def _warnings(daemon: DaemonStatus) -> Iterator[str]:
+def _warnings(status: Status) -> Iterator[str]:
     """Yield warnings about conditions that need attention even if the cluster is working."""
-    transport = daemon.get("transport", {})
-    if excluded := transport.get("left_out"):
-        nodes = " ".join(map(str, excluded))
-        yield f"node {nodes} excluded from the ring: partial connectivity"
+    daemon = status.get("daemon", {})
+    if cause := describe_own_exclusion(status):
+        yield f"the other nodes have excluded this node: {cause}"
     if count := daemon.get("clients_lagging"):
         yield f"local clients that delay their groups by reading too slowly: {count}"
     if error := daemon.get("ring_seq_trouble"):
         yield error
-    yield from map(format_rejection, transport.get("complaints", ()))
+    yield from map(format_rejection, daemon.get("transport", {}).get("complaints", ()))
+    if "diagnosis" not in status:
+        yield "the daemon keeps no incident history: restart it to run the installed version"
+    elif status["diagnosis"]["is_truncated"]:
+        yield "the daemon's report was too large, so some incidents or links are missing"

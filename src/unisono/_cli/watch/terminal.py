@@ -7,29 +7,36 @@ terminal, each update is printed as plain text.
 import asyncio
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from rich.console import Console, Group, RenderableType
+from rich.console import Console, Group
 from rich.live import Live
-from rich.table import Table
 from rich.text import Text
 
+from unisono._cli.events import format_event, without_short_pauses
+from unisono._cli.health import format_duration
 from unisono._cli.watch.history import History
 from unisono._cli.watch.poll import now, poll
-from unisono._cli.watch.snapshot import Daemon, Event, Node, Snapshot
+from unisono._cli.watch.snapshot import Daemon, Link, Node, Snapshot
 from unisono._linux.command import EXIT_INTERRUPTED
 from unisono._runtime.printable import printable
 
 STYLE_OK: Final = "green"
+STYLE_WARNING: Final = "yellow"
 STYLE_ERROR: Final = "bold red"
 STYLE_DIM: Final = "dim"
 UNKNOWN: Final = "unknown"
-GROUPS_SHOWN_MAX: Final = 8
-"""Maximum number of groups to list, so that the events below them stay on screen."""
-EVENTS_SHOWN_MAX: Final = 10
+PLAIN_HEIGHT: Final = 100
+"""The number of lines available to an update that is not written to a terminal."""
+PLAIN_EVENT_LINES_MAX: Final = 12
+WARNINGS_SHOWN_MAX: Final = 3
+NAME_WIDTH_MAX: Final = 24
+LINK_WIDTH: Final = 19
+_LEVEL_STYLES: Final = {"good": "", "warn": STYLE_WARNING, "bad": STYLE_ERROR}
+_STATE_STYLES: Final = {"member": STYLE_OK, "suspect": STYLE_WARNING}
 
 
 def watch(instance: Path | None, seconds: float) -> int:
@@ -43,7 +50,8 @@ async def _watch(instance: Path | None, seconds: float, console: Console) -> Non
     history = History(now())
     if not console.is_terminal or console.is_dumb_terminal:
         async for _ in poll(instance, history, seconds):
-            print(render_plain(history.snapshot, console), flush=True)
+            lines = render(history.snapshot, console, is_plain=True)
+            print(*(line.plain.rstrip() for line in lines), "", sep="\n", flush=True)
         return
     task = asyncio.current_task()
     assert task is not None
@@ -51,116 +59,153 @@ async def _watch(instance: Path | None, seconds: float, console: Console) -> Non
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     with Live(console=console, screen=True, auto_refresh=False) as live:
         async for _ in poll(instance, history, seconds):
-            live.update(render(history.snapshot), refresh=True)
+            live.update(Group(*render(history.snapshot, console)), refresh=True)
 
 
-def render_plain(snapshot: Snapshot, console: Console) -> str:
-    """Render a snapshot as plain text."""
-    with console.capture() as capture:
-        console.print(render(snapshot))
-    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n"
+def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> list[Text]:
+    """Return the lines of one screen.
 
-
-def render(snapshot: Snapshot) -> RenderableType:
-    """Render a snapshot. The most important parts come first, since the screen crops the rest."""
-    return Group(*_parts(snapshot))
-
-
-def _parts(snapshot: Snapshot) -> Iterator[RenderableType]:
+    A third of it is reserved for events. The nodes come next, then more events, then the rates.
+    """
+    height = PLAIN_HEIGHT if is_plain else console.height
     daemon = snapshot.daemon
-    yield _headline(snapshot)
-    if snapshot.error:
-        yield Text(printable(snapshot.error), STYLE_ERROR)
-    if daemon is not None:
-        yield Text(_format_summary(daemon), STYLE_DIM)
-        yield from (Text(printable(warning), STYLE_ERROR) for warning in daemon.warnings)
-    yield Text("\nnodes", "bold")
-    yield _nodes(daemon.nodes) if daemon else Text(f"  {UNKNOWN}", STYLE_DIM)
-    yield Text("\nper second", "bold")
-    yield _rates(snapshot.rates) if snapshot.rates is not None else Text(f"  {UNKNOWN}", STYLE_DIM)
-    yield Text("\ngroups", "bold")
-    yield _groups(daemon) if daemon else Text(f"  {UNKNOWN}", STYLE_DIM)
-    yield Text("\nrecent events", "bold")
-    yield _events(snapshot.events)
+    head = list(_head(snapshot, console))
+    events = _events(snapshot, console)[: PLAIN_EVENT_LINES_MAX if is_plain else height]
+    traffic = [_groups(daemon), *_rates(snapshot.rates, console.width)]
+    brief = 2  # the groups and the first line of rates
+    room = height - len(head) - brief - min(len(events), height // 3)
+    nodes = _nodes(daemon, room)
+    room = height - len(head) - len(nodes)
+    traffic = traffic[: max(brief, room - len(events))]
+    lines = [*head, *nodes, *traffic, *events][:height]
+    for line in lines:
+        line.rstrip()
+        line.truncate(console.width, overflow="ellipsis")
+    return lines
 
 
-def _headline(snapshot: Snapshot) -> Text:
+def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
     daemon = snapshot.daemon
     line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), STYLE_DIM)
     if daemon is None:
-        return line.append("cluster state unknown", STYLE_ERROR)
+        yield line.append("cluster state unknown", STYLE_ERROR)
+        yield from Text(printable(snapshot.error), STYLE_ERROR).wrap(console, console.width)
+        return
     line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
     quorum_text, style = ("quorate", STYLE_OK) if daemon.quorate else ("NO QUORUM", STYLE_ERROR)
     line.append("  ").append(quorum_text, style)
-    return line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
+    line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
+    yield from line.wrap(console, console.width)
+    yield Text(
+        f"seen from {daemon.name}, ring {daemon.ring} {daemon.state}, "
+        f"transport {daemon.transport}, up {format_duration(daemon.uptime_seconds)}",
+        STYLE_DIM,
+    )
+    for warning in daemon.warnings[:WARNINGS_SHOWN_MAX]:
+        yield from _wrap(Text(printable(warning), STYLE_ERROR), console, console.width)
 
 
-def _format_summary(daemon: Daemon) -> str:
-    return (
-        f"seen from node {daemon.node_id}, ring {daemon.ring} {daemon.state}, "
-        f"transport {daemon.transport}, daemon up {daemon.uptime_seconds:.0f} s"
+def _wrap(text: Text, console: Console, width: int) -> list[Text]:
+    """Wrap text onto at most two lines. The second may be too long, and is truncated later."""
+    first, *rest = text.wrap(console, max(1, width))
+    return [first, Text().join(rest)] if rest else [first]
+
+
+def _heading(title: str, note: str = "") -> Text:
+    return Text.assemble((title, "bold"), (note and f"  {note}", STYLE_DIM))
+
+
+def _nodes(daemon: Daemon | None, room: int) -> list[Text]:
+    """Return at most `room` lines. The nodes that need the least attention are summarised."""
+    if daemon is None:
+        return [_heading("nodes", UNKNOWN)]
+    note = "* link in use" if daemon.measures_links else f"{daemon.transport} measures no links"
+    shown: Sequence[Node] = daemon.nodes
+    folded: Sequence[Node] = ()
+    if len(shown) >= room:
+        ranked, count = sorted(shown, key=_urgency, reverse=True), max(0, room - 2)
+        shown, folded = sorted(ranked[:count], key=lambda node: node.node_id), ranked[count:]
+    id_width = max((len(str(node.node_id)) for node in shown), default=0)
+    name_width = min(NAME_WIDTH_MAX, max((len(node.name) for node in shown), default=0))
+    lines = [_heading("nodes", note), *(_node(node, id_width, name_width) for node in shown)]
+    return [*lines, _folded(folded)] if folded else lines
+
+
+def _urgency(node: Node) -> tuple[bool, int]:
+    return node.state != "member", sum(link.state != "up" or _is_poor(link) for link in node.links)
+
+
+def _is_poor(link: Link) -> bool:
+    return any(
+        item and item.level != "good" for item in (link.latency_ms, link.loss_percent, link.mtu)
     )
 
 
-def _table(*styles: str) -> Table:
-    """Create a borderless table with one column per style."""
-    table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
-    for style in styles:
-        table.add_column(style=style, overflow="fold")
-    return table
+def _folded(nodes: Sequence[Node]) -> Text:
+    if sick := sum(any(_urgency(node)) for node in nodes):
+        return Text(f"  and {len(nodes)} more, {sick} of them with problems", STYLE_ERROR)
+    names = " ".join(node.name for node in nodes)
+    return Text(f"  and {len(nodes)} healthy members: {names}", STYLE_DIM)
 
 
-def _nodes(nodes: tuple[Node, ...]) -> Table:
-    table = _table("", "", "", STYLE_DIM)
-    for node in nodes:
-        state = Text("member", STYLE_OK) if node.is_member else Text("not a member", STYLE_ERROR)
-        table.add_row(f"node {node.node_id}", state, _links(node), Text(" ".join(node.addresses)))
-    return table
-
-
-def _links(node: Node) -> Text:
-    """Format one line per link, or the reason why there are no links."""
+def _node(node: Node, id_width: int, name_width: int) -> Text:
+    name = Text(node.name)
+    name.truncate(name_width, overflow="ellipsis", pad=True)
+    line = Text.assemble((f"  {node.node_id:>{id_width}} ", STYLE_DIM), name, "  ")
+    line.append(f"{node.state:<6}  ", _STATE_STYLES.get(node.state, STYLE_ERROR))
+    if node.cause:
+        return line.append(node.cause)
     if node.is_local:
-        return Text("local node", STYLE_DIM)
-    if not node.links:
-        return Text(node.note or f"links {UNKNOWN}", STYLE_DIM)
-    lines = []
-    for link in node.links:
-        latency = "" if link.latency_ms is None else f"{link.latency_ms:8.2f} ms"
-        style = "" if link.state == "up" else STYLE_ERROR
-        lines.append(Text(f"link {link.number} {link.state}{latency}", style))
-    return Text("\n").join(lines)
+        return line.append("local node", STYLE_DIM)
+    return line.append_text(Text("  ").join(map(_link, node.links)))
 
 
-def _rates(rates: dict[str, float]) -> Table:
-    """Lay out the rates in a table, two per row."""
-    table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
-    for _ in range(2):
-        table.add_column()
-        table.add_column(justify="right", min_width=9)
-    cells = [text for name, rate in rates.items() for text in (name, f"{rate:,.1f}")]
-    for start in range(0, len(cells), 4):
-        table.add_row(*cells[start : start + 4])
-    return table
+def _link(link: Link) -> Text:
+    text = Text(f"link {link.number}{'*' if link.is_active else ' '}")
+    if link.state != "up":
+        text.append(f" {link.state.upper()}", STYLE_ERROR)
+    elif latency := link.latency_ms:
+        mark = "" if latency.level == "good" else "!"
+        text.append(f"{latency.value:8.2f} ms{mark}", _LEVEL_STYLES[latency.level])
+    else:
+        text.append(" up")
+    for item, template in ((link.loss_percent, " {:.0f}% loss"), (link.mtu, " MTU {:.0f}")):
+        if item and item.level != "good":
+            text.append(template.format(item.value), _LEVEL_STYLES[item.level])
+    text.pad_right(max(0, LINK_WIDTH - len(text)))
+    return text
 
 
-def _groups(daemon: Daemon) -> RenderableType:
-    if not daemon.groups:
-        return Text("  none", STYLE_DIM)
-    table = _table("", STYLE_DIM)
-    listed = daemon.groups[:GROUPS_SHOWN_MAX]
-    for group in listed:
-        size = f"{group.size} process{'es' * (group.size != 1)}"
-        table.add_row(Text(printable(group.name)), size)
-    if daemon.groups_total > len(listed):
-        table.add_row(f"and {daemon.groups_total - len(listed)} more", "")
-    return table
+def _groups(daemon: Daemon | None) -> Text:
+    if daemon is None or daemon.groups is None:
+        return _heading("groups", UNKNOWN)
+    listed = ", ".join(f"{printable(group.name)} ({group.size})" for group in daemon.groups)
+    return _heading("groups").append(f"  {daemon.groups_total}: {listed}" if listed else "  none")
 
 
-def _events(events: tuple[Event, ...]) -> RenderableType:
-    table = _table(STYLE_DIM, "")
-    for event in events[:EVENTS_SHOWN_MAX]:
-        style = "" if event.is_good is None else STYLE_OK if event.is_good else STYLE_ERROR
-        time_text = time.strftime("%H:%M:%S", time.localtime(event.time))
-        table.add_row(time_text, Text(printable(event.text), style))
-    return table if events else Text(f"  {UNKNOWN}", STYLE_DIM)
+def _rates(rates: dict[str, float] | None, width: int) -> list[Text]:
+    """Return the rates, with as many on each line as fit."""
+    if rates is None:
+        return [_heading("per second", UNKNOWN)]
+    lines = [_heading("per second")]
+    for name, rate in rates.items():
+        item = Text.assemble((f"  {name} ", STYLE_DIM), f"{rate:,.1f}")
+        if len(lines[-1]) + len(item) > width:
+            lines.append(Text())
+        lines[-1].append_text(item)
+    return lines
+
+
+def _events(snapshot: Snapshot, console: Console) -> list[Text]:
+    events = without_short_pauses(snapshot.events)[:PLAIN_HEIGHT]
+    lines = [_heading("recent events", "newest first" if events else "none")]
+    for event in events:
+        at, description = format_event(event, snapshot.time)
+        style = "" if not event.is_warning else STYLE_ERROR if event.is_ongoing else STYLE_WARNING
+        prefix = f"  {at}  "
+        for part in _wrap(
+            Text(printable(description), style), console, console.width - len(prefix)
+        ):
+            lines.append(Text.assemble((prefix, STYLE_DIM), part))
+            prefix = " " * len(prefix)
+    return lines

@@ -21,9 +21,9 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = CommandParser(
         "view",
-        "Serve a web page with the local daemon's view of the cluster: nodes, links, quorum, "
-        "groups, rates and recent events. The page is available until Ctrl-C or SIGTERM, only "
-        "from this host, and only at the secret URL that is printed.",
+        "Serve a web page with the local daemon's view of the cluster: nodes, quorum, the links "
+        "between all nodes, graphs, incidents and groups. The page is available until Ctrl-C or "
+        "SIGTERM, only from this host, and only at the secret URL that is printed.",
         {0: "the server was stopped", EXIT_FAILED: "cannot listen on the address"},
     )
     add_instance(parser)

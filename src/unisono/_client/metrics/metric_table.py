@@ -19,8 +19,10 @@ from unisono._client.metrics.metrics import (
     length,
     measure,
     microseconds,
+    milliseconds,
     number,
     one_of,
+    percent,
     presence,
     text_label,
 )
@@ -29,6 +31,10 @@ RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery",
 """The values of Totem's `State`, duplicated because clients must not import the engine."""
 SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 """The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
+PEER_STATES: Final = ("healthy", "suspect", "excluded", "quarantined", "absent")
+PEER_CAUSES: Final = (
+    "silent", "one_way", "narrow", "partition", "slow", "lossy", "stuttering", "unstable",
+)  # fmt: skip
 
 
 def _counter(name: str, source: str, help_text: str, *labels: str, zeros: Labels = ()) -> Family:
@@ -54,6 +60,15 @@ _DAEMON: Final = (
         "version", converter=text_label,
     ),
     _gauge("node_id", "node_id", "ID of the local node."),
+    _gauge(
+        "node_info", "names.*", "Always 1; the labels hold the ID and name of a configured node.",
+        "node", "name", converter=text_label,
+    ),
+    _counter("pauses", "pauses.count", "Times the process did not run for 100 ms or more."),
+    Family(
+        "unisono_paused_seconds_total", Kind.COUNTER, "Total length of those pauses.",
+        "pauses.total_ms", (), milliseconds,
+    ),
     _gauge("clients", "daemon.clients.*", "Connected local clients.", "service"),
     _gauge(
         "clients_paused", "daemon.clients_paused",
@@ -220,8 +235,50 @@ _PEERS: Final = (
     _counter(
         "link_pings_lost", f"{_LINK}.losses", "Unanswered pings.", "node", "link"
     ),
+    _gauge(
+        "link_loss_ratio", f"{_LINK}.loss_percent",
+        "Share of the recent pings (up to 100, within a minute) that went unanswered.",
+        "node", "link", converter=percent,
+    ),
+    _gauge(
+        "link_active", f"{_LINK}.is_active", "1 if the link carries the traffic to the peer.",
+        "node", "link", converter=flag,
+    ),
+    _gauge(
+        "link_degraded", f"{_LINK}.degraded",
+        "1 if the link is up, but avoided because of loss or latency.", "node", "link",
+        converter=flag,
+    ),
     _counter(
         "link_changes", f"{_LINK}.changes", "Times the link went up or down.", "node", "link"
+    ),
+)  # fmt: skip
+
+_HEALTH: Final = "daemon.transport.health[node]"
+
+_EXCLUSIONS: Final = (
+    _gauge(
+        "excluded", "daemon.transport.excluded_because",
+        "1 if the other nodes have told this one that it is excluded.", converter=presence,
+    ),
+    _gauge(
+        "peer_state", f"{_HEALTH}.state",
+        f"1 for the peer's current state, 0 for the others: {', '.join(PEER_STATES)}.",
+        "node", "state", converter=one_of(*PEER_STATES),
+    ),
+    _gauge(
+        "peer_fault", f"{_HEALTH}.cause",
+        f"1 for the reason why the peer is not healthy, 0 otherwise: {', '.join(PEER_CAUSES)}.",
+        "node", "cause", converter=one_of(*PEER_CAUSES),
+    ),
+    _counter(
+        "peer_exclusions", f"{_HEALTH}.exclusions",
+        "Times the peer was excluded from the ring. It is reset when the peer restarts.", "node",
+    ),
+    _gauge(
+        "peer_quarantine_seconds", f"{_HEALTH}.quarantine_ms",
+        "How long the peer must be continuously healthy to be readmitted, or 0.", "node",
+        converter=milliseconds,
     ),
 )  # fmt: skip
 
@@ -284,6 +341,7 @@ SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
     "Ring": _RING,
     "Transport": _TRANSPORT,
     "Peers and links (`transport: ust` and `knet`)": _PEERS,
+    "Exclusion and quarantine (`transport: ust` and `knet`)": _EXCLUSIONS,
     "Records": _LOGGING,
     "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
 }

@@ -118,13 +118,23 @@ def microseconds(value: object, path: str) -> Iterable[Sample]:
     return (Sample((), measured / 1_000_000),) if measured else ()
 
 
+def milliseconds(value: object, path: str) -> Iterable[Sample]:
+    """Convert milliseconds to seconds."""
+    return (Sample((), _number(value, path) / 1_000),)
+
+
+def percent(value: object, path: str) -> Iterable[Sample]:
+    """Convert a percentage to a ratio from 0 to 1."""
+    return (Sample((), _number(value, path) / 100),)
+
+
 def one_of(*states: str) -> Converter:
     """Return a converter that exports one sample per state: 1 for the current one, 0 otherwise."""
 
     def converter(value: object, path: str) -> Iterable[Sample]:
         current = _text(value, path)
         yield from (Sample((state,), float(state == current)) for state in states)
-        if current not in states:  # a state added by a newer daemon
+        if current and current not in states:  # a state added by a newer daemon
             yield Sample((current,), 1.0)
 
     return converter

@@ -19,7 +19,7 @@ from unisono._engine.diagnosis.wire import Cell, Summary
 from unisono._engine.net.links.events import SendControl
 
 if TYPE_CHECKING:
-    from unisono._base.status import Diagnosis, IncidentStatus, TransportStatus
+    from unisono._base.status import Diagnosis, IncidentStatus, PauseCounts, TransportStatus
 
 READING_INTERVAL_NS: Final = 2 * SECOND
 """The time between readings. Its multiples coincide with the pings of idle links."""
@@ -126,6 +126,10 @@ class Observer:
     def drain(self) -> list[SendControl]:
         """Remove and return the messages to send."""
         return self._exchange.drain()
+
+    def pause_counts(self) -> "PauseCounts":
+        """Return the number and the total length of the local process's pauses."""
+        return {"count": self._pauses.count, "total_ms": self._pauses.total_ns // MS}
 
     def status(self, now: Nanos, wall_ns: int) -> "Diagnosis":
         """Return what is known now, and ask the peers for news, which a later call will return."""

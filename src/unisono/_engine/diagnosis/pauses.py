@@ -23,13 +23,14 @@ RECENT_NS: Final = 60 * SECOND
 class Pauses:
     """The recent pauses of the local process."""
 
-    __slots__ = ("_history", "_node", "_recent", "total_ns")
+    __slots__ = ("_history", "_node", "_recent", "count", "total_ns")
 
     def __init__(self, node: int, history: History) -> None:
         self._node = node
         self._history = history
         self._recent: deque[tuple[Nanos, int]] = deque(maxlen=RECENT_NS // PAUSE_NS_MIN)
         """The end and the length of each pause, oldest first."""
+        self.count = 0
         self.total_ns = 0
 
     def on_late(self, late_ns: int, now: Nanos) -> None:
@@ -39,6 +40,7 @@ class Pauses:
         if self._recent and now - late_ns < self._recent[-1][0] - TICK_NS:
             return
         self._recent.append((now, late_ns))
+        self.count += 1
         self.total_ns += late_ns
         kind = Kind.PAUSED if late_ns >= LONG_PAUSE_NS else Kind.SHORT_PAUSE
         detail = f"the process did not run for at least {late_ns / SECOND:.1f} s"

@@ -115,7 +115,7 @@ def build_node(
     network.on_control.append(observer.on_control)
     observer.send = network.send_control
     observer.read = lambda: _take_reading(get_settings(), totem, network)
-    services.provide_diagnosis(observer.status)
+    services.provide_diagnosis(observer.status, observer.pause_counts)
     services.cfg.link_states = network.link_states
     reloader = ConfigReloader(
         load,

@@ -12,7 +12,7 @@ from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
 from unisono._linux.wall_clock import wall_time
 
 if TYPE_CHECKING:
-    from unisono._base.status import Diagnosis
+    from unisono._base.status import Diagnosis, PauseCounts
 
 
 class ObserverDriver:
@@ -63,6 +63,10 @@ class ObserverDriver:
         status = self._observer.status(Nanos(self._clock()), wall_time())
         self._flush()
         return status
+
+    def pause_counts(self) -> "PauseCounts":
+        """Return the pause counters. Unlike `status`, this sends nothing to the peers."""
+        return self._observer.pause_counts()
 
     def _read(self) -> Reading:
         return self.read()

@@ -52,7 +52,7 @@ from unisono._engine.services.sync import Sync
 from unisono._engine.services.votequorum import Votequorum
 
 if TYPE_CHECKING:
-    from unisono._base.status import Diagnosis, Status
+    from unisono._base.status import Diagnosis, PauseCounts, Status
 
 SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum, Stream)
 """All service classes, each listed after its dependencies."""
@@ -285,9 +285,12 @@ class ServiceManager:
             is_replica=connection.is_replica or connection.name.startswith(REPLICA_GROUP_PREFIX),
         )
 
-    def provide_diagnosis(self, source: "Callable[[], Diagnosis]") -> None:
-        """Set the source of the status's "diagnosis" section."""
+    def provide_diagnosis(
+        self, source: "Callable[[], Diagnosis]", pauses: "Callable[[], PauseCounts]"
+    ) -> None:
+        """Set the sources of the status's "diagnosis" and "pauses" sections."""
         self._context.diagnosis = source
+        self._context.pauses = pauses
 
     def status(self) -> "Status":
         """Return the services' part of `unisono status`, as JSON-compatible values."""
@@ -309,6 +312,8 @@ class ServiceManager:
                 event.name: number for event, number in sorted(context.counters.items())
             },
         }
+        if context.pauses is not None:
+            status["pauses"] = context.pauses()
         for service in context.services:
             status |= service.status()
         return status

@@ -55,7 +55,7 @@ from unisono._engine.services.access import Role, is_allowed
 from unisono._engine.services.failover import FailoverPolicy
 
 if TYPE_CHECKING:
-    from unisono._base.status import Diagnosis, Status
+    from unisono._base.status import Diagnosis, PauseCounts, Status
 
 Effect: TypeAlias = (
     Multicast
@@ -112,6 +112,7 @@ class ServiceContext:
         "all_unisono_ring",
         "counters",
         "diagnosis",
+        "pauses",
         "effects",
         "end_phase",
         "failover",
@@ -158,6 +159,7 @@ class ServiceContext:
         self.status: Callable[[], Status] = lambda: {}  # noqa: PIE807  # `dict` is not a Status
         """A function that returns the status of the whole daemon."""
         self.diagnosis: Callable[[], Diagnosis] | None = None
+        self.pauses: Callable[[], PauseCounts] | None = None
         """A function that returns the incident history and the link matrix, if there are any."""
         self.end_phase: Callable[[], None] = _noop
         """A function that ends a synchronisation phase that was kept open with `holds_phase`."""

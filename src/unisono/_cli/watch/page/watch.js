@@ -1,133 +1,125 @@
-/* The `unisono view` page: fetches a snapshot every second and redraws the parts that changed.
-   Data from the cluster is always inserted as text, never as markup. */
-"use strict";
+/* The `unisono view` page: fetches a snapshot every second and redraws what has changed. */
+
+import { graphs, severity, timeline } from "./charts.js";
+import { $, clock, duration, html, note, update } from "./dom.js";
+import { METRICS, countPoorLinks, isLarge, matrix, matrixLegend } from "./matrix.js";
 
 const POLL_INTERVAL_MS = 1000;
 const TIMEOUT_MS = 5000;
-const $ = (id) => document.getElementById(id);
-const drawn = new Map();
+const RANGES = { "10 min": 600, "1 h": 3600, All: Infinity };
+const STATE_CLASSES = { member: "member", suspect: "suspect" };
+
+const selected = { metrics: "latency_ms", ranges: "1 h" };
 let last = { daemon: null, rates: null, events: [], error: "", time: 0, now: 0 };
+/* The names are kept while the daemon is not responding. */
+let clusterName = "Cluster";
+let nodeNames = new Map();
 
-function element(name, text, className = "") {
-  const created = document.createElement(name);
-  created.textContent = text;
-  if (className) created.className = className;
-  return created;
+/* -- components -------------------------------------------------------------------------------- */
+
+function node({ node_id, name, is_local, state, cause, addresses }) {
+  const facts = [`node ${node_id}${is_local ? " (local)" : ""}`, addresses.join(" ")].filter(Boolean).join(" · ");
+  return html("li", { class: STATE_CLASSES[state] ?? "missing", title: facts },
+    html("h2", {}, html("span", {}, name), html("span", { class: "state" }, state)),
+    html("p", { class: "identity" }, facts),
+    cause && html("p", { class: "cause" }, cause));
 }
 
-function update(id, data, render) {
-  /* Redraw only when the data has changed, to preserve the selection and scroll position. */
-  const serialized = JSON.stringify(data);
-  if (drawn.get(id) === serialized) return;
-  drawn.set(id, serialized);
-  $(id).replaceChildren(...render(data));
-}
-
-function duration(seconds) {
-  if (seconds < 120) return `${Math.floor(seconds)} s`;
-  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
-  if (seconds < 172800) return `${Math.floor(seconds / 3600)} h`;
-  return `${Math.floor(seconds / 86400)} days`;
-}
-
-function clock(time) {
-  const at = new Date(time * 1000);
-  const day = at.toDateString() === new Date().toDateString() ? "" : `${at.toLocaleDateString()} `;
-  return day + at.toLocaleTimeString("en-GB");
-}
-
-const unknown = (tag = "li") => [element(tag, "unknown", "unknown")];
-
-/* -- components ------------------------------------------------------------------------------ */
-
-function link({ number, state, latency_ms }) {
-  const row = element("div", "", state === "up" ? "link" : "link failed");
-  const latency = latency_ms === null ? "latency unknown" : `${latency_ms.toFixed(2)} ms`;
-  row.append(element("span", `link ${number} ${state}`), element("span", state === "up" ? latency : ""));
-  return row;
-}
-
-function node(data) {
-  const item = element("li", "", data.is_member ? "member" : "missing");
-  const heading = element("h2", `Node ${data.node_id}`);
-  heading.append(element("span", data.is_member ? "member" : "not a member", "state"));
-  item.append(heading, element("p", data.addresses.join(" ")));
-  if (data.is_local) item.append(element("p", "local node"));
-  else if (data.links && data.links.length) item.append(...data.links.map(link));
-  else item.append(element("p", data.note || "links unknown", "unknown"));
-  return item;
-}
-
-function event({ time, is_good, text }) {
-  const item = element("li", "", is_good === null ? "" : is_good ? "good" : "bad");
-  item.append(element("time", clock(time)), element("span", text));
-  return item;
+function event(data) {
+  const since = data.count > 1 ? ` since ${clock(data.start)}` : "";
+  return html("li", { class: severity(data) },
+    html("time", {}, clock(data.time)), html("span", {}, data.text), html("small", {}, data.extent + since));
 }
 
 function group({ name, size, processes }) {
-  const item = element("li", name);
   const more = size > processes.length ? ` and ${size - processes.length} more` : "";
-  item.append(element("small", `${size} ${size === 1 ? "process" : "processes"}: ${processes.join(" ")}${more}`));
-  return item;
+  return html("li", {}, name, html("small", {}, `${size} ${size === 1 ? "process" : "processes"}: ${processes.join(" ")}${more}`));
 }
 
 function rate([name, perSecond]) {
-  const row = element("tr", "");
   const digits = perSecond && perSecond < 100 ? 1 : 0;
   const shown = perSecond.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
-  row.append(element("td", name), element("td", shown));
-  return row;
+  return html("tr", {}, html("td", {}, name), html("td", {}, shown));
+}
+
+function buttons(id, values, label) {
+  update($(id), values.map((value) => html("button", { value, "aria-pressed": value === selected[id] }, label(value))));
 }
 
 /* -- page -------------------------------------------------------------------------------------- */
 
-function head({ daemon, error, time, now }) {
+function drawHead({ daemon, error, time, now }) {
   const verdict = daemon ? (daemon.quorate ? "quorate" : "no quorum") : "unknown";
-  const name = daemon ? daemon.cluster || "(unnamed cluster)" : drawn.get("name") || "Cluster";
-  drawn.set("name", name);
-  $("cluster").textContent = name;
+  $("cluster").textContent = clusterName;
   $("verdict").textContent = verdict;
   $("verdict").className = `verdict ${!daemon ? "" : daemon.quorate ? "ok" : "failed"}`;
-  document.title = `${name}: ${verdict}`;
+  document.title = `${clusterName}: ${verdict}`;
   const lost = daemon && !daemon.quorate ? `No quorum: ${daemon.quorum_reason}` : "";
   $("error").textContent = error ? `Cluster state unknown: ${error}` : lost;
   $("error").hidden = !$("error").textContent;
   const facts = !daemon ? [] : [daemon.quorate && daemon.quorum_reason,
-    daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from node ${daemon.node_id}`,
+    daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from ${daemon.name}`,
     `ring ${daemon.ring} ${daemon.state}`, `transport ${daemon.transport}`,
     `daemon ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
   if (now - time > 2) facts.push(`last response ${duration(now - time)} ago`);
-  update("facts", facts.filter(Boolean), (all) => all.map((fact) => element("span", fact)));
+  update($("facts"), facts.filter(Boolean).map((fact) => html("span", {}, fact)));
+  update($("warnings"), (daemon?.warnings ?? []).map((text) => html("li", {}, text)));
+  $("warnings").hidden = !daemon?.warnings.length;
+}
+
+function drawLinks({ daemon, time }) {
+  buttons("metrics", daemon?.measures_links ? Object.keys(METRICS) : [], (metric) => {
+    const count = countPoorLinks(daemon, metric);
+    return METRICS[metric].title + (count ? ` △ ${count}` : "");
+  });
+  update($("matrix"), [daemon ? matrix(daemon, selected.metrics) : note("unknown")]);
+  $("matrix-legend").textContent = matrixLegend(daemon, selected.metrics);
+  update($("graphs"), daemon ? graphs(daemon, time) : []);
 }
 
 function draw(snapshot) {
   last = snapshot;
-  const { daemon, rates, events } = snapshot;
-  head(snapshot);
-  update("warnings", daemon ? daemon.warnings : [], (all) => all.map((text) => element("li", text)));
-  $("warnings").hidden = !(daemon && daemon.warnings.length);
-  update("nodes", daemon && daemon.nodes, (all) => all ? all.map(node) : unknown());
-  update("events", events, (all) => all.length ? all.map(event) : unknown());
-  update("groups", daemon && daemon.groups, (all) =>
-    !all ? unknown() : all.length ? all.map(group) : [element("li", "none", "unknown")]);
-  $("groups-total").textContent = daemon ? `${daemon.groups_total},` : "";
-  update("rates", rates && Object.entries(rates), (all) => {
-    if (all) return all.map(rate);
-    const row = element("tr", "");
-    row.append(...unknown("td"));
-    return [row];
-  });
+  const { daemon, rates, events, time } = snapshot;
+  if (daemon) {
+    clusterName = daemon.cluster || "(unnamed cluster)";
+    nodeNames = new Map(daemon.nodes.map(({ node_id, name }) => [node_id, name]));
+  }
+  drawHead(snapshot);
+  $("nodes").className = daemon && isLarge(daemon) ? "compact" : "";
+  update($("nodes"), daemon ? daemon.nodes.map(node) : [note("unknown", "li")]);
+  drawLinks(snapshot);
+  buttons("ranges", Object.keys(RANGES), String);
+  update($("timeline"), timeline(events, nodeNames, time, RANGES[selected.ranges]));
+  update($("events"), events.map(event));
+  const groups = daemon?.groups;
+  update($("groups"), groups?.length ? groups.map(group) : [note(groups ? "none" : "unknown", "li")]);
+  $("groups-total").textContent = groups ? `${daemon.groups_total},` : "";
+  update($("rates"), rates ? Object.entries(rates).map(rate) : [html("tr", {}, note("unknown", "td"))]);
+}
+
+async function fetchSnapshot() {
+  try {
+    const response = await fetch("snapshot.json", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!response.ok) throw new Error(`status ${response.status}`);
+    return await response.json();
+  } catch {
+    const events = last.events.map((data) => (data.is_ongoing ? { ...data, is_ongoing: false, extent: "end unknown" } : data));
+    return { ...last, daemon: null, rates: null, events, error: "`unisono view` has exited or is not responding" };
+  }
 }
 
 async function poll() {
   try {
-    const response = await fetch("snapshot.json", { signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!response.ok) throw new Error(`status ${response.status}`);
-    draw(await response.json());
-  } catch {
-    draw({ ...last, daemon: null, rates: null, error: "`unisono view` has exited or is not responding" });
+    draw(await fetchSnapshot());
+  } finally {
+    setTimeout(poll, POLL_INTERVAL_MS);
   }
-  setTimeout(poll, POLL_INTERVAL_MS);
 }
 
+for (const id of Object.keys(selected)) {
+  $(id).addEventListener("click", ({ target }) => {
+    selected[id] = target.value ?? selected[id];
+    draw(last);
+  });
+}
 poll();

@@ -1,0 +1,103 @@
+/* The graphs and the timeline. Positions are percentages, so that CSS alone decides their size. */
+
+import { clock, html, note, svg } from "./dom.js";
+
+const SECONDS_MIN = 60;
+const COLOURED_LINES_MAX = 4;
+
+/* The period from `start` to `end`, extended to a readable length. */
+function period(start, end) {
+  const from = Math.min(start, end - SECONDS_MIN);
+  const position = (time) => Math.max(0, Math.min(100, (100 * (time - from)) / (end - from)));
+  return { from, end, position };
+}
+
+const timeAxis = ({ from, end }) =>
+  html("div", { class: "axis" }, html("span", {}, clock(from)), html("span", {}, clock(end)));
+
+/* -- graphs ------------------------------------------------------------------------------------ */
+
+function roundUp(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return [1, 2, 5, 10].map((factor) => factor * power).find((limit) => limit >= value);
+}
+
+const peak = ({ values }) => Math.max(0, ...values);
+
+/* Return an SVG path that is interrupted wherever a value is null. */
+function trace(values, xs, top, isBars) {
+  return values.map((value, index) => {
+    if (value === null || (isBars && !value)) return "";
+    const point = `${xs[index].toFixed(2)} ${(100 - (100 * value) / top).toFixed(2)}`;
+    if (isBars) return `M${point}V100`;
+    return (values[index - 1] ?? null) === null ? `M${point}h0` : `L${point}`;
+  }).join("");
+}
+
+/* Only the lines with the highest peaks get a colour and a name, or 60 links would be unreadable. */
+function graph({ id, title, unit, floor, lines, isBars }, times, span) {
+  const top = roundUp(Math.max(floor, ...lines.map(peak)));
+  const highest = [...lines].sort((a, b) => peak(b) - peak(a)).slice(0, COLOURED_LINES_MAX);
+  const named = lines.filter((line) => highest.includes(line));
+  const others = lines.filter((line) => !highest.includes(line));
+  const xs = times.map(span.position);
+  const path = (line, kind) => svg("path", { class: isBars ? `${kind} bars` : kind, d: trace(line.values, xs, top, isBars) });
+  const label = `${title}: at most ${Math.max(0, ...lines.map(peak))} ${unit}`;
+  const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
+    svg("path", { class: "grid", d: "M0 0H100M0 50H100M0 100H100" }),
+    ...others.map((line) => path(line, "other")),
+    ...named.map((line, index) => path(line, `series${index}`)));
+  const keys = named.map((line, index) => html("span", { class: `key series${index}` }, line.name));
+  if (others.length) keys.push(html("span", { class: "key other" }, `${others.length} more`));
+  const scale = html("div", { class: "scale" }, ...[top, top / 2, 0].map((value) => html("span", {}, value.toLocaleString("en"))));
+  return html("figure", { id, class: "card" },
+    html("h2", {}, `${title} `, html("small", {}, unit)),
+    html("div", { class: "plot" }, scale, plot, timeAxis(span)),
+    html("figcaption", { class: "legend" }, ...keys));
+}
+
+export function graphs({ series, nodes, name }, now) {
+  if (!series?.time.length) return [note("No measurements for the graphs yet.")];
+  const names = new Map(nodes.map((node) => [node.node_id, node.name]));
+  const hasSeveral = series.links.some(({ link }) => link !== series.links[0].link);
+  const perLink = (column, divisor) => series.links.map((link) => ({
+    name: `to ${names.get(link.node) ?? `node ${link.node}`}${hasSeveral ? ` link ${link.link}` : ""}`,
+    values: link[column].map((value) => (value === null ? null : value / divisor)),
+  }));
+  const local = (values) => [{ name: `on ${name}`, values }];
+  const span = period(series.time[0], now);
+  return [
+    { id: "latency", title: "Latency", unit: "ms", floor: 1, lines: perLink("latency_us", 1000) },
+    { id: "loss", title: "Loss", unit: "%", floor: 10, lines: perLink("loss_percent", 1) },
+    { id: "messages", title: "Ring messages", unit: "per second", floor: 10, lines: local(series.messages_per_second) },
+    { id: "pauses", title: "Pauses", unit: "ms", floor: 200, lines: local(series.paused_ms), isBars: true },
+  ].filter(({ lines }) => lines.length).map((definition) => graph(definition, series.time, span));
+}
+
+/* -- timeline ---------------------------------------------------------------------------------- */
+
+export const severity = (event) => (!event.is_warning ? "info" : event.is_ongoing ? "bad" : "warn");
+
+/* Return the mark at the latest occurrence, and a band for the whole period that it belongs to. */
+function marks(event, span) {
+  const end = event.is_ongoing ? span.end : event.end ?? event.time;
+  const [left, at, right] = [event.start, event.time, end].map(span.position);
+  const title = `${clock(event.time)} ${event.text}${event.extent && ` (${event.extent})`}`;
+  return svg("g", { class: severity(event) },
+    svg("title", {}, title),
+    svg("rect", { x: `${left}%`, width: `${Math.max(0, right - left)}%`, y: "20%", height: "60%" }),
+    svg("line", { x1: `${at}%`, x2: `${at}%`, y1: "5%", y2: "95%" }));
+}
+
+/* Return a lane for the cluster and one for each node that had a problem in the last `seconds`. */
+export function timeline(events, names, now, seconds) {
+  const recent = events.filter((event) => event.is_ongoing || (event.end ?? event.time) >= now - seconds);
+  if (!recent.length) return [note("No incidents in this period.")];
+  const span = period(Math.max(now - seconds, Math.min(...recent.map((event) => event.start))), now);
+  const troubled = new Set(recent.filter((event) => event.is_warning && event.node).map((event) => event.node));
+  const lanes = [null, ...[...troubled].sort((a, b) => a - b)].flatMap((node) => [
+    html("span", { class: "lane" }, node === null ? "Cluster" : names.get(node) ?? `node ${node}`),
+    svg("svg", {}, ...recent.filter((event) => event.node === node).reverse().map((event) => marks(event, span))),
+  ]);
+  return [...lanes, timeAxis(span)];
+}

@@ -1,0 +1,63 @@
+/* Element construction and formatting. Data from the cluster is always inserted as text. */
+
+export const $ = (id) => document.getElementById(id);
+const SVG_NAMESPACE = $("svg").content.firstChild.namespaceURI;
+
+function fill(created, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+  created.append(...children.filter(Boolean));
+  return created;
+}
+
+export const html = (tag, attributes = {}, ...children) =>
+  fill(document.createElement(tag), attributes, children);
+
+export const svg = (tag, attributes = {}, ...children) =>
+  fill(document.createElementNS(SVG_NAMESPACE, tag), attributes, children);
+
+export const note = (text, tag = "p") => html(tag, { class: "unknown" }, text);
+
+/* Give `parent` these children. Existing nodes are patched instead of being replaced, which
+   preserves the focus, the selection, the scroll position and any open tooltip. */
+export function update(parent, children) {
+  children.forEach((wanted, index) => {
+    const current = parent.childNodes[index];
+    if (!current) parent.append(wanted);
+    else if (current.nodeName !== wanted.nodeName) current.replaceWith(wanted);
+    else if (!current.isEqualNode(wanted)) patch(current, wanted);
+  });
+  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+}
+
+function patch(current, wanted) {
+  if (current.nodeType === Node.TEXT_NODE) {
+    current.data = wanted.data;
+    return;
+  }
+  for (const name of current.getAttributeNames()) {
+    if (!wanted.hasAttribute(name)) current.removeAttribute(name);
+  }
+  for (const { name, value } of wanted.attributes) current.setAttribute(name, value);
+  update(current, [...wanted.childNodes]);
+}
+
+export function duration(seconds) {
+  if (seconds < 120) return `${Math.floor(seconds)} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  if (seconds < 172800) return `${Math.floor(seconds / 3600)} h`;
+  return `${Math.floor(seconds / 86400)} days`;
+}
+
+const TIME_FORMAT = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const DATE_FORMAT = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
+
+export function clock(time) {
+  const at = new Date(time * 1000);
+  const isToday = at.toDateString() === new Date().toDateString();
+  return (isToday ? "" : `${DATE_FORMAT.format(at)} `) + TIME_FORMAT.format(at);
+}
+
+export function milliseconds(value) {
+  if (value >= 1000) return `${(value / 1000).toFixed(1)} s`;
+  return `${value.toFixed(value >= 10 || value === 0 ? 0 : value >= 1 ? 1 : 2)} ms`;
+}
