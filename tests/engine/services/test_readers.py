@@ -153,11 +153,19 @@ def test_largest_stalled_clients_are_evicted_at_total_limit() -> None:
 
 @pytest.mark.parametrize("can_hold_senders", [True, False])
 def test_reading_client_is_evicted_only_if_senders_cannot_be_held(can_hold_senders: bool) -> None:
-    node = Node(20_000, 45_000)
+    node = Node(13_000, 15_000, 13_000, 13_000, 13_000)
     for client in node.clients:
         client.can_hold_senders = can_hold_senders
     node.poll()
     assert [effect.client for effect in node.evicted] == ([] if can_hold_senders else [1])
+
+
+def test_total_limit_applies_to_queues_that_grow_although_their_groups_are_held() -> None:
+    node = Node(2_000, 2_000)
+    assert node.poll() == {0, 1}
+    node.clients[0].output_bytes, node.clients[1].output_bytes = 20_000, 45_000
+    node.poll(MS)
+    assert [effect.client for effect in node.evicted] == [1]
 
 
 def test_many_small_backlogs_hold_their_groups_but_not_a_client_that_keeps_up() -> None:

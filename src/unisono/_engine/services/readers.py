@@ -249,9 +249,7 @@ class Readers:
         candidates = sorted(
             (not backlog.is_stalled, -backlog.size, client)
             for client, backlog in self._backlogs.items()
-            if backlog.is_stalled
-            or not backlog.reader.can_hold_senders
-            or (backlog.reader.is_blocked and backlog.excused_bytes)
+            if self._may_keep_growing(backlog)
         )
         effects: list[Disconnect] = []
         for *_, client in candidates:
@@ -266,3 +264,13 @@ class Readers:
             reason = f"{self.describe(client)}: {backlog.size} bytes are unread and {cause}"
             effects.append(Disconnect(client, reason, LogEvent.CLIENT_TOO_SLOW))
         return effects
+
+    def _may_keep_growing(self, backlog: _Backlog) -> bool:
+        """Return True if holding the client's group cannot be relied on to bound its queue."""
+        return (
+            backlog.is_stalled
+            or not backlog.reader.can_hold_senders
+            or (backlog.reader.is_blocked and backlog.excused_bytes > 0)
+            # A sender is held only after a whole message, so new connections and fragments get by.
+            or backlog.size - backlog.excused_bytes > self._bounds.stalled_bytes
+        )
