@@ -93,7 +93,9 @@ def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
             host.wait_for("connected(.|\n)*connected")
             assert host.agent(*ASK, "monitor").returncode == 0
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            while len(list(descriptors.iterdir())) > count:  # the old connection closes
+            deadline = time.monotonic() + SECONDS_MAX
+            while len(list(descriptors.iterdir())) > count:
+                assert time.monotonic() < deadline, "the old connection leaked a descriptor"
                 time.sleep(0.05)
     finally:
         host.stop()
