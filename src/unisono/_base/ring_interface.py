@@ -95,6 +95,8 @@ class Exclude:
     """Working nodes to wait for instead, whenever the others have fewer votes than `quorum`."""
     votes: Mapping[NodeId, int] | None = None
     quorum: int = 0
+    pending: frozenset[NodeId] = frozenset()
+    """The nodes to fail if the consensus timeout expires, instead of all that have not agreed."""
 
 
 # -- Events from the ordering layer to the services ------------------------------------------------

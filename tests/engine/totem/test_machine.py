@@ -1161,8 +1161,8 @@ def test_delivery_carries_ring_id_and_sequence_number() -> None:
     assert group == b"g"
 
 
-def test_conflicting_failed_lists_do_not_cause_join_storm() -> None:
-    """Each node sees the other's failed list as new, but must not adopt it."""
+def test_rings_with_different_failed_lists_merge_without_a_timeout() -> None:
+    """Neither list names a member of the other ring, so each node can adopt the other's."""
     ring = Ring(2)
     ring.lose = lambda *_: True
     ring.run(110)
@@ -1173,15 +1173,13 @@ def test_conflicting_failed_lists_do_not_cause_join_storm() -> None:
         ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [], seq)))
         ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
         assert ring.machines[number]._ring._failed == [blamed]
-    before = {n: len(ring.effects[n]) for n in ring.machines}
-    for _ in range(1000):
+    for _ in range(100):
         if not ring.in_flight:
             break
         _, source, target, datagram = ring.in_flight.popleft()
         ring.machines[target].receive(datagram, NodeId(source), ring.now)
         ring.run_effects(target)
-    assert not ring.in_flight
-    assert all(len(ring.effects[n]) - before[n] < 50 for n in ring.machines)
+    assert {m.members for m in ring.machines.values()} == {(1, 2)}
 
 
 def test_leave_during_sync_completes_sync_first() -> None:

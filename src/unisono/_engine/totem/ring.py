@@ -425,8 +425,12 @@ class Ring:
             self._add_failed(join.failed)
         elif join.leave:
             self._add_failed([sender])
+        elif failed.isdisjoint(self.members):
+            # Corosync distrusts every non-member, and waits for the consensus timeout even if none
+            # of its own members is concerned. Those left out here can merge with the new ring.
+            self._add_failed(join.failed)
         if len(self._proc) + len(self._failed) == known:
-            # A non-member's failed list is not trusted. Replying when nothing has changed would
+            # A non-member cannot make us fail a member. Replying when nothing has changed would
             # start an endless exchange of joins.
             return False
         self.step(Input.MEMBERSHIP_DIFFERS, now)
@@ -488,6 +492,13 @@ class Ring:
         )
         return request.standby if present < request.quorum else frozenset()
 
+    def _propose_standby(self) -> None:
+        """Add standby nodes to the proposal, excluded ones only if the others are not enough."""
+        for node in sorted(self._needed_standby() - self._exclude.nodes):
+            self._add_to_proc(node)
+        for node in sorted(self._needed_standby()):
+            self._add_to_proc(node)
+
     def _current_members(self) -> Sequence[NodeId]:
         """Return the members of the current ring, or of the one being formed."""
         match self.state:
@@ -510,8 +521,8 @@ class Ring:
         self._visit.end()
         self._deadlines[Timer.MERGE] = NEVER
         self._deadlines[Timer.SYNC] = NEVER
-        for node in (self._me, *sorted(self._needed_standby())):
-            self._add_to_proc(node)
+        self._add_to_proc(self._me)
+        self._propose_standby()
         self._add_failed(self._unwanted(self._proc))
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
@@ -541,7 +552,10 @@ class Ring:
         self._log(LogEvent.CONSENSUS_TIMEOUT)
         self._counters["consensus_timeouts"] += 1
         self._counters["consensus_timeouts_in_a_row"] += 1
-        self._fail_unresponsive()
+        if doomed := [node for node in self._candidates() if node in self._exclude.pending]:
+            self._add_failed(doomed)
+        else:
+            self._fail_unresponsive()
         self._enter_gather(now, None)
 
     def _retry_consensus(self, now: Nanos, _subject: object) -> None:

@@ -163,3 +163,66 @@ def test_partly_reachable_newcomer_does_not_disturb_the_ring() -> None:
     cluster.wait(6)
     assert (seen(cluster, 2).members, seen(cluster, 2).ring_changes) == ((2, 3), 0)
     assert status(cluster, 1)["excluded_because"] == "partition"
+
+
+def play(cluster: GrayCluster, *steps: str | float) -> None:
+    """Wait for each number of seconds, inject each fault, and repair those that start with `-`."""
+    for step in steps:
+        if not isinstance(step, str):
+            cluster.wait(step)
+        elif step.startswith("-"):
+            cluster.restore(step[1:])
+        else:
+            cluster.degrade(step)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ("neighbours all", 2, "-neighbours all"),
+        ("cut all", 2, "cut 5", "-cut all", 1, "-cut 5"),
+        ("pause 1,2,3 2000", 2),
+    ],
+    ids=["neighbours", "uneven", "paused majority"],
+)
+def test_fragments_merge_without_a_consensus_timeout(steps: tuple[str | float, ...]) -> None:
+    cluster = formed(5)
+    play(cluster, 4, *steps, 1)
+    assert {seen(cluster, node).members for node in cluster.nodes} == {(1, 2, 3, 4, 5)}
+
+
+@pytest.mark.long
+def test_one_of_two_quarantined_nodes_saves_the_quorum() -> None:
+    cluster = formed(5)
+    play(cluster, "stutter 4 200 250", "stutter 5 200 250", 4, "cut 1", 3)
+    assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3, 4), 0)
+
+
+@pytest.mark.long
+def test_returning_node_does_not_impose_its_old_quarantines() -> None:
+    cluster = formed()
+    play(cluster, "cut 3", 1, "-cut 3", 1, "cut 3", 1, "-cut 3", 0.5, "cut 2", 3)
+    cluster.meter.reset()
+    play(cluster, "-cut 2", 1)
+    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2, 3), 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["cut 1 peers=3", "cut 3 in"])
+def test_corosync_timers_tolerate_a_partial_outage(fault: str) -> None:
+    """The limit is 2.2 s. After it, the majority must stay together."""
+    cluster = formed(3, TOLERANT)
+    play(cluster, fault, 1.8, f"-{fault}", 2)
+    assert [seen(cluster, node).quorum_losses for node in (1, 2, 3)] == [0, 0, 0]
+    play(cluster, fault, 8)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
+    assert seen(cluster).longest_gap_ns < 2_600 * MS
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deployment", [FAST, FAST_KNET])
+def test_reboot_clears_the_record(deployment: Deployment) -> None:
+    cluster = formed(3, deployment)
+    play(cluster, "cut 3", 1, "-cut 3", 1, "cut 3", 1, "crash 3", 1, "-crash 3", "-cut 3", 1.2)
+    assert seen(cluster).members == (1, 2, 3)

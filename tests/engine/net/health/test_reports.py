@@ -20,7 +20,7 @@ from unisono._engine.net.health.timing import NEVER, Timing
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 ONE, TWO, THREE, FOUR = map(NodeId, (1, 2, 3, 4))
-TIMING = Timing.derive(400 * MS, 3 * SECOND)
+TIMING = Timing.derive(400 * MS, 3 * SECOND, 4 * SECOND)
 START = Nanos(0)
 U64 = st.integers(0, 2**64 - 1)
 ENTRIES = st.dictionaries(

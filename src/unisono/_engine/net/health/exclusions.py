@@ -5,13 +5,14 @@ Following Rapid (Suresh et al., USENIX ATC 2018), it needs the evidence of sever
 waits until that evidence has stopped changing.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from unisono._base.ids import Nanos, NodeId
+from unisono._base.ring_interface import Exclude
 from unisono._engine.net.health.peer import PeerHealth
-from unisono._engine.net.health.reports import Report, Verdict
-from unisono._engine.net.health.selection import Selection
+from unisono._engine.net.health.reports import DEGRADED, Report, Verdict
+from unisono._engine.net.health.selection import Electorate, Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 
 BACKUP_GRACES: Final = 3
@@ -22,8 +23,8 @@ class Exclusions:
     """The peers that this node keeps out of its ring."""
 
     __slots__ = (
-        "_me", "_peers", "_wanted_since", "decided", "due_at", "effective", "expelled_by",
-        "members", "settled_at",
+        "_me", "_peers", "_returns_at", "_wanted_since", "decided", "due_at", "effective",
+        "expelled_by", "members", "settled_at",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
@@ -31,6 +32,8 @@ class Exclusions:
         self._peers = peers
         self._wanted_since: dict[NodeId, Nanos] = {}
         """Since when the selection has left out each live member."""
+        self._returns_at = Nanos(0)
+        """When this node lifts its own exclusions, after the main ring has readmitted it."""
         self.members: frozenset[NodeId] = frozenset()
         """The members of the current ring."""
         self.decided: frozenset[NodeId] = frozenset()
@@ -45,45 +48,87 @@ class Exclusions:
         self.settled_at = Nanos(0)
         """The time until which the reports may still describe an outage that has just ended."""
         self.due_at = NEVER
-        """When the next member is to be removed if nothing changes."""
+        """When the exclusions change next if the reports do not."""
 
     def update(
         self, selection: Selection, reports: Mapping[NodeId, Report], timing: Timing, now: Nanos
     ) -> None:
-        """Recompute `decided` and `effective`."""
+        """Recompute `decided` and `effective`, and the peers' quarantines."""
         unwanted = selection.live - selection.group
         if selection.is_quorate and self._me not in selection.best:
             unwanted -= selection.best  # only the main ring decides who leaves it
         self._wanted_since = {node: self._wanted_since.get(node, now) for node in sorted(unwanted)}
         missing = [n for n, p in self._peers.items() if n not in selection.live and not p.is_unseen]
-        times = {n: self._removal_time(n, selection, timing) for n in (*unwanted, *missing)}
+        times = {node: self._eviction_time(node, selection, timing) for node in unwanted}
+        times |= self._failure_times(missing, selection, timing)
         self.decided = frozenset(node for node, time in times.items() if time <= now)
         self.due_at = min((time for time in times.values() if time > now), default=NEVER)
-        adopted = self._adopt(selection, reports)
+        was_expelled = self.expelled_by is not None
+        adopted = self._adopt(selection, reports) | self._find_unwelcome(selection, reports)
+        if was_expelled and self.expelled_by is None:
+            # The members readmit us one after another, and would disagree if we spoke too early.
+            self._returns_at = Nanos(now + timing.probe_ns)
+        if now < self._returns_at:
+            adopted |= self.effective - self.members
+            self.due_at = min(self.due_at, self._returns_at)
         self.effective = self.decided.union(adopted & self._peers.keys())
+        self._update_quarantines(selection, reports[self._me], timing, now)
+
+    def has_quorum(self, electorate: Electorate) -> bool:
+        """Return True if the current ring has a quorum without its excluded members."""
+        return electorate.is_quorum(self.members - self.effective)
+
+    def make_request(self, selection: Selection, timing: Timing) -> Exclude:
+        """Return the request that tells the ring about the current exclusions."""
+        failed = self.effective
+        if selection.group & selection.corosync:
+            # A Corosync member may reach a starting node before we do, and insist on it.
+            failed &= selection.live | self.members
+        pending = frozenset(() if timing.is_fast else selection.live - selection.group - failed)
+        standby = frozenset(node for node in selection.sick if not selection.conflicts(node))
+        if not standby or self._me not in selection.best:
+            return Exclude(failed, pending=pending)
+        electorate = selection.electorate
+        return Exclude(failed, standby, electorate.votes, electorate.quorum, pending)
 
     def compensate_pause(self, timing: Timing, now: Nanos) -> None:
         """Postpone all removals, because newer reports may be waiting to be read."""
         self.settled_at = Nanos(max(self.settled_at, now + timing.probe_ns))
 
-    def _removal_time(self, node: NodeId, selection: Selection, timing: Timing) -> Nanos:
-        peer = self._peers[node]
-        if node not in self.members or node in self.effective:
+    def _is_inside(self, node: NodeId) -> bool:
+        return node in self.members and node not in self.effective
+
+    def _eviction_time(self, node: NodeId, selection: Selection, timing: Timing) -> Nanos:
+        """Return when to exclude a live node that the selection leaves out."""
+        if not self._is_inside(node):
             return Nanos(0)
-        if node in selection.live:
-            is_first = selection.is_quorate and selection.is_arbiter
-            wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
-            if is_first and timing.is_fast and selection.is_conclusive(node):
-                wait_ns = 0  # every node has spoken, so there is nothing to wait for
-            return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
-        if peer.state is Verdict.ABSENT:
-            return Nanos(0)
-        if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
-            return NEVER
+        is_first = selection.is_quorate and selection.is_arbiter
+        wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
+        if is_first and timing.is_fast and selection.is_conclusive(node):
+            wait_ns = 0  # every node has spoken, so there is nothing to wait for
+        if node not in selection.sick:
+            wait_ns += timing.repair_ns
+        return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
+
+    def _failure_times(
+        self, nodes: Collection[NodeId], selection: Selection, timing: Timing
+    ) -> dict[NodeId, Nanos]:
+        """Return when to exclude each of the `nodes`, which no one can reach."""
+        times = dict.fromkeys(nodes, Nanos(0))
+        peers = (self._peers[node] for node in nodes if self._is_inside(node))
+        lost = [peer for peer in peers if peer.state is not Verdict.ABSENT]
         # A node without witnesses is probably the one that is cut off, or the whole network is
-        # down. It gives up its quorum one timeout after the others may have moved on.
-        alone_at = Nanos(peer.since + timing.timeout_ns)
-        return min(alone_at, self.settled_at) if selection.is_corroborated(node) else alone_at
+        # down. It gives up its quorum one timeout after the others may have moved on. It drops all
+        # these members in one step, because those that still hear it would adopt a partial list.
+        alone_at = Nanos(min((peer.since for peer in lost), default=0) + timing.timeout_ns)
+        for peer in lost:
+            if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
+                times[peer.node] = NEVER
+            elif selection.is_corroborated(peer.node):
+                times[peer.node] = min(alone_at, self.settled_at)
+            else:
+                times[peer.node] = alone_at
+        return times
 
     def _adopt(self, selection: Selection, reports: Mapping[NodeId, Report]) -> set[NodeId]:
         """Return the nodes that we cannot share a ring with, given the others' decisions."""
@@ -100,3 +145,31 @@ class Exclusions:
             else:
                 adopted.add(author)
         return adopted
+
+    def _find_unwelcome(
+        self, selection: Selection, reports: Mapping[NodeId, Report]
+    ) -> set[NodeId]:
+        """Return the non-members that exclude another member, or are excluded by one.
+
+        Admitting them before the views have converged would split the ring.
+        """
+        fellows = (self.members & selection.group).intersection(reports) - {self._me}
+        unwelcome: set[NodeId] = set().union(*(reports[node].excluded for node in fellows))
+        unwelcome.update(node for node in reports if not fellows.isdisjoint(reports[node].excluded))
+        return unwelcome - self.members
+
+    def _update_quarantines(
+        self, selection: Selection, own: Report, timing: Timing, now: Nanos
+    ) -> None:
+        # A node that has lost the majority cannot tell whose fault that is.
+        is_quorate = self.has_quorum(selection.electorate)
+        for node, peer in self._peers.items():
+            is_degraded = node in selection.degraded or own.verdict_on(node) in DEGRADED
+            if peer.is_member and node in self.effective:
+                peer.is_member = False
+                if is_quorate:
+                    peer.quarantine.on_excluded(timing.quarantine_ns, now, is_degraded=is_degraded)
+            is_connected = node in selection.live and not selection.conflicts(node)
+            # With fast failover, a peer becomes suspect too easily for that to count.
+            is_steady = timing.is_fast or peer.state is Verdict.HEALTHY
+            peer.quarantine.observe(now, is_healthy=is_connected and is_steady and not is_degraded)

@@ -51,12 +51,18 @@ class Gossip:
         self._repeats = 0
         self.repeat_at = now
 
-    def send(self, peers: Collection[NodeId], timing: Timing, now: Nanos) -> list[SendControl]:
-        """Return the messages that carry our report to `peers`, and schedule the next repeat."""
-        if self.own.entries or self._repeats < EMPTY_REPEATS:
+    def send(
+        self, peers: Collection[NodeId], timing: Timing, now: Nanos, *, is_lasting: bool = False
+    ) -> list[SendControl]:
+        """Return the messages that carry our report to `peers`, and schedule the next repeat.
+
+        If `is_lasting` is set, the report is repeated indefinitely even if it is empty.
+        """
+        is_lasting = is_lasting or bool(self.own.entries)
+        if is_lasting or self._repeats < EMPTY_REPEATS:
             delay_ns = timing.heartbeat_ns << self._repeats
             self.repeat_at = Nanos(now + min(delay_ns, timing.token_ns))
-            self._repeats += delay_ns < timing.token_ns or not self.own.entries
+            self._repeats += delay_ns < timing.token_ns or not is_lasting
         else:
             self.repeat_at = NEVER
         self._sequence += 1
@@ -119,8 +125,7 @@ class Gossip:
 
     def _is_cut_off(self, node: NodeId, other: NodeId) -> bool:
         report = self.get(node)
-        entry = None if report is None else report.entries.get(other)
-        return entry is not None and entry.verdict in BROKEN
+        return report is not None and report.verdict_on(other) in BROKEN
 
 
 def _messages(envelope: Envelope, peers: Collection[NodeId]) -> list[SendControl]:

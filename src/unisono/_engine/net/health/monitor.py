@@ -18,17 +18,15 @@ from unisono._engine.net.health.journal import Journal
 from unisono._engine.net.health.peer import PeerHealth
 from unisono._engine.net.health.reports import (
     BROKEN,
-    DEGRADED,
-    ENTRIES_MAX,
     RESPONSIVE,
     UNRESPONSIVE,
-    Entry,
     Report,
     Verdict,
     decode_report,
 )
 from unisono._engine.net.health.selection import Electorate, Selection
 from unisono._engine.net.health.timing import NEVER, Timing
+from unisono._engine.net.health.verdicts import find_verdicts, make_entries
 from unisono._engine.net.links.events import SendControl
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links
@@ -38,11 +36,6 @@ if TYPE_CHECKING:
 
 SPACING_PER_NODE_NS: Final = MS
 """The minimum time between evaluations, each of which may send a report to every node."""
-OUTLIER_FACTOR: Final = 3
-"""How much worse than the median peer a degraded peer must be.
-
-If all peers look bad, the cause is this node or the whole network, and no exclusion would help.
-"""
 
 
 @event
@@ -72,7 +65,7 @@ class HealthMonitor:
         self._me = me
         self._is_unisono = is_unisono
         self._config = LinkConfig({})
-        self._timing = Timing.derive(0, self._config.silence_ns)
+        self._timing = Timing.derive(0, self._config.silence_ns, self._config.consensus_ns)
         self._peers: dict[NodeId, PeerHealth] = {}
         self._gossip = Gossip(me, incarnation=now)
         self._exclusions = Exclusions(me, self._peers)
@@ -100,8 +93,10 @@ class HealthMonitor:
         for node in self._peers.keys() - links.keys():
             del self._peers[node]
             self._gossip.forget(node)
+        is_serving = self._gossip.own.quorate_ring > 0
         for node in sorted(links.keys() - self._peers.keys()):
             peer = self._peers[node] = PeerHealth(node, links[node], now)
+            peer.is_unseen = not is_serving  # a working ring admits a node only once it answers
             peer.links.on_heartbeat = partial(self._on_link_heartbeat, peer)
             peer.links.on_answer = partial(self._on_pong, peer)
         self._update_timing()
@@ -157,8 +152,13 @@ class HealthMonitor:
             return
         previous = self._gossip.get(author.node)
         is_trusted = author.node == sender or author.state in BROKEN
+        if author.node == sender and author.note_incarnation(envelope.incarnation):
+            self._gossip.resend(now)  # knet has no sessions that would reveal a restart
+            self._request_evaluation(now)
         if not self._gossip.accept(envelope, now, is_trusted=is_trusted):
             return
+        if report.failover_ms not in (author.failover_ms, self._gossip.own.failover_ms):
+            self._gossip.resend(now)
         author.failover_ms = report.failover_ms
         self._outbox += self._gossip.relay(author.node, self._reachable())
         if report != previous:
@@ -212,7 +212,7 @@ class HealthMonitor:
             state = peer.state
             peer.judge(timing, now)
             if peer.state is not state:
-                self._request_evaluation(now)
+                self._on_overdue(peer, now)
             # Sending slightly early lets the pings to all peers share one wake-up.
             if self._ping_at(peer) <= now + timing.probe_ns // 4:
                 peer.on_pinged(now)
@@ -220,13 +220,27 @@ class HealthMonitor:
         if self._evaluate_at <= now:
             self._evaluate(now)
         if self._gossip.repeat_at <= now:
-            running = [n for n, peer in self._peers.items() if peer.state is not Verdict.ABSENT]
-            outbox += self._gossip.send(running, self._timing, now)
+            self._send_report(now)
         self.deadline = min(self._evaluate_at, self._gossip.repeat_at)
         for peer in self._peers.values():
             self._schedule(peer, now)
         self._outbox = []
         return outbox
+
+    def _on_overdue(self, peer: PeerHealth, now: Nanos) -> None:
+        """Check all peers if we are the first to miss one, since the fault may be our own."""
+        reports = self._gossip.reports().values()
+        if not any(report.verdict_on(peer.node) in UNRESPONSIVE for report in reports):
+            for other in self._peers.values():
+                other.alert(now)
+        self._request_evaluation(now)
+
+    def _send_report(self, now: Nanos) -> None:
+        running = [peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT]
+        # A peer that missed our more tolerant setting would exclude this node too early.
+        is_lasting = any(p.failover_ms not in (None, self._gossip.own.failover_ms) for p in running)
+        nodes = [peer.node for peer in running]
+        self._outbox += self._gossip.send(nodes, self._timing, now, is_lasting=is_lasting)
 
     def _ping_at(self, peer: PeerHealth) -> Nanos:
         return peer.ping_at(self._timing, is_successor=peer.node == self._successor)
@@ -253,35 +267,45 @@ class HealthMonitor:
         """Use the most tolerant setting of any node, since each relies on its own being met."""
         timeouts = [self._config.failover_ns]
         timeouts += [p.failover_ms * MS for p in self._peers.values() if p.failover_ms is not None]
-        self._timing = Timing.derive(max(timeouts) if all(timeouts) else 0, self._config.silence_ns)
+        failover_ns = max(timeouts) if all(timeouts) else 0
+        self._timing = Timing.derive(
+            failover_ns, self._config.silence_ns, self._config.consensus_ns
+        )
 
     # -- decisions ---------------------------------------------------------------------------------
 
     def _evaluate(self, now: Nanos) -> None:
-        """Combine our verdicts with the peers' reports, and update the exclusions."""
+        """Combine our verdicts with the peers' reports, act on the result, and report it."""
         self._update_timing()
-        timing, exclusions, electorate = self._timing, self._exclusions, self._electorate()
         for peer in self._peers.values():
-            peer.is_unseen &= now < peer.added_at + timing.token_ns
-        self._gossip.expire(timing, now)
-        reports = self._gossip.reports()
-        verdicts = self._verdicts(reports)
+            peer.is_unseen &= now < peer.added_at + self._timing.token_ns
+        self._gossip.expire(self._timing, now)
+
+        electorate, reports = self._electorate(), self._gossip.reports()
+        verdicts = find_verdicts(self._peers, reports)
         reports[self._me] = self._make_report(verdicts, electorate)
         corosync = [n for n in self._peers if n not in reports and not self._is_unisono(n)]
         selection = Selection(self._me, reports, electorate, self._reachable(), corosync)
-        exclusions.update(selection, reports, timing, now)
-        self.excluded = exclusions.effective
-        self._update_quarantines(selection, verdicts, electorate, now)
-        self._instruct_ring(selection, electorate)
-        self._outbox += self._journal.update(selection, exclusions, reports, timing, now)
+        self._apply(selection, reports, now)
+
         own = self._make_report(verdicts, electorate)
         self._gossip.publish(own, now)
-        candidates = sorted(selection.group - {self._me}, key=lambda n: (n < self._me, n))
-        self._successor = candidates[0] if candidates else None
         self._evaluated_at = now
         self._evaluate_at = self._next_evaluation()
         if own != reports[self._me]:  # our decisions are input to the next selection
             self._request_evaluation(now)
+
+    def _apply(self, selection: Selection, reports: Mapping[NodeId, Report], now: Nanos) -> None:
+        """Update the exclusions, and pass any change on to the ring and the log."""
+        exclusions, timing = self._exclusions, self._timing
+        exclusions.update(selection, reports, timing, now)
+        self.excluded = exclusions.effective
+        if (request := exclusions.make_request(selection, timing)) != self._exclude:
+            self._exclude = request
+            self._outbox.append(request)
+        self._outbox += self._journal.update(selection, exclusions, reports, timing, now)
+        others = selection.group - {self._me}
+        self._successor = min(others, key=lambda node: (node < self._me, node), default=None)
 
     def _next_evaluation(self) -> Nanos:
         timing, peers = self._timing, self._peers.values()
@@ -299,84 +323,10 @@ class HealthMonitor:
     def _reachable(self) -> list[NodeId]:
         return [node for node, peer in self._peers.items() if peer.state not in BROKEN]
 
-    def _verdicts(self, reports: Mapping[NodeId, Report]) -> dict[NodeId, Verdict]:
-        """Return our complaints, and our own view of the peers that others cannot reach."""
-        accused: set[NodeId] = set()
-        for node in self._reachable():
-            if node in reports:
-                accused |= reports[node].nodes(UNRESPONSIVE)
-        verdicts: dict[NodeId, Verdict] = {}
-        for node, peer in self._peers.items():
-            degradation = peer.quality.degradation
-            if peer.is_unseen:
-                continue
-            if peer.state not in BROKEN and degradation and self._is_outlier(peer, degradation):
-                verdicts[node] = degradation
-            elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
-                verdicts[node] = peer.state
-        return verdicts
-
-    def _is_outlier(self, peer: PeerHealth, kind: Verdict) -> bool:
-        others = sorted(
-            self._peers[n].quality.severity[kind] for n in self._reachable() if n != peer.node
-        )
-        if not others:
-            return False
-        low_median = others[(len(others) - 1) // 2]
-        return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
-
     def _make_report(self, verdicts: Mapping[NodeId, Verdict], electorate: Electorate) -> Report:
-        exclusions = self._exclusions
-        entries = {
-            node: Entry(
-                verdicts.get(node, Verdict.UNCHECKED),
-                node in exclusions.decided,
-                peer.quarantine.is_active,
-            )
-            for node, peer in self._peers.items()
-            if node in verdicts or node in exclusions.decided or peer.quarantine.is_active
-        }
-        if len(entries) > ENTRIES_MAX:  # omit the absent nodes first
-            kept = sorted(entries.items(), key=lambda item: item[1].verdict is Verdict.ABSENT)
-            entries = dict(kept[:ENTRIES_MAX])
-        is_quorate = electorate.is_quorum(exclusions.members - exclusions.effective)
-        return Report(entries, self._ring_seq * is_quorate, self._config.failover_ns // MS)
-
-    def _update_quarantines(
-        self,
-        selection: Selection,
-        verdicts: Mapping[NodeId, Verdict],
-        electorate: Electorate,
-        now: Nanos,
-    ) -> None:
-        # A node that has lost the majority cannot tell whose fault that is.
-        is_quorate = electorate.is_quorum(self._exclusions.members - self.excluded)
-        for node, peer in self._peers.items():
-            is_degraded = node in selection.degraded or verdicts.get(node) in DEGRADED
-            if peer.is_member and node in self.excluded:
-                peer.is_member = False
-                if is_quorate:
-                    base_ns = self._timing.quarantine_ns
-                    peer.quarantine.on_excluded(base_ns, now, is_degraded=is_degraded)
-            is_connected = node in selection.live and not selection.conflicts(node)
-            # With fast failover, a peer becomes suspect too easily for that to count.
-            is_steady = self._timing.is_fast or peer.state is Verdict.HEALTHY
-            peer.quarantine.observe(now, is_healthy=is_connected and is_steady and not is_degraded)
-
-    def _instruct_ring(self, selection: Selection, electorate: Electorate) -> None:
-        failed = self.excluded
-        if selection.group & selection.corosync:
-            # A Corosync member may reach a starting node before we do, and insist on it.
-            failed &= selection.live | self._exclusions.members
-        standby: set[NodeId] = set()
-        if self._me in selection.best:
-            standby = {node for node in selection.sick if not selection.conflicts(node)}
-        exclude = Exclude(failed)
-        if standby:
-            exclude = Exclude(failed, frozenset(standby), electorate.votes, electorate.quorum)
-        if exclude != self._exclude:
-            self._exclude = exclude
-            self._outbox.append(exclude)
+        entries = make_entries(self._peers, verdicts, self._exclusions.decided)
+        quorate_ring = self._ring_seq if self._exclusions.has_quorum(electorate) else 0
+        return Report(entries, quorate_ring, self._config.failover_ns // MS)
 
     def status(self) -> "TransportStatus":
         """Return the monitor's part of the transport's status."""

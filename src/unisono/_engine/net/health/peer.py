@@ -29,9 +29,10 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_pinged_at",
-        "_resumed_at", "_slack", "_waiting_since", "added_at", "failover_ms", "is_member",
-        "is_unseen", "links", "node", "quality", "quarantine", "since", "state",
+        "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_incarnation",
+        "_pinged_at", "_resumed_at", "_sampled_at", "_slack", "_waiting_since", "added_at",
+        "failover_ms", "is_member", "is_unseen", "links", "node", "quality", "quarantine", "since",
+        "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -53,12 +54,15 @@ class PeerHealth:
         self._waiting_since: Nanos | None = None
         """When the first ping since the last pong was sent."""
         self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
+        self._sampled_at = now
+        """When the last ping was sent that the monitor itself had asked for."""
         self._frames = 0
         """The number of frames sent to the peer as of the last ping."""
         self._slack = 0, now
         """The extension of the timeout after our own pause, and when it lapses."""
         self._busy_ticks = 0
         self._extra_pings = 0
+        self._incarnation: int | None = None
 
     @property
     def is_checked(self) -> bool:
@@ -111,6 +115,15 @@ class PeerHealth:
         self.quarantine = Quarantine()
         self.failover_ms = None
         self.is_member = False
+        self._incarnation = None
+
+    def note_incarnation(self, incarnation: int) -> bool:
+        """Record the incarnation in a report from the peer, and return True if it has restarted."""
+        has_restarted = self._incarnation not in (None, incarnation)
+        if has_restarted:
+            self.on_restart()
+        self._incarnation = incarnation
+        return has_restarted
 
     def compensate_pause(self, length_ns: int, timing: Timing, now: Nanos) -> None:
         """Disregard `length_ns` of silence, during which this process was not running.
@@ -170,17 +183,19 @@ class PeerHealth:
         if self.state in BROKEN and not (self.is_member and timing.is_fast):
             return Nanos(last + RETRY_NS) if last - self.since < RETRY_FOR_NS else NEVER
         probe_at = max(last, self._expected_at) + timing.probe_ns
-        if self._needs_heartbeats(timing):
+        if self._extra_pings or self.quality.needs_observation or self.quarantine.is_active:
+            # Only our own pings measure loss, so the links' heartbeats must not displace them.
+            return Nanos(min(probe_at, self._sampled_at + timing.heartbeat_ns))
+        if timing.is_fast and self._is_busy:
             return Nanos(min(probe_at, last + timing.heartbeat_ns))
         if timing.is_fast and is_successor:
             return Nanos(min(probe_at, last + timing.idle_ns))
         return Nanos(min(probe_at, NEVER))
 
-    def _needs_heartbeats(self, timing: Timing) -> bool:
-        if self._extra_pings or self.quality.needs_observation or self.quarantine.is_active:
-            return True
+    @property
+    def _is_busy(self) -> bool:
         # A busy ring that falls silent may be waiting for this peer, hence one more ping.
-        return timing.is_fast and (self.links.frames_sent != self._frames or self._busy_ticks > 1)
+        return self.links.frames_sent != self._frames or self._busy_ticks > 1
 
     def on_pinged(self, now: Nanos) -> None:
         """Record a ping that was sent because `ping_at` had come."""
@@ -188,6 +203,7 @@ class PeerHealth:
         self._busy_ticks = self._busy_ticks + 1 if has_sent else 0
         self._frames = self.links.frames_sent
         self._extra_pings = max(0, self._extra_pings - 1)
+        self._sampled_at = now
         self.quality.on_ping(now)
         self.on_link_heartbeat(now)
 

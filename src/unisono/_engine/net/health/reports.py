@@ -6,6 +6,7 @@ A report lists only the peers that are worth mentioning, so it is empty in a hea
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
+from functools import cached_property
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -51,7 +52,7 @@ class Entry(NamedTuple):
     is_quarantined: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Report:
     """Everything that one node says about its peers."""
 
@@ -65,10 +66,15 @@ class Report:
         """Return the peers with one of these verdicts."""
         return {node for node, entry in self.entries.items() if entry.verdict in verdicts}
 
-    @property
-    def excluded(self) -> set[NodeId]:
+    def verdict_on(self, node: NodeId) -> Verdict:
+        """Return the verdict on `node`, which is UNCHECKED if the report does not mention it."""
+        entry = self.entries.get(node)
+        return Verdict.UNCHECKED if entry is None else entry.verdict
+
+    @cached_property
+    def excluded(self) -> frozenset[NodeId]:
         """The peers that the author has decided to keep out of its ring."""
-        return {node for node, entry in self.entries.items() if entry.is_excluded}
+        return frozenset(node for node, entry in self.entries.items() if entry.is_excluded)
 
     @property
     def quarantined(self) -> set[NodeId]:

@@ -5,9 +5,11 @@ ring is the best clique of the connectivity graph. Degraded and quarantined node
 it, unless their votes are needed for quorum.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 from unisono._base.ids import NodeId
@@ -45,6 +47,7 @@ class Selection:
     """The conclusions that one node draws from the current reports.
 
     Attributes:
+        electorate: The votes on which the selection is based.
         live: This node, the peers that it reaches, and those that any of them vouches for.
         authorities: The reports from the newest ring that has a majority.
         broken: For each live node, the live nodes that it cannot communicate with.
@@ -65,14 +68,14 @@ class Selection:
     ) -> None:
         """Evaluate `reports`. `corosync` holds the peers that send none and ignore ours."""
         self._me = me
-        self._electorate = electorate
+        self.electorate = electorate
         self.live = _find_live({me, *reachable}, reports, electorate.votes.keys())
         self._reports = {node: report for node, report in reports.items() if node in self.live}
         self.corosync = self.live.intersection(corosync)
         # Corosync members would keep inviting one another back, so only a single one can be
         # excluded. An excluded Unisono node withdraws by itself.
         self._exempt = self.corosync if len(self.corosync) > 1 else set()
-        self.authorities = _find_authorities(self._reports)
+        self.authorities = self._find_authorities()
         self.broken = self._pairs(BROKEN)
         self.degraded = self._find_degraded()
         self._blame_degraded_paths()
@@ -80,13 +83,13 @@ class Selection:
         self.best = self._keep_needed_members(self._choose())
         self.group = self.best
         if me not in self.best:
-            others = {node: self._weights()[node] for node in self.live - self.best}
+            others = {n: weight for n, weight in self._weights().items() if n not in self.best}
             self.group = clique_of(me, others, self.broken)
 
     @property
     def is_quorate(self) -> bool:
         """Whether `best` has a quorum."""
-        return self._electorate.is_quorum(self.best)
+        return self.electorate.is_quorum(self.best)
 
     @property
     def is_arbiter(self) -> bool:
@@ -99,9 +102,9 @@ class Selection:
         witnesses = [
             witness
             for witness, report in self._reports.items()
-            if witness in self.group and node in report.nodes(UNRESPONSIVE)
+            if witness in self.group and report.verdict_on(node) in UNRESPONSIVE
         ]
-        return self._electorate.is_quorum(witnesses)
+        return self.electorate.is_quorum(witnesses)
 
     def is_conclusive(self, node: NodeId) -> bool:
         """Return True if each node of the main ring vouches for `node` or has mutually lost it."""
@@ -117,6 +120,25 @@ class Selection:
     def conflicts(self, node: NodeId) -> set[NodeId]:
         """Return the nodes of the main ring that the live `node` cannot communicate with."""
         return self.broken[node] & self.best
+
+    def _find_authorities(self) -> dict[NodeId, Report]:
+        claims = {
+            author: report
+            for author, report in self._reports.items()
+            if report.quorate_ring and self._has_support(author)
+        }
+        newest = max((report.quorate_ring for report in claims.values()), default=0)
+        return {
+            author: report for author, report in claims.items() if report.quorate_ring == newest
+        }
+
+    def _has_support(self, author: NodeId) -> bool:
+        """Return False if `author` has lost its majority, even if it has not noticed yet."""
+        opponents = {node for node, report in self._reports.items() if author in report.excluded}
+        if not opponents:
+            return True
+        rest = self.electorate.votes.keys() - opponents - self._reports[author].excluded
+        return self.electorate.is_quorum(rest)
 
     def _pairs(self, verdicts: frozenset[Verdict]) -> dict[NodeId, set[NodeId]]:
         """Return the symmetric relation in which either node has one of these verdicts."""
@@ -167,8 +189,10 @@ class Selection:
 
     def _find_sick(self) -> set[NodeId]:
         sick = set(self.degraded)
-        for report in (self._reports[self._me], *self.authorities.values()):
-            sick |= report.quarantined
+        for author, report in self._reports.items():
+            # A node outside the main ring must not impose its old quarantines on that ring.
+            if author in self.authorities or (author == self._me and report.quorate_ring):
+                sick |= report.quarantined
         return (sick & self.live) - self._exempt
 
     def _choose(self) -> frozenset[NodeId]:
@@ -178,13 +202,25 @@ class Selection:
         by_incumbency, by_votes = self._weights(_PER_INCUMBENT_FIRST), self._weights()
         # If no ring has a quorum, the healthy nodes are evidently not enough.
         spared = sorted(self.sick if self.authorities else (), key=self._sickness)
-        for count in range(len(spared) + 1):
+
+        @cache
+        def attempt(count: int) -> frozenset[NodeId]:
             nodes = self.live.difference(spared[count:])
             for weights in (by_incumbency, by_votes):
                 clique = best_clique({node: weights[node] for node in nodes}, self.broken)
-                if self._electorate.is_quorum(clique):
-                    return clique
-        return best_clique(by_votes, self.broken)
+                if self.electorate.is_quorum(clique):
+                    break
+            return clique
+
+        def suffices(count: int) -> bool:
+            return self.electorate.is_quorum(attempt(count))
+
+        if suffices(0):
+            return attempt(0)
+        if not suffices(len(spared)):
+            return attempt(len(spared))
+        # Searches can be expensive, so bisect for the fewest sick nodes that give a quorum.
+        return attempt(bisect_left(range(len(spared)), True, key=suffices))
 
     def _keep_needed_members(self, clique: frozenset[NodeId]) -> frozenset[NodeId]:
         """Add the sick members whose votes the ring needs until their replacements have joined.
@@ -193,7 +229,7 @@ class Selection:
         """
         ring = {*self.authorities, *self.corosync} - self._outsiders()
         for node in sorted((self.sick & ring) - clique, key=self._sickness):
-            if not self._electorate.is_quorum(ring & clique) and not self.broken[node] & clique:
+            if not self.electorate.is_quorum(ring & clique) and not self.broken[node] & clique:
                 clique |= {node}
         return clique
 
@@ -205,7 +241,7 @@ class Selection:
         outsiders = self._outsiders()
         complaints = self._pairs(_COMPLAINTS)
         return {
-            node: self._electorate.votes[node] * _PER_VOTE
+            node: self.electorate.votes[node] * _PER_VOTE
             + _PER_NODE
             + (node not in outsiders) * per_incumbent
             - len(complaints[node])
@@ -223,8 +259,3 @@ def _find_live(
             live |= found
             unvisited += found
     return live
-
-
-def _find_authorities(reports: Mapping[NodeId, Report]) -> dict[NodeId, Report]:
-    newest = max(report.quorate_ring for report in reports.values())
-    return {node: report for node, report in reports.items() if 0 < report.quorate_ring == newest}

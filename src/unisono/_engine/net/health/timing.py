@@ -29,14 +29,16 @@ class Timing:
     sustain_ns: int
     """How long a peer must be slow or lossy before it is reported."""
     grace_ns: int
-    """How long the choice between the two nodes of a broken pair must be stable."""
+    """How long the choice of a member to remove must be stable."""
+    repair_ns: int
+    """How much longer a broken pair may take to recover. Corosync waits for consensus that long."""
     quarantine_ns: int
     """The shortest quarantine."""
     token_ns: int
     """The token timeout, which paces whatever is not urgent."""
 
     @classmethod
-    def derive(cls, failover_ns: int, token_ns: int) -> "Timing":
+    def derive(cls, failover_ns: int, token_ns: int, consensus_ns: int) -> "Timing":
         """Return the intervals for fast failover, or tolerant ones if `failover_ns` is 0."""
         if failover_ns:
             return cls(
@@ -47,6 +49,7 @@ class Timing:
                 slow_ns=failover_ns,
                 sustain_ns=failover_ns,
                 grace_ns=failover_ns // 8,
+                repair_ns=0,
                 quarantine_ns=5 * failover_ns,
                 token_ns=token_ns,
             )
@@ -58,6 +61,7 @@ class Timing:
             slow_ns=token_ns // 2,
             sustain_ns=token_ns,
             grace_ns=token_ns // 4,
+            repair_ns=consensus_ns,
             quarantine_ns=2 * token_ns,
             token_ns=token_ns,
         )

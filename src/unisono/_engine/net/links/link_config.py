@@ -42,6 +42,8 @@ class LinkConfig:
     compression: Compression = field(default=Compression())
     failover_ns: int = 0
     """The silence after which a member is excluded, or 0 to leave that to Totem's timers."""
+    consensus_ns: int = SECOND
+    """The consensus timeout."""
 
     def links_to(self, node: NodeId) -> tuple[LinkSettings, ...]:
         """Return the links to `node`, with ping intervals capped well below the silence timeout."""
@@ -78,6 +80,7 @@ def make_link_config(settings: Settings) -> LinkConfig:
         settings.ring.token_timeout_ns,
         _compression(knet) if knet is not None else Compression(),
         settings.failover.timeout_ns,
+        settings.ring.consensus_ns,
     )
 
 

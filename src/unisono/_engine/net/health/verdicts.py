@@ -1,0 +1,69 @@
+"""Turning this node's observations into the report that it sends to the others."""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from unisono._base.ids import NodeId
+from unisono._engine.net.health.peer import PeerHealth
+from unisono._engine.net.health.reports import (
+    BROKEN,
+    ENTRIES_MAX,
+    UNRESPONSIVE,
+    Entry,
+    Report,
+    Verdict,
+)
+
+OUTLIER_FACTOR: Final = 3
+"""How much worse than the median peer a degraded peer must be.
+
+If all peers look bad, the cause is this node or the whole network, and no exclusion would help.
+"""
+
+
+def find_verdicts(
+    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report]
+) -> dict[NodeId, Verdict]:
+    """Return our complaints, and our own view of the peers that others cannot reach."""
+    reachable = [peer for peer in peers.values() if peer.state not in BROKEN]
+    accused: set[NodeId] = set()
+    for peer in reachable:
+        if peer.node in reports:
+            accused |= reports[peer.node].nodes(UNRESPONSIVE)
+    verdicts: dict[NodeId, Verdict] = {}
+    for node, peer in peers.items():
+        if peer.is_unseen:
+            continue
+        degradation = peer.quality.degradation
+        if peer.state not in BROKEN and degradation and _is_outlier(peer, degradation, reachable):
+            verdicts[node] = degradation
+        elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
+            verdicts[node] = peer.state
+    return verdicts
+
+
+def _is_outlier(peer: PeerHealth, kind: Verdict, reachable: Collection[PeerHealth]) -> bool:
+    others = sorted(other.quality.severity[kind] for other in reachable if other is not peer)
+    if not others:
+        return False
+    low_median = others[(len(others) - 1) // 2]
+    return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
+
+
+def make_entries(
+    peers: Mapping[NodeId, PeerHealth],
+    verdicts: Mapping[NodeId, Verdict],
+    excluded: Collection[NodeId],
+) -> dict[NodeId, Entry]:
+    """Return an entry for each peer that is worth mentioning, as far as they fit in a report."""
+    entries = {
+        node: Entry(
+            verdicts.get(node, Verdict.UNCHECKED), node in excluded, peer.quarantine.is_active
+        )
+        for node, peer in peers.items()
+        if node in verdicts or node in excluded or peer.quarantine.is_active
+    }
+    if len(entries) <= ENTRIES_MAX:
+        return entries
+    absent_last = sorted(entries.items(), key=lambda item: item[1].verdict is Verdict.ABSENT)
+    return dict(absent_last[:ENTRIES_MAX])
