@@ -5,6 +5,7 @@ import json
 import re
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib.resources import files
@@ -25,6 +26,8 @@ from unisono._cli.watch.history import History, Timestamp
 from unisono._cli.watch.page_server import is_loopback, serve_page
 
 SECONDS_MAX = 60
+PAUSE_SECONDS = 3.5
+"""Long enough to be measured as more than a second, whenever the daemon's next timer was due."""
 HOSTILE_NAME = "<img src=x onerror=document.title='caught'><b id=evil>&amp;\u202e\x1b[2J"
 HANDLER = serve_page("secret", lambda: History(Timestamp(5.0, 0.0)).snapshot)
 
@@ -156,6 +159,7 @@ def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> Non
         node = stack.enter_context(blocking.connect(second.directory))
         stack.enter_context(node.group(HOSTILE_NAME))
         third.send_signal(signal.SIGSTOP)
+        resume_at = time.monotonic() + PAUSE_SECONDS
         stack.callback(third.send_signal, signal.SIGCONT)
         first.wait_until(lambda: (member_status(first) or {}).get("members") == [1, 2], "exclude")
         address = stack.enter_context(run_view(first.directory))
@@ -173,6 +177,7 @@ def test_page_explains_earlier_fault_and_follows_recovery(tmp_path: Path) -> Non
         assert count(tab, "#evil, img") == 0
         assert tab.evaluate("document.title") == "demo: quorate"
 
+        time.sleep(max(0, resume_at - time.monotonic()))
         third.send_signal(signal.SIGCONT)
         tab.await_text("#events", "node3: the process did not run")
         tab.await_text("#matrix tbody tr:nth-child(3) .pauses", "\N{BLACK UP-POINTING TRIANGLE}")

@@ -10,7 +10,6 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
-from statistics import median_high
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.incidents import Kind
@@ -133,8 +132,8 @@ def _merge(
     reachable: Collection[int],
 ) -> Event:
     # One outlier, such as the link to a node that has a fault of its own, must not speak for all.
-    typical = median_high(item["value"] for item in reports)
-    lead = max(reports, key=lambda item: (item["value"] == typical, item["reporter"] == local))
+    median = sorted(item["value"] for item in reports)[len(reports) // 2]
+    lead = max(reports, key=lambda item: (item["value"] == median, item["reporter"] == local))
     is_ongoing = any(item["end"] is None and item["reporter"] in reachable for item in reports)
     ends = [item["end"] for item in reports if item["end"] is not None]
     most_frequent = max(reports, key=lambda item: (item["count"], item is lead))

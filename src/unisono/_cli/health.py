@@ -1,4 +1,4 @@
-"""Node names, and the health monitor's verdicts in words, for `unisono status` and the live views."""
+"""Node names and the health monitor's verdicts, worded for `unisono status` and the live views."""
 
 from __future__ import annotations
 

@@ -11,6 +11,7 @@ from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from unisono._base.incidents import Kind
 from unisono._cli.events import Event, read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX
 from unisono._cli.rates import rates
@@ -99,8 +100,8 @@ class History:
     def snapshot(self) -> Snapshot:
         """The current state of the cluster, as far as it is known."""
         events = [*filter(None, [self._outage]), *self._events, *self._earlier]
-        events.sort(key=lambda event: (event.is_ongoing, event.time), reverse=True)
-        kept = events[:WATCH_EVENTS_MAX]  # an ongoing event is the last to be dropped
+        events.sort(key=_importance, reverse=True)
+        kept = events[:WATCH_EVENTS_MAX]
         recent = tuple(sorted(kept, key=lambda event: event.time, reverse=True))
         return Snapshot(self._now.wall, self._error, self._daemon, self._rates(), recent)
 
@@ -113,6 +114,11 @@ class History:
         return fixed_rates | {
             name: rate for name, rate in measured.items() if name not in NEVER_SHOWN
         }
+
+
+def _importance(event: Event) -> tuple[bool, bool, float]:
+    """Rank events so that neither later ones nor a busy host's short pauses displace a fault."""
+    return event.is_ongoing, event.kind != Kind.SHORT_PAUSE, event.time
 
 
 def _is_restarted(before: Status, after: Status) -> bool:
