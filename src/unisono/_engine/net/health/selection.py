@@ -206,11 +206,10 @@ class Selection:
         @cache
         def attempt(count: int) -> frozenset[NodeId]:
             nodes = self.live.difference(spared[count:])
-            for weights in (by_incumbency, by_votes):
-                clique = best_clique({node: weights[node] for node in nodes}, self.broken)
-                if self.electorate.is_quorum(clique):
-                    break
-            return clique
+            clique = best_clique({node: by_incumbency[node] for node in nodes}, self.broken)
+            if self.electorate.is_quorum(clique):
+                return clique
+            return best_clique({node: by_votes[node] for node in nodes}, self.broken)
 
         def suffices(count: int) -> bool:
             return self.electorate.is_quorum(attempt(count))
