@@ -40,12 +40,14 @@ class _BackoffEntry:
 class JoinBackoff:
     """Tracks failed join attempts and decides which non-members to ignore."""
 
-    __slots__ = ("_entries", "proposers", "proposals")
+    __slots__ = ("_entries", "announcers", "proposers", "proposals")
 
     def __init__(self) -> None:
         self._entries: dict[NodeId, _BackoffEntry] = {}
         self.proposers: set[NodeId] = set()
         """Nodes whose joins were processed since the last ring formed."""
+        self.announcers: set[NodeId] = set()
+        """Nodes whose messages from another ring were processed since the last ring formed."""
         self.proposals: dict[NodeId, set[NodeId]] = {}
         """The nodes that each non-member has included in its proposals, for logging."""
 
@@ -75,6 +77,14 @@ class JoinBackoff:
             for node in self.proposers.difference(previous, members):
                 self._record_failure(node, base_delay_ns, now, is_blamed=is_blamed)
         self.proposers.clear()
+        self.announcers.clear()
+
+    def on_unresponsive(self, nodes: Collection[NodeId]) -> None:
+        """Count an attempt for those of `nodes` that started a gather and then took no part in it.
+
+        A node that cannot receive keeps announcing its own ring, but never sends a join.
+        """
+        self.proposers |= self.announcers.intersection(nodes)
 
     def on_rejected_proposal(self, node: NodeId, now: Nanos) -> None:
         """Record that `node` has proposed a node that is not in our nodelist."""

@@ -200,11 +200,14 @@ class Ring:
                 # A member cannot be on an older ring, so this predates the current one.
                 self._log(LogEvent.FOREIGN_MESSAGE, node, ring_seq)
                 return
-            self._add_to_proc(node)
-            self.step(Input.FOREIGN_MESSAGE, now)
+            self._invite(node, now)
         elif self.state is State.GATHER and node not in self._proc:
-            self._add_to_proc(node)
-            self.step(Input.FOREIGN_MESSAGE, now)
+            self._invite(node, now)
+
+    def _invite(self, node: NodeId, now: Nanos) -> None:
+        self.backoff.announcers.add(node)
+        self._add_to_proc(node)
+        self.step(Input.FOREIGN_MESSAGE, now)
 
     def set_nodelist(self, known: frozenset[NodeId] | None) -> None:
         """Replace the nodes that may join, and retry the peers whose nodelists differed."""
@@ -563,7 +566,9 @@ class Ring:
         self._enter_gather(now, None)
 
     def _fail_unresponsive(self) -> None:
-        self._add_failed([node for node in self._candidates() if node not in self._consensus])
+        unresponsive = [node for node in self._candidates() if node not in self._consensus]
+        self.backoff.on_unresponsive(unresponsive)
+        self._add_failed(unresponsive)
 
     # -- COMMIT -----------------------------------------------------------------------------------
 

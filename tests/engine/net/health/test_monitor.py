@@ -226,3 +226,22 @@ def test_reboot_clears_the_record(deployment: Deployment) -> None:
     cluster = formed(3, deployment)
     play(cluster, "cut 3", 1, "-cut 3", 1, "cut 3", 1, "crash 3", 1, "-crash 3", "-cut 3", 1.2)
     assert seen(cluster).members == (1, 2, 3)
+
+
+@pytest.mark.long
+def test_node_that_answers_only_pings_stops_disturbing_the_ring(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = formed(3, Deployment("ust", failover_ms=400, token_ms=1_000))
+    deaf = cluster.nodes[NodeId(3)].transport
+    emit = type(deaf)._emit_received
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            type(deaf), "_emit_received", lambda self, *args: self is deaf or emit(self, *args)
+        )
+        cluster.wait(9)
+        cluster.meter.reset()
+        cluster.wait(5)
+    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2), 0)
+    cluster.wait(2)
+    assert seen(cluster).members == (1, 2, 3)
