@@ -60,7 +60,7 @@ GRAY: Final = (
             "endless-quarantine",
             "A quarantine never ends.",
             Quarantine,
-            "observe",
+            "try_end",
             "self.period_ns = 0",
             "self._healthy_since = now",
         ),
