@@ -46,6 +46,9 @@ MEMBERSHIP: Final = (
         "self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns",
         "pass",
     ),
+)
+
+CONSENSUS_TIMEOUT = (
     Mutant(
         "no-consensus-timer",
         "The consensus timer is never started.",
@@ -63,3 +66,4 @@ MEMBERSHIP: Final = (
         "if node in self._failed",
     ),
 )
+"""Mutants that need a node to stay down, which random runs rarely check. A scenario does."""

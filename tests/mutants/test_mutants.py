@@ -1,5 +1,7 @@
 """Tests for the mutation harness, and that each mutant is caught."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.mutants import results
@@ -7,10 +9,12 @@ from tests.mutants.ais import AIS, AIS_GROUP
 from tests.mutants.catalogue import MUTANTS, PACKAGES
 from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
+from tests.mutants.membership import CONSENSUS_TIMEOUT
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, is_caught, run_with_mutant
 from unisono._engine.totem.timers import Timers
+from unisono.testing._simulator.script import run_script
 
 RECORDED = {result.mutant: result for result in results.load()}
 FALLBACK_SEEDS = range(1, 101)
@@ -47,6 +51,14 @@ def test_mutant_is_caught(name: str) -> None:
         f"survived its seed {seed} and seeds up to {FALLBACK_SEEDS[-1]}: "
         f"run make mutants MUTANTS={name}"
     )
+
+
+@pytest.mark.parametrize("mutant", CONSENSUS_TIMEOUT, ids=lambda mutant: mutant.name)
+def test_mutant_is_caught_by_crash_scenario(mutant: Mutant) -> None:
+    expected = (Path(__file__).parents[1] / "scenarios" / "groups_over_a_crash.txt").read_text()
+    assert run_script(expected) == expected
+    with mutant.applied():
+        assert run_script(expected) != expected
 
 
 EXPIRED = Mutant(
