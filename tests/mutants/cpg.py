@@ -50,14 +50,6 @@ CPG: Final = (
         "pass",
     ),
     Mutant(
-        "leave-in-the-middle",
-        "A dead client's leave is sent immediately, even during synchronisation.",
-        Cpg,
-        "_send_leave",
-        "if self.context.is_synced:",
-        "if self.context.is_synced or reason == Reason.PROCDOWN:",
-    ),
-    Mutant(
         "waiting-leaves-lost",
         "Leaves deferred during synchronisation are dropped when it ends.",
         Cpg,

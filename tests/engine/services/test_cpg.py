@@ -133,6 +133,17 @@ def test_join_and_leave_errors_match_corosync() -> None:
     assert client.join(b"other") == CsError.BUSY
 
 
+def test_death_during_sync_does_not_overtake_queued_join() -> None:
+    bus = cluster(2)
+    (survivor,) = joined(bus, 1)
+    victim = bus.libcpg(2)
+    assert victim.join(b"g") == CsError.OK
+    bus.form([1, 2])  # the join stays queued until synchronisation ends
+    victim.die()
+    bus.settle()
+    assert survivor.members == (survivor.key,)
+
+
 def test_join_with_foreign_pid_is_rejected() -> None:
     bus = cluster(1)
     client = bus.libcpg(1)
