@@ -18,7 +18,7 @@ from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.run import Request, run_seed
 
-SEED = 1
+SEED = 2
 PAGE_BYTES_MAX = 3_000_000
 BROWSER_OPTIONS = (
     "--headless",
