@@ -97,6 +97,18 @@ class LinkedCluster(Cluster):
             delay = self.fabric.options.delay_min_ns
             self.scheduler.after(delay, self.nodes[source].unreachable, node, link)
 
+    def run_until_converged(self, deadline: int) -> bool:
+        """Also wait until no peer is suspect. Loss is measured over a window that outlasts it."""
+        return self._run_until(deadline, lambda: self.liveness.settled and not self._has_suspect())
+
+    def _has_suspect(self) -> bool:
+        return any(
+            peer["state"] == "suspect"
+            for host in self.nodes.values()
+            if host.transport is not None
+            for peer in host.transport.status(self.now)["health"]
+        )
+
     def recovery_bound(self, options: NetworkOptions) -> int:
         """Return the ring's recovery time plus the time that the links need to come back."""
         return super().recovery_bound(options) + LINK_RECOVERY_NS
