@@ -30,12 +30,10 @@ def test_member_behind_unusable_path_is_excluded(transport: str, direction: str)
     cluster = gray_cluster(3, Deployment(transport))
     cluster.form()
     cluster.degrade(f"mtu 3 400 {direction}")
-    # With Corosync's timers, a broken pair first gets the consensus timeout to recover.
-    gap_ms = 5_500 if (transport, direction) == ("knet", "out") else 3_000
-    cluster.wait(gap_ms / 1000 + 1)
+    cluster.wait(4)
     report = cluster.meter.report(NodeId(1))
     assert report.members == (1, 2) and report.ring_changes == 1 and not report.quorum_losses
-    assert report.longest_gap_ns < gap_ms * MS
+    assert report.longest_gap_ns < 3_000 * MS
 
 
 def test_newcomer_on_narrow_path_joins_without_delay(transport: str) -> None:

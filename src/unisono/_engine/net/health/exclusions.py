@@ -106,7 +106,8 @@ class Exclusions:
         wait_ns = timing.grace_ns * (1 if is_first else BACKUP_GRACES)
         if is_first and timing.is_fast and selection.is_conclusive(node):
             wait_ns = 0  # every node has spoken, so there is nothing to wait for
-        if node not in selection.sick:
+        # The time for repair tolerates pauses and outages, neither of which makes a path narrow.
+        if node not in selection.sick and not selection.is_behind_narrow_path(node):
             wait_ns += timing.repair_ns
         return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
 

@@ -121,6 +121,10 @@ class Selection:
         """Return the nodes of the main ring that the live `node` cannot communicate with."""
         return self.broken[node] & self.best
 
+    def is_behind_narrow_path(self, node: NodeId) -> bool:
+        """Return True if a path between the live `node` and the main ring is too narrow."""
+        return not self.best.isdisjoint(self._pairs(frozenset((Verdict.NARROW,)))[node])
+
     def _find_authorities(self) -> dict[NodeId, Report]:
         claims = {
             author: report
