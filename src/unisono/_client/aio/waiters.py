@@ -69,5 +69,8 @@ class Waiters:
 
 def resolve(future: asyncio.Future[bool], woken: bool) -> None:
     """Set the result of `future`, unless it is already done."""
-    if not future.done():
+    # Checking first is not enough: `asyncio.run` cancels from its SIGINT handler, at any bytecode.
+    try:  # noqa: SIM105  `suppress` is too slow for this path
         future.set_result(woken)
+    except asyncio.InvalidStateError:
+        pass
