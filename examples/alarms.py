@@ -6,6 +6,7 @@ python examples/alarms.py listen disk [--instance DIR]                  as any u
 
 import argparse
 import asyncio
+import signal
 import sys
 
 from unisono import ClusterError, ais
@@ -33,6 +34,9 @@ async def listen(session: ais.Session, topic: str) -> None:
 
 
 async def main(arguments: argparse.Namespace) -> None:
+    # The SIGINT handler of `asyncio.run` can miss a signal that arrives as the loop goes to sleep.
+    if task := asyncio.current_task():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
     async with ais.connect(arguments.instance) as session:
         if arguments.action == "send":
             await send(session, arguments.topic, arguments.text)
@@ -48,7 +52,7 @@ if __name__ == "__main__":
     parser.add_argument("--instance", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args()))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, asyncio.CancelledError):
         sys.exit(130)
     except ClusterError as error:
         sys.exit(f"alarms.py: {error}")

@@ -9,6 +9,7 @@ survives crashes and partitions as long as a majority keeps running.
 import argparse
 import asyncio
 import json
+import signal
 import sys
 from collections.abc import Iterator
 
@@ -59,6 +60,9 @@ async def read_commands(store: Store, replica: unisono.Replica) -> None:
 
 
 async def main(instance: str | None = None) -> None:
+    # The SIGINT handler of `asyncio.run` can miss a signal that arrives as the loop goes to sleep.
+    if task := asyncio.current_task():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
     store = Store()
 
     def watch(event: object) -> None:
@@ -80,7 +84,7 @@ if __name__ == "__main__":
     parser.add_argument("instance", nargs="?", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args().instance))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, asyncio.CancelledError):
         sys.exit(130)
     except unisono.ClusterError as error:
         sys.exit(f"kv_store.py: {error}")

@@ -8,6 +8,7 @@ leads: a candidate notes the other members in its first view and takes over once
 
 import argparse
 import asyncio
+import signal
 import sys
 
 import unisono
@@ -32,6 +33,9 @@ class Candidate:
 
 
 async def main(instance: str | None = None) -> None:
+    # The SIGINT handler of `asyncio.run` can miss a signal that arrives as the loop goes to sleep.
+    if task := asyncio.current_task():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
     async with unisono.connect(instance) as node, node.group("election") as group:
         candidate, leader = Candidate(group.me), None
         async for event in group:
@@ -51,7 +55,7 @@ if __name__ == "__main__":
     parser.add_argument("instance", nargs="?", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args().instance))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, asyncio.CancelledError):
         sys.exit(130)
     except unisono.ClusterError as error:
         sys.exit(f"leader_election.py: {error}")

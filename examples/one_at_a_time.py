@@ -7,6 +7,7 @@ Start this script on every node.
 
 import argparse
 import asyncio
+import signal
 import sys
 
 from unisono import ClusterError, ais
@@ -28,6 +29,9 @@ async def serve_with_lock(session: ais.Session) -> None:
 
 
 async def main(instance: str | None) -> None:
+    # The SIGINT handler of `asyncio.run` can miss a signal that arrives as the loop goes to sleep.
+    if task := asyncio.current_task():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGINT, task.cancel)
     while True:
         try:
             async with ais.connect(instance) as session:
@@ -43,5 +47,5 @@ if __name__ == "__main__":
     parser.add_argument("--instance", help="instance directory of the daemon")
     try:
         asyncio.run(main(parser.parse_args().instance))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, asyncio.CancelledError):
         sys.exit(130)

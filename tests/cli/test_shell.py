@@ -13,6 +13,7 @@ import pytest
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from tests.support.cases import in_one_test
+from tests.support.interrupts import interrupt_when_idle
 from unisono import ais
 from unisono._cli import child_process, run
 
@@ -29,8 +30,6 @@ def instance(tmp_path: Path) -> Iterator[Path]:
 @contextmanager
 def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     """Start a `unisono` command, and kill it when the block exits."""
-    # SIGINT is inherited as ignored if the tests run as a background shell job.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
     with forked.start(
         *("-m", "unisono._cli.main", *arguments),
         stdin=subprocess.PIPE,
@@ -88,7 +87,7 @@ def test_interrupted_command_exits_quietly(name: str, instance: Path) -> None:
         _expect(listener, "* members: ")
         with _command(name, "chat", "--instance", instance) as process:
             _expect(listener, f"* 1:{process.pid} joined")
-            process.send_signal(signal.SIGINT)
+            interrupt_when_idle(process)
             _, errors = process.communicate(timeout=SECONDS_MAX)
             assert (process.returncode, errors) == (130, "")
             _expect(listener, f"* 1:{process.pid} left")

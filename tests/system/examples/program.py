@@ -8,17 +8,24 @@ from pathlib import Path
 from typing import Self
 
 from tests.support import forked
+from tests.support.interrupts import interrupt_when_idle
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 SECONDS_MAX = 60.0
 """Maximum time without output. There is no limit on the total run time."""
+WITHOUT_EINTR = Path(__file__).with_name("without_eintr.py")
 
 
 class Program:
-    """An example running in a child process. `send` writes lines and `expect` waits for one."""
+    """An example running in a child process. `send` writes lines and `expect` waits for one.
 
-    def __init__(self, name: str, *arguments: str) -> None:
+    If `eintr` is False, SIGINT does not interrupt system calls, so only a wake-up descriptor can
+    make a waiting program notice it.
+    """
+
+    def __init__(self, name: str, *arguments: str, eintr: bool = True) -> None:
         self.process = forked.start(
+            *(() if eintr else (WITHOUT_EINTR,)),
             *(EXAMPLES / name, *arguments),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -80,6 +87,12 @@ class Program:
         assert (self.process.returncode, len(errors.splitlines())) == (0, bool(warning)), errors
         assert warning in errors
         return (self._buffer + out).decode()
+
+    def interrupt(self) -> None:
+        """Send SIGINT, and assert that the program exits quietly with status 130."""
+        interrupt_when_idle(self.process)
+        self.process.wait(SECONDS_MAX)  # `communicate` would end it by closing standard input
+        assert (self.process.returncode, self.process.communicate()[1]) == (130, b"")
 
     def kill(self) -> None:
         self.process.send_signal(signal.SIGKILL)

@@ -1,6 +1,5 @@
 """Tests of the AIS examples, with each program running as a different simulated user."""
 
-import signal
 from pathlib import Path
 
 import pytest
@@ -73,18 +72,14 @@ ARGUMENTS = {
 
 @pytest.mark.parametrize("name", ARGUMENTS)
 def test_example_exits_quietly_on_sigint(name: str, tmp_path: Path) -> None:
-    signal.signal(
-        signal.SIGINT, signal.default_int_handler
-    )  # SIGINT may have been inherited as ignored.
+    is_blocking = name == "session_table.py"
     root = tmp_path / "root"
     with in_thread({root: (1, 0)}), ais.blocking.connect(root) as session:
         with session.channel("system/alarms"):
             pass
-        with Program(name, *ARGUMENTS[name], "--instance", str(root)) as program:
-            program.expect("")
-            program.process.send_signal(signal.SIGINT)
-            _, errors = program.process.communicate(timeout=SECONDS_MAX)
-            assert (program.process.returncode, errors) == (130, b"")
+        with Program(name, *ARGUMENTS[name], "--instance", str(root), eintr=is_blocking) as program:
+            program.expect("serving" if name == "one_at_a_time.py" else "")
+            program.interrupt()
 
 
 @pytest.mark.parametrize("name", ["alarms.py", "session_table.py"])

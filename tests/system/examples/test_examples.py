@@ -1,7 +1,6 @@
 """Tests that run the process group examples as separate processes on one daemon."""
 
 import json
-import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -153,14 +152,11 @@ def test_example_prints_help(name: str) -> None:
 
 @pytest.mark.parametrize("name", GROUP_EXAMPLES)
 def test_example_exits_quietly_on_sigint(name: str, instance: str) -> None:
-    # Shells start background jobs with SIGINT ignored, and child processes inherit that.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    arguments = ["ann", instance] if name == "chat.py" else [instance]
-    with Program(name, *arguments) as program:
+    is_blocking = name == "chat.py"
+    arguments = ["ann", instance] if is_blocking else [instance]
+    with Program(name, *arguments, eintr=is_blocking) as program:
         program.expect("")  # Any output means that it has joined.
-        program.process.send_signal(signal.SIGINT)
-        _, errors = program.process.communicate(timeout=SECONDS_MAX)
-        assert (program.process.returncode, errors) == (130, b"")
+        program.interrupt()
 
 
 @pytest.mark.parametrize("name", GROUP_EXAMPLES)
