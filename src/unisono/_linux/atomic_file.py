@@ -12,7 +12,13 @@ from pathlib import Path
 
 
 def write_atomically(
-    path: Path, data: bytes, *, mode: int | None, replace: bool = True, single_writer: bool = False
+    path: Path,
+    data: bytes,
+    *,
+    mode: int | None,
+    replace: bool = True,
+    single_writer: bool = False,
+    sync: bool = True,
 ) -> None:
     """Write `data` to `path` atomically and sync it to disk.
 
@@ -23,6 +29,8 @@ def write_atomically(
         replace: Whether to replace an existing file.
         single_writer: Whether the caller is the only process that writes `path`. If so, the
             temporary file has a fixed name, so that crashes leave at most one behind.
+        sync: Whether to sync the file and its directory. If not, the caller must, and a power
+            failure before then may leave the file missing or incomplete.
 
     Raises:
         FileExistsError: If `path` exists and `replace` is false.
@@ -40,7 +48,8 @@ def write_atomically(
                 os.fchmod(descriptor, mode)
             if os.pwrite(descriptor, data, 0) != len(data):  # a short write means a full disk
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            os.fsync(descriptor)
+            if sync:
+                os.fsync(descriptor)
         finally:
             os.close(descriptor)
         if replace:
@@ -50,7 +59,8 @@ def write_atomically(
     finally:
         with suppress(OSError):
             temporary.unlink()
-    sync_directory(path.parent)
+    if sync:
+        sync_directory(path.parent)
 
 
 def sync_directory(directory: Path) -> None:

@@ -1,9 +1,12 @@
 """Tests of the ring ID file."""
 
 import contextlib
+import errno
 import os
 import resource
+import stat
 import struct
+import threading
 
 import pytest
 
@@ -32,6 +35,38 @@ def test_existing_file_is_overwritten_in_place(tmp_path):
         assert before.read() == struct.pack("=Q", 2)
     assert store.load() == 2
     store.close()
+
+
+@pytest.mark.parametrize("content", [None, b"", bytes(8)])
+def test_first_store_syncs_file_and_directory_concurrently(tmp_path, monkeypatch, content):
+    """An existing file may have been left by a daemon that was killed before its syncs."""
+    store = RingIdFile(str(tmp_path), 1)
+    if content is not None:
+        store.path.write_bytes(content)
+    both_started = threading.Barrier(2, timeout=20)
+    synced = []
+
+    def fsync(descriptor):
+        both_started.wait()
+        synced.append((os.fstat(descriptor).st_ino, store.load()))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    store.store(7)
+    store.close()
+    assert sorted(synced) == sorted((path.stat().st_ino, 7) for path in (tmp_path, store.path))
+
+
+@pytest.mark.parametrize("is_failing", [stat.S_ISDIR, stat.S_ISREG])
+def test_first_store_fails_if_either_sync_fails(tmp_path, monkeypatch, is_failing):
+    def fsync(descriptor):
+        if is_failing(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    store = RingIdFile(str(tmp_path), 1)
+    for _ in range(2):
+        with pytest.raises(RingIdFileError, match="Input/output error"):
+            store.store(7)
 
 
 def test_store_succeeds_without_free_descriptors(tmp_path):

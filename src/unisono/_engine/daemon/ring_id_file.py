@@ -1,9 +1,12 @@
 """Persistent storage of the ring sequence reservation; see `totem.ring_sequence`.
 
 The file `ringid_<nodeid>` has mode 0600 and holds 8 bytes in host byte order. It is created
-atomically and then overwritten in place, within a single sector, so it always holds either the old
-or the new value. Updates need no free disk space, and a reserved descriptor lets them succeed when
-the process has no others left.
+atomically and then overwritten in place, within a single sector, so once it is durable it always
+holds either the old or the new value. Updates need no free disk space, and a reserved descriptor
+lets them succeed when the process has no others left.
+
+A daemon's first write syncs the file and its directory concurrently, so that start-up waits for a
+slow disk only once. Decision 4 explains why the order does not matter.
 
 See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exec/main.c.
 """
@@ -11,7 +14,10 @@ See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exe
 import errno
 import os
 import struct
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -21,7 +27,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, StoreRingSeq
 from unisono._engine.limits import RING_SEQ_STORED_MAX
 from unisono._engine.totem.ring_sequence import Incarnation, next_incarnation
-from unisono._linux.atomic_file import write_atomically
+from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._runtime.disk_writer import DiskWriter
 from unisono._runtime.errno_hints import errno_hint
 
@@ -37,11 +43,12 @@ class RingIdFileError(UnisonoError):
 class RingIdFile:
     """The file that holds a node's ring sequence. Call `close` when done."""
 
-    __slots__ = ("_directory", "_reserved_fd", "path")
+    __slots__ = ("_directory", "_has_stored", "_reserved_fd", "path")
 
     def __init__(self, directory: str, node_id: NodeId) -> None:
         self._directory = Path(directory)
         self.path = self._directory / f"ringid_{node_id}"
+        self._has_stored = False
         self._reserved_fd = -1
         """A reserved descriptor, which is released briefly whenever the file must be opened."""
 
@@ -79,8 +86,11 @@ class RingIdFile:
         content = RING_SEQ_LAYOUT.pack(seq)
         self.close()
         try:
-            if not self._overwrite(content):
+            if not self._has_stored:
+                self._store_first(content)
+            elif not self._overwrite(content):
                 write_atomically(self.path, content, mode=FILE_MODE, single_writer=True)
+            self._has_stored = True
             self._reserved_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
             raise RingIdFileError(
@@ -92,6 +102,14 @@ class RingIdFile:
         if self._reserved_fd >= 0:
             os.close(self._reserved_fd)
             self._reserved_fd = -1
+
+    def _store_first(self, content: bytes) -> None:
+        """Sync the directory even if the file exists, since its creator may have been killed."""
+        if not self.path.exists() or self.is_corrupt:
+            write_atomically(self.path, content, mode=FILE_MODE, single_writer=True, sync=False)
+        with _syncing(self._directory):
+            if not self._overwrite(content):
+                raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
 
     def _overwrite(self, content: bytes) -> bool:
         """Overwrite the file in place. Return False if it is missing or has the wrong size."""
@@ -108,6 +126,25 @@ class RingIdFile:
         finally:
             os.close(descriptor)
         return True
+
+
+@contextmanager
+def _syncing(directory: Path) -> Iterator[None]:
+    """Sync `directory` while the block runs. Then wait for the result, and raise its error."""
+    result: Future[None] = Future()
+
+    def sync() -> None:
+        try:
+            sync_directory(directory)
+        except OSError as error:
+            result.set_exception(error)
+        else:
+            result.set_result(None)
+
+    # Unlike an executor's thread, a daemon thread does not delay exit if the disk hangs.
+    threading.Thread(target=sync, name="disk", daemon=True).start()
+    yield
+    result.result()
 
 
 class RingSeqWriter:
