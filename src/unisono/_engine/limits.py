@@ -137,8 +137,6 @@ QUEUED_PROBES_MAX: Final = 128
 """Maximum number of pings queued for sending: enough to probe a suspect on all eight links."""
 LINK_CHANGES_MAX: Final = 64
 """Maximum number of link state changes waiting to be reported."""
-PONGS_NEEDED_MAX: Final = 64
-"""Maximum number of consecutive pongs that a flapping link needs to be used again."""
 BAD_PACKET_SOURCES_MAX: Final = 256
 """Maximum number of (source, reason) pairs for which bad packets are counted separately."""
 BAD_PACKET_LOG_LINES_MAX: Final = 32

@@ -17,7 +17,6 @@ from unisono._engine.limits import (
     PAYLOAD_BYTES_BASE,
     PAYLOAD_BYTES_MIN,
     PINGS_OUTSTANDING_MAX,
-    PONGS_NEEDED_MAX,
     QUEUED_PROBES_MAX,
 )
 from unisono._engine.net.links.links import (
@@ -118,53 +117,6 @@ def test_half_loss_neither_raises_nor_drops_link() -> None:
     assert world.links.is_up(1)
 
 
-def test_flapping_doubles_required_pongs_up_to_limit() -> None:
-    world = two_links()
-    world.paths[0].there = False
-    world.adopt(1)
-    needed = []
-    for _ in range(8):
-        world.run(1)
-        assert not world.links.is_up(0)
-        world.paths[0].there = True
-        world.sizes.clear()  # one more heartbeat will accompany the first MTU probe
-        while not world.links.is_up(0):
-            world.run(0.01)
-        needed.append(len([size for _, link, size in world.sizes if link == 0 and size == 53]) - 1)
-        world.paths[0].there = False
-    assert needed == [2, 4, 8, 16, 32, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX, PONGS_NEEDED_MAX]
-
-
-def test_stable_minute_resets_flap_penalty() -> None:
-    world = two_links().adopt(1)
-    for _ in range(3):
-        world.paths[0].there = True
-        world.run(4)
-        world.paths[0].there = False
-        world.run(1)
-    world.paths[0].there = True
-    world.run(62)
-    world.paths[0].there = False
-    world.run(1)
-    world.paths[0].there = True
-    world.run(0.25)
-    assert world.links.is_up(0)
-
-
-def test_medium_uptime_keeps_flap_penalty() -> None:
-    world = two_links().adopt(1)
-    for seconds in (1, 30, 30):
-        world.paths[0].there = True
-        world.run(seconds)
-        world.paths[0].there = False
-        world.run(1)
-    world.paths[0].there = True
-    world.run(0.25)
-    assert not world.links.is_up(0)
-    world.run(0.25)
-    assert world.links.is_up(0)
-
-
 def test_process_pause_does_not_take_link_down() -> None:
     world = two_links().adopt()
     world.run(2.05)
@@ -225,6 +177,15 @@ def test_late_link_is_used_rather_than_a_dead_one() -> None:
     world.run(10)
     assert not world.links.any_up and world.links.chosen() == (1,)
     assert world.links.max_payload([1]) == 1_472
+
+
+def test_late_link_is_not_used_if_it_is_too_narrow() -> None:
+    world = two_links().adopt()
+    world.paths[0].carries = 400
+    world.run(3)
+    world.paths[0].delay_ns = world.paths[1].delay_ns = 300 * MS
+    world.run(3)
+    assert not world.links.any_up and world.links.chosen() == (1,)
 
 
 @in_one_test("seconds", [0.3, 5])
@@ -686,8 +647,7 @@ def test_link_state_converges_to_path_state(
     for link, works, milliseconds in steps:
         world.paths[link].there = works
         world.run(milliseconds / 1_000)
-    normalized = 0.1 * PONGS_NEEDED_MAX + 1
-    world.run(normalized)
+    world.run(1)
     for link, path in world.paths.items():
         assert world.links.is_up(link) is path.there
     assert all(earlier[0] <= later[0] for earlier, later in pairwise(world.changes))
@@ -762,7 +722,9 @@ class LinksStateMachine(RuleBasedStateMachine):
     def choices_are_sound(self) -> None:
         links = self.world.links
         chosen = links.chosen()
-        assert len(chosen) == 1 and links.is_up(chosen[0]) is links.any_up
+        assert chosen and all(links.is_up(link) is links.any_up for link in chosen)
+        if len(chosen) > 1:
+            assert all(row["degraded"] for row in links.status() if row["up"])
         assert links.any_up <= self.has_session
         assert not links.gone or self.has_session
         if not self.has_session:

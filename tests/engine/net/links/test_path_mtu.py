@@ -80,6 +80,17 @@ def test_unconfirmed_size_is_rechecked_on_idle_link() -> None:
     assert world.payloads()[0] <= 1_472
 
 
+def test_black_hole_is_found_soon_after_idle_link_becomes_busy() -> None:
+    """knet pings a peer only every five seconds in a cluster of 30 nodes."""
+    rare = replace(plan(0), ping_interval_ns=5 * SECOND, ping_timeout_ns=10 * SECOND)
+    world = World([rare], is_idle=True).adopt()
+    world.run(10.1)
+    world.paths[0].carries = 1_000
+    world.is_idle = False
+    world.run(1.5)
+    assert world.payloads()[0] <= 1_000
+
+
 def test_previous_size_is_retried_first_after_lost_checks() -> None:
     path = Path(carries=1_472, limit=8_972)
     world = make_world(path)

@@ -107,12 +107,57 @@ def test_slight_loss_moves_no_traffic() -> None:
     assert world.logs == []
 
 
-def test_better_of_two_lossy_links_is_used() -> None:
+@in_one_test(
+    ("mode", "loss", "delay_ms"), [("passive", 0.3, 0), ("rr", 0.3, 0), ("passive", 0, 150)]
+)
+def test_frames_are_duplicated_if_all_links_are_degraded(
+    mode: str, loss: float, delay_ms: int
+) -> None:
+    world = two_links(mode)
+    drop(world.paths[0], 0.1)
+    drop(world.paths[1], loss, seed=1)
+    world.paths[1].delay_ns += delay_ms * MS
+    world.run_with_extra_pings(10)
+    assert world.links.chosen() == (0, 1)
+
+
+def test_traffic_leaves_shrunken_path_until_new_size_has_held() -> None:
     world = two_links()
-    drop(world.paths[0], 0.4)
-    drop(world.paths[1], 0.08, seed=1)
-    world.run_with_extra_pings(20)
-    assert in_use(world) == {1}
+    world.paths[0].carries = 1_000
+    world.run_with_extra_pings(1)
+    assert world.links.chosen() == (1,)
+    world.run_with_extra_pings(8)
+    assert world.links.chosen() == (0,)
+
+
+def test_new_link_is_not_used_before_it_has_carried_a_probe() -> None:
+    world = World([plan(0), plan(1)], paths={0: Path(carries=400), 1: Path()}).adopt(1)
+    while not world.links.is_up(0):
+        world.run(0.01)
+    assert world.links.chosen() == (1,)
+
+
+def test_flapping_link_takes_over_when_the_other_dies() -> None:
+    world = World([plan(0), plan(1)]).adopt()
+    for _ in range(5):
+        world.run(4)
+        world.paths[0].there = False
+        world.run(1)
+        world.paths[0].there = True
+    world.paths[1].there = False
+    world.run(0.4)
+    assert world.links.is_up(0) and world.links.chosen() == (0,)
+
+
+def test_unusable_link_does_not_vouch_for_the_peer() -> None:
+    """Its pongs would hide the loss on the link in use from the health monitor."""
+    world = two_links()
+    world.paths[0].carries = 400
+    world.run_with_extra_pings(3)
+    answered: set[int] = set()
+    world.links.on_answer = lambda link, _sent, _now: answered.add(link)
+    world.run_with_extra_pings(1)
+    assert answered == {1}
 
 
 @in_one_test("mode", MODES)

@@ -73,9 +73,9 @@ class Host:
         self._window = MessageWindow()
         self._assembly: Assembly[None] = Assembly()
         self._has_sent = False
+        """Whether we have sent a message to this host."""
         self.unsent: tuple[Nanos, Sequence[bytes]] | None = None
         """The last unicast that was submitted while no link was up, and when."""
-        """Whether we have sent a message to this host."""
         self._mtu_probes: dict[tuple[int, int], int] = {}
         """The timestamp of the last MTU probe for each link and IP packet size."""
 

@@ -9,8 +9,8 @@ correspond to knet's ping interval, ping timeout and pong count.
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
-from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
+from unisono._base.ids import MS, Nanos
+from unisono._engine.limits import PINGS_OUTSTANDING_MAX
 from unisono._engine.net.links.heartbeats import Heartbeats
 from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX, PathMtu
 from unisono._engine.net.links.quality import Quality
@@ -20,10 +20,6 @@ if TYPE_CHECKING:
 
 FAST_PING_NS: Final = 50 * MS
 """The ping interval on a link that is down although the peer is known to be alive."""
-FLAP_NS: Final = 10 * SECOND
-"""A link that fails within this time of coming up needs twice as many pongs to recover."""
-STABLE_NS: Final = 60 * SECOND
-"""The uptime after which the penalty for flapping is reset."""
 _SMOOTHING: Final = 8
 """The divisor of the round-trip time's moving average, as in RFC 6298."""
 
@@ -34,9 +30,9 @@ class Link:
     __slots__ = (
         "_answers", "_arrivals", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
         "_last_latency_ns", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
-        "_pongs_needed", "_probes", "_resumed_at", "_silent_since", "_timely_at", "_up_since",
-        "_was_late", "answered_at", "changes", "config", "heartbeats", "interval_ns", "is_idle",
-        "is_one_way", "is_up", "late_handshakes", "latency_ns", "losses", "path", "quality",
+        "_probes", "_resumed_at", "_silent_since", "_timely_at", "_was_late", "answered_at",
+        "changes", "config", "heartbeats", "interval_ns", "is_idle", "is_one_way", "is_up",
+        "late_handshakes", "latency_ns", "losses", "path", "quality",
     )  # fmt: skip
 
     def __init__(
@@ -98,17 +94,13 @@ class Link:
         """Whether the next ping has been postponed because the link is idle."""
         self._frames = 0
         """The number of frames sent to the peer as of the last heartbeat."""
-        self._up_since = Nanos(0)
         self._pong_streak = 0
         """The number of consecutive pongs received while the link is down."""
-        self._pongs_needed = config.pong_count
-        """The number of consecutive pongs needed to bring the link up."""
 
     def reconfigure(self, config: LinkSettings) -> None:
         """Apply new timing and priority settings."""
         self.config = config
         self.interval_ns = max(config.ping_interval_ns, MS)
-        self._pongs_needed = config.pong_count
 
     @property
     def deadline(self) -> Nanos | None:
@@ -179,7 +171,7 @@ class Link:
         self.is_up = True
         self.is_one_way = False
         self.changes += 1
-        self._up_since = self.answered_at = self._timely_at = now
+        self.answered_at = self._timely_at = now
         self.quality.on_up(now)
         return True
 
@@ -195,14 +187,6 @@ class Link:
         self.changes += 1
         self._pong_streak = 0
 
-    def _update_flap_penalty(self) -> None:
-        """Double the pongs required after a short uptime, or reset them after a long one."""
-        uptime = self._down_at - self._up_since
-        if uptime < FLAP_NS:
-            self._pongs_needed = min(2 * self._pongs_needed, PONGS_NEEDED_MAX)
-        elif uptime >= STABLE_NS:
-            self._pongs_needed = self.config.pong_count
-
     # -- timers ------------------------------------------------------------------------------------
 
     def compensate_pause(self, late: int, now: Nanos) -> None:
@@ -212,16 +196,10 @@ class Link:
         self._resumed_at = now
         self._silent_since = Nanos(min(self._silent_since + late, now))
 
-    def check_timeout(self, now: Nanos, *, has_alternative: bool) -> bool:
-        """Mark the link as down and return True if its pings have timed out.
-
-        Flapping is penalised only if another link works. Otherwise it is the peer that has paused
-        or failed, and the health monitor decides when it may return.
-        """
+    def check_timeout(self, now: Nanos) -> bool:
+        """Mark the link as down and return True if its pings have timed out."""
         if not self.is_up or now < self._down_at:
             return False
-        if has_alternative:
-            self._update_flap_penalty()
         self._set_down()
         self.path.stop()
         return True
@@ -335,7 +313,7 @@ class Link:
     def _count_pong(self, now: Nanos) -> None:
         if not self.is_up:
             self._pong_streak += 1
-            if self._pong_streak >= self._pongs_needed:
+            if self._pong_streak >= self.config.pong_count:
                 self.set_up(now)
 
     def _expire_older_pings(self, answered: int) -> None:

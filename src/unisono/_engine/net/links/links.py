@@ -95,10 +95,10 @@ class Links:
         self.on_heartbeat: Callable[[Nanos], None] = lambda _now: None
         """Called for each scheduled heartbeat on a link that carries traffic."""
         self.on_answer: Callable[[int, Nanos, Nanos], None] = lambda _link, _sent, _now: None
-        """Called with the link, the send time and the current time for each answered heartbeat."""
+        """Called with the link, the send time and the current time for an answered heartbeat."""
         self._mode = mode
         self._by_priority = _by_priority(self._links)
-        self._choice = select(self._by_priority, mode, ())
+        self._choice = select(self._by_priority, mode)
         self._resend: Sequence[bytes] = ()
         self._logs: deque[tuple[LogEvent, int, str]] = deque(maxlen=LINK_CHANGES_MAX)
         self._logged_payloads: dict[int, int] = {}
@@ -136,7 +136,7 @@ class Links:
         self.numbers = tuple(sorted(self._links))
         self._mode = mode
         self._by_priority = _by_priority(self._links)
-        self._choice = select(self._by_priority, mode, self._choice)
+        self._choice = select(self._by_priority, mode)
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
         """Apply new path MTU settings, restarting discovery if they have changed."""
@@ -152,7 +152,7 @@ class Links:
     def chosen(self) -> tuple[int, ...]:
         """Return the links for the next frame, or the highest-priority link if none is up."""
         choice = self._choice
-        if self._mode != "rr" or len(choice) < 2:
+        if self._mode != "rr" or len(choice) < 2 or self._links[choice[0]].quality.problem:
             return choice
         self._next_index = (self._next_index + 1) % len(choice)
         return choice[self._next_index : self._next_index + 1]
@@ -193,14 +193,15 @@ class Links:
 
     def _review(self, now: Nanos) -> None:
         """Judge the quality of the links, and move the traffic if necessary."""
-        for link in update_quality(self._by_priority, now):
+        changed = update_quality(self._by_priority, now)
+        for link in changed:
             problem = link.quality.problem
             event = LogEvent.LINK_DEGRADED if problem else LogEvent.LINK_RECOVERED
             self._logs.append((event, link.config.number, problem))
         if len(self._links) > 1:
             previous = self._choice
             self._choose()
-            if set(previous).isdisjoint(self._choice):
+            if changed and set(previous).isdisjoint(self._choice):
                 self._logs.append((LogEvent.LINK_SWITCHED, self._choice[0], str(previous[0])))
 
     def _choose(self) -> None:
@@ -209,7 +210,7 @@ class Links:
         That frame is the token, whose retransmit timer can take most of a second. The peer drops
         the packets as duplicates if it has them. The token then recovers any lost multicasts.
         """
-        previous, self._choice = self._choice, select(self._by_priority, self._mode, self._choice)
+        previous, self._choice = self._choice, select(self._by_priority, self._mode)
         if self._choice == previous or self.last_unicast is None or not self.any_up:
             return
         sent, packets = self.last_unicast
@@ -277,7 +278,8 @@ class Links:
             self._on_link_changed(link)
         self._review(now)
         self._ping_due(now)
-        if heartbeat is not None:
+        # A link that cannot carry frames must not hide the faults of the one that does.
+        if heartbeat is not None and (item.is_up or not self.any_up):
             self.on_answer(link, heartbeat, now)
 
     def _on_answered(self, link: Link, sent: Nanos, now: Nanos) -> None:
@@ -357,8 +359,7 @@ class Links:
         self._compensate_pause(due, now)
         is_undecided = False
         for number, link in self._links.items():
-            has_alternative = self.answered_at > link.answered_at + link.config.ping_timeout_ns // 2
-            if link.check_timeout(now, has_alternative=has_alternative):
+            if link.check_timeout(now):
                 self._on_link_changed(number)
             is_undecided |= link.is_up and link.quality.count_miss(now)
         if is_undecided:

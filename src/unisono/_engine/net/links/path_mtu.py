@@ -26,6 +26,8 @@ CHECK_NS: Final = 190 * MS
 """The minimum interval between checks of the size in use, which usually accompany a heartbeat."""
 BUSY_CHECK_NS: Final = 250 * MS
 """The maximum interval between checks on a busy link."""
+IDLE_POLL_NS: Final = SECOND
+"""The maximum time to notice that an idle link is in use again. knet's pings can be much rarer."""
 TOO_NARROW_RETRY_NS: Final = SECOND
 """The interval between searches on a path that does not carry the minimum size."""
 IDLE_FRAMES_MAX: Final = 2
@@ -69,7 +71,7 @@ class PathMtu:
     __slots__ = (
         "_cap", "_check", "_check_at", "_confirmed", "_frames", "_guesses", "_high", "_interval_ns",
         "_is_started", "_is_unverified", "_limit", "_loss_percent", "_polled_at", "_search_at",
-        "_trial", "is_too_narrow", "max_payload", "settled",
+        "_trial", "has_shrunk", "is_too_narrow", "max_payload", "settled",
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int) -> None:
@@ -87,6 +89,8 @@ class PathMtu:
         """The result of the last search, or 0."""
         self.is_too_narrow = False
         """Whether heartbeats get through but packets of the minimum size do not."""
+        self.has_shrunk = False
+        """Whether the size in use has failed its check, and no size has been verified since."""
         self._is_started = False
         self._loss_percent = 0
         """The recent loss among the link's heartbeats."""
@@ -131,6 +135,11 @@ class PathMtu:
     def is_narrow(self) -> bool:
         """Whether the last search has ended below the ceiling."""
         return self.is_too_narrow or 0 < self.settled < self.ceiling
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a probe of at least the minimum size has got through."""
+        return self._confirmed > 0
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -183,9 +192,11 @@ class PathMtu:
         # Confirm a new size again: the probe may have taken another route or been relayed by an
         # attacker.
         self._is_unverified = size > self._confirmed
+        self.has_shrunk &= self._is_unverified
         if self._is_unverified:
             self.max_payload = self._confirmed = size
             self.is_too_narrow = False
+            self._check_at = self._check_at or Nanos(now + BUSY_CHECK_NS)
             if self._trial is None or self._trial.size <= size:
                 self._next_trial(now)
 
@@ -215,7 +226,8 @@ class PathMtu:
             return
         sent, self._frames, self._polled_at = frames - self._frames, frames, now
         is_busy = sent * CHECK_NS > 2 * IDLE_FRAMES_MAX * elapsed
-        self._check_at = Nanos(now + BUSY_CHECK_NS) if is_busy and self._confirmed else None
+        interval_ns = BUSY_CHECK_NS if is_busy else IDLE_POLL_NS
+        self._check_at = Nanos(now + interval_ns) if self._confirmed else None
         is_needed = sent > IDLE_FRAMES_MAX or self._is_unverified
         if is_needed and self._confirmed and self._check is None:
             self._check = _Trial(self._confirmed, now)
@@ -226,6 +238,7 @@ class PathMtu:
             return []
         if check.try_again(self._loss_percent, now):
             return [check.size]
+        self.has_shrunk = True
         self._fall_back(now, check.size)
         return []
 

@@ -1,4 +1,4 @@
-"""Detection of a link that is up but degraded: lossy, slow or suddenly unresponsive.
+"""Detection of a link that is up but degraded: lossy, slow, shrinking or suddenly unresponsive.
 
 Latency and silence are judged only against the other links to the same peer, so a busy or paused
 peer degrades none of them. A degraded link recovers after a hold-down time that doubles if it
@@ -26,13 +26,10 @@ SLOW_FOR_NS: Final = SECOND
 HOLD_NS_MIN: Final = 5 * SECOND
 HOLD_NS_MAX: Final = 80 * SECOND
 """The longest hold-down time, and the healthy period after which it starts over."""
-LOSS_COST_NS: Final = 2 * MS
-"""The latency that is considered as harmful as one percent of loss."""
-_UNUSABLE: Final = 1 << 62
 
 
 class Quality:
-    """The verdict on one link, drawn from its heartbeats."""
+    """The verdict on one link, drawn from its heartbeats and MTU probes."""
 
     __slots__ = (
         "_bad_at", "_heartbeats", "_hold_ns", "_misses", "_slow_since", "miss_at", "problem",
@@ -56,17 +53,10 @@ class Quality:
         return self._misses >= MISSES_MAX
 
     @property
-    def is_lossy(self) -> bool:
+    def _is_lossy(self) -> bool:
         """Whether the link loses a substantial share of its heartbeats."""
         heartbeats = self._heartbeats
         return heartbeats.lost >= LOST_MIN and heartbeats.loss_percent >= LOSSY_PERCENT
-
-    @property
-    def cost(self) -> int:
-        """A measure for choosing among degraded links; lower is better."""
-        if self.is_unresponsive:
-            return _UNUSABLE
-        return self._heartbeats.median_ns + self._heartbeats.loss_percent * LOSS_COST_NS
 
     def on_answer(self) -> None:
         """Record a timely pong on this link."""
@@ -93,9 +83,11 @@ class Quality:
         if self.problem:
             self._bad_at = now
 
-    def update(self, best_ns: int | None, now: Nanos) -> None:
-        """Update `problem`. `best_ns` is the lowest latency among the good links, if any."""
+    def update(self, best_ns: int | None, now: Nanos, *, has_shrunk: bool) -> None:
+        """Update `problem`. `best_ns` is the lowest latency of any link that answers."""
         problem = self._diagnose(best_ns, now)
+        if has_shrunk and not problem:
+            problem = "it drops packets of a size that it used to carry"
         if problem and not self.problem:
             is_relapse = self._bad_at is not None and (
                 now - self._bad_at < self._hold_ns + HOLD_NS_MAX
@@ -117,7 +109,7 @@ class Quality:
             return f"its latency is {latency // MS} ms, against {best_ns // MS} ms on another link"
         if self.is_unresponsive:
             return "it has stopped answering, unlike another link"
-        return f"it loses {self._heartbeats.loss_percent}% of the pings" if self.is_lossy else ""
+        return f"it loses {self._heartbeats.loss_percent}% of the pings" if self._is_lossy else ""
 
     def _is_clearly_good(self, best_ns: int | None) -> bool:
         """Return True if the link meets the thresholds for recovery, which are stricter."""

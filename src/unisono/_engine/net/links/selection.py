@@ -1,7 +1,8 @@
 """The choice of the links that carry the traffic to one peer.
 
 The modes are knet's passive, active and rr; see knet_link_priority in corosync.conf(5). Unlike in
-libknet, they apply only to the links that are not degraded, as long as there are any.
+libknet, they apply only to the links that are not degraded, as long as there are any. If there
+are none, frames are duplicated over all links, so that each makes up for the faults of the others.
 """
 
 from collections.abc import Sequence
@@ -16,29 +17,30 @@ def update_quality(links: Sequence[Link], now: Nanos) -> list[Link]:
     latencies = [
         link.heartbeats.median_ns
         for link in up
-        if link.heartbeats.median_ns and not (link.quality.is_unresponsive or link.quality.is_lossy)
+        if link.heartbeats.median_ns and not link.quality.is_unresponsive
     ]
     best_ns = min(latencies, default=None)
     changed = []
     for link in up:
         was_degraded = bool(link.quality.problem)
-        link.quality.update(best_ns, now)
+        # Without another link to move to, a smaller MTU is only something to adapt to.
+        link.quality.update(best_ns, now, has_shrunk=link.path.has_shrunk and len(up) > 1)
         if bool(link.quality.problem) != was_degraded:
             changed.append(link)
     return changed
 
 
-def select(links: Sequence[Link], mode: str, current: Sequence[int]) -> tuple[int, ...]:
+def select(links: Sequence[Link], mode: str) -> tuple[int, ...]:
     """Return the numbers of the links to use, given `links` in order of priority."""
     up = [link for link in links if link.is_up]
     if good := [link for link in up if not link.quality.problem]:
+        # A link that has just come up may yet turn out to be too narrow.
+        good = [link for link in good if link.path.is_open] or good
         chosen = good[:1] if mode == "passive" else good
-    elif up and mode == "active":
-        chosen = up  # duplicates make up for loss
     elif up:
-        # Halving the cost of the link in use keeps similar links from taking turns.
-        chosen = [min(up, key=lambda link: link.quality.cost >> (link.config.number in current))]
+        chosen = [link for link in up if not link.quality.is_unresponsive] or up
     else:
         # A link that answers too late is better than one that does not answer.
-        chosen = [link for link in links if link.is_late][:1] or list(links[:1])
+        late = [link for link in links if link.is_late and not link.is_too_narrow]
+        chosen = list(late or links)[:1]
     return tuple(link.config.number for link in chosen)
