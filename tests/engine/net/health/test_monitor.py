@@ -97,6 +97,43 @@ def test_tolerable_fault_excludes_no_node(deployment: Deployment, fault: str) ->
 
 @pytest.mark.long
 @pytest.mark.parametrize(
+    ("delay_ms", "is_idle", "stagger"), [(300, True, 0), (300, True, 0.07), (600, False, 0.03)]
+)
+def test_jump_in_latency_of_all_nodes_excludes_none(
+    delay_ms: int, is_idle: bool, stagger: float
+) -> None:
+    """The round trip exceeds the timeout, and the nodes notice both changes one after another."""
+    cluster = formed()
+    if is_idle:
+        cluster.stop_probes()
+        cluster.wait(3)
+    for change, seconds in ((cluster.degrade, 4), (cluster.restore, 1)):
+        for node in (1, 2, 3):
+            change(f"delay {node} {delay_ms} out")
+            cluster.wait(stagger)
+        cluster.wait(seconds)
+    assert [seen(cluster, node).ring_changes for node in (1, 2, 3)] == [0, 0, 0]
+
+
+@pytest.mark.long
+def test_newcomer_on_a_slow_network_does_not_split_the_ring() -> None:
+    """Its connections to the two members come up at different times."""
+    cluster = gray_cluster(3, FAST, checkers=[Liveness()])
+    cluster.form([1, 2])
+    for fault in ("delay all 300", "delay 2 300 peers=3"):
+        cluster.degrade(fault)
+    cluster.wait(5)
+    cluster.start(NodeId(3))
+    cluster.wait(5)
+    cluster.restore()
+    cluster.wait(1)
+    for node in (1, 2):
+        report = seen(cluster, node)
+        assert (report.members, report.ring_changes, report.quorum_losses) == ((1, 2, 3), 1, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
     ("deployment", "fault", "cause"),
     [
         (FAST, "stutter 3 200 250", "stuttering"),

@@ -41,10 +41,9 @@ def test_all_nodes_resolve_a_broken_pair_alike() -> None:
     assert [selection.is_arbiter for selection in selections] == [False, True, False]
 
 
-def test_silent_node_needs_a_majority_of_witnesses() -> None:
-    assert not select(5, {1: {5: SILENT}, 2: {5: SUSPECT}}).is_corroborated(NodeId(5))
-    witnesses = {1: {5: SILENT}, 2: {5: SUSPECT}, 3: {5: SUSPECT}}
-    assert select(5, witnesses).is_corroborated(NodeId(5))
+def test_nodes_that_suspect_a_peer_are_witnesses_too() -> None:
+    entries = {1: {5: SILENT}, 2: {5: SUSPECT}, 3: {5: SUSPECT}}
+    assert select(5, entries).witnesses(NodeId(5)) == [1, 2, 3]
 
 
 def test_node_with_more_complaints_loses_a_tie() -> None:

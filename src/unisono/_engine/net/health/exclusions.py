@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.ring_interface import Exclude
 from unisono._engine.net.health.peer import PeerHealth
-from unisono._engine.net.health.reports import DEGRADED, Report, Verdict
+from unisono._engine.net.health.reports import BROKEN, DEGRADED, Report, Verdict
 from unisono._engine.net.health.selection import Electorate, Selection
 from unisono._engine.net.health.timing import NEVER, Timing
 
@@ -23,8 +23,8 @@ class Exclusions:
     """The peers that this node keeps out of its ring."""
 
     __slots__ = (
-        "_me", "_peers", "_returns_at", "_wanted_since", "decided", "due_at", "effective",
-        "expelled_by", "members", "settled_at",
+        "_me", "_peers", "_returns_at", "_settled_at", "_wanted_since", "decided", "due_at",
+        "effective", "expelled_by", "members",
     )  # fmt: skip
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
@@ -45,7 +45,7 @@ class Exclusions:
         """
         self.expelled_by: NodeId | None = None
         """A member of the main ring that has excluded this node."""
-        self.settled_at = Nanos(0)
+        self._settled_at = Nanos(0)
         """The time until which the reports may still describe an outage that has just ended."""
         self.due_at = NEVER
         """When the exclusions change next if the reports do not."""
@@ -91,9 +91,9 @@ class Exclusions:
         electorate = selection.electorate
         return Exclude(failed, standby, electorate.votes, electorate.quorum, pending)
 
-    def compensate_pause(self, timing: Timing, now: Nanos) -> None:
-        """Postpone all removals, because newer reports may be waiting to be read."""
-        self.settled_at = Nanos(max(self.settled_at, now + timing.probe_ns))
+    def postpone(self, until: Nanos) -> None:
+        """Remove no member on the strength of the reports before `until`, as they may be stale."""
+        self._settled_at = max(self._settled_at, until)
 
     def _is_inside(self, node: NodeId) -> bool:
         return node in self.members and node not in self.effective
@@ -109,7 +109,11 @@ class Exclusions:
         # The time for repair tolerates pauses and outages, neither of which makes a path narrow.
         if node not in selection.sick and not selection.is_behind_narrow_path(node):
             wait_ns += timing.repair_ns
-        return Nanos(max(self._wanted_since[node] + wait_ns, self.settled_at))
+        reachable = [self._me, *(n for n, p in self._peers.items() if p.state not in BROKEN)]
+        informed_at = min(
+            self._quorum_at(reachable, selection), max(map(self._current_at, reachable))
+        )
+        return Nanos(max(self._wanted_since[node] + wait_ns, informed_at, self._settled_at))
 
     def _failure_times(
         self, nodes: Collection[NodeId], selection: Selection, timing: Timing
@@ -125,11 +129,26 @@ class Exclusions:
         for peer in lost:
             if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
                 times[peer.node] = NEVER
-            elif selection.is_corroborated(peer.node):
-                times[peer.node] = min(alone_at, self.settled_at)
             else:
-                times[peer.node] = alone_at
+                corroborated_at = self._quorum_at(selection.witnesses(peer.node), selection)
+                times[peer.node] = min(alone_at, max(corroborated_at, self._settled_at))
         return times
+
+    def _quorum_at(self, nodes: Collection[NodeId], selection: Selection) -> Nanos:
+        """Return when enough of `nodes` for a quorum have reports that are up to date.
+
+        If the latency of the whole network jumps, every node briefly misses all the others. Their
+        reports then arrive late, and accuse nodes that have answered in the meantime.
+        """
+        current: list[NodeId] = []
+        for node in sorted(nodes, key=self._current_at):
+            current.append(node)
+            if selection.electorate.is_quorum(current):
+                return self._current_at(node)
+        return NEVER
+
+    def _current_at(self, node: NodeId) -> Nanos:
+        return Nanos(0) if node == self._me else self._peers[node].current_at
 
     def _adopt(self, selection: Selection, reports: Mapping[NodeId, Report]) -> set[NodeId]:
         """Return the nodes that we cannot share a ring with, given the others' decisions."""

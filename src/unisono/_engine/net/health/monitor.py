@@ -6,6 +6,7 @@ burst of reports costs one evaluation.
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from statistics import median_low
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.errors import WireError
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
 SPACING_PER_NODE_NS: Final = MS
 """The minimum time between evaluations, each of which may send a report to every node."""
+SETTLE_ROUND_TRIPS: Final = 4
+"""How many round trips two other nodes need for a handshake, a ping and their reports."""
 
 
 @event
@@ -189,9 +192,9 @@ class HealthMonitor:
         peer.on_pong(sent, self._timing, now)
         if state in BROKEN and peer.state is Verdict.HEALTHY:
             self._gossip.resend(now)
-            if state is not Verdict.ABSENT:
-                self._exclusions.settled_at = Nanos(now + self._timing.settle_ns)
-            elif self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
+            self._await_reports(now, 0 if state is Verdict.ABSENT else self._timing.settle_ns)
+            is_tolerant_knet = self._is_knet and not self._timing.is_fast
+            if state is Verdict.ABSENT and is_tolerant_knet and self._gossip.own.quorate_ring:
                 # libknet needs about this long for a link. Being quicker would let in stuttering
                 # nodes that Corosync keeps out, and then Corosync's timers would protect them.
                 peer.quarantine.begin(self._timing.token_ns * 5 // 8)
@@ -235,6 +238,12 @@ class HealthMonitor:
                 other.alert(now)
         self._request_evaluation(now)
 
+    def _await_reports(self, now: Nanos, delay_ns: int) -> None:
+        """Postpone removals until the other nodes have also seen a peer return, and said so."""
+        round_trips = [self._peers[node].quality.round_trip_ns for node in self._reachable()]
+        delay_ns += SETTLE_ROUND_TRIPS * median_low(round_trips)
+        self._exclusions.postpone(Nanos(now + delay_ns))
+
     def _send_report(self, now: Nanos) -> None:
         running = [peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT]
         # A peer that missed our more tolerant setting would exclude this node too early.
@@ -260,7 +269,8 @@ class HealthMonitor:
         if late_ns > self._timing.probe_ns:
             for peer in self._peers.values():
                 peer.compensate_pause(late_ns, self._timing, now)
-            self._exclusions.compensate_pause(self._timing, now)
+            # Newer reports may be waiting to be read.
+            self._exclusions.postpone(Nanos(now + self._timing.probe_ns))
             self.deadline = now
 
     def _update_timing(self) -> None:
@@ -282,7 +292,7 @@ class HealthMonitor:
         self._gossip.expire(self._timing, now)
 
         electorate, reports = self._electorate(), self._gossip.reports()
-        verdicts = find_verdicts(self._peers, reports)
+        verdicts = find_verdicts(self._peers, reports, now)
         reports[self._me] = self._make_report(verdicts, electorate)
         corosync = [n for n in self._peers if n not in reports and not self._is_unisono(n)]
         selection = Selection(self._me, reports, electorate, self._reachable(), corosync)

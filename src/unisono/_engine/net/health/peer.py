@@ -29,10 +29,10 @@ class PeerHealth:
     """One node's knowledge of one peer."""
 
     __slots__ = (
-        "_alerted_at", "_answered_at", "_busy_ticks", "_extra_pings", "_frames", "_incarnation",
-        "_pinged_at", "_resumed_at", "_sampled_at", "_slack", "_waiting_since", "added_at",
-        "failover_ms", "is_member", "is_unseen", "links", "node", "quality", "quarantine", "since",
-        "state",
+        "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "_extra_pings", "_frames",
+        "_incarnation", "_pinged_at", "_resumed_at", "_sampled_at", "_slack", "_waiting_since",
+        "added_at", "failover_ms", "is_member", "is_unseen", "links", "node", "quality",
+        "quarantine", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -54,6 +54,7 @@ class PeerHealth:
         self._waiting_since: Nanos | None = None
         """When the first ping since the last pong was sent."""
         self._pinged_at = self._answered_at = self._alerted_at = self._resumed_at = now
+        self._current_at = now
         self._sampled_at = now
         """When the last ping was sent that the monitor itself had asked for."""
         self._frames = 0
@@ -68,6 +69,11 @@ class PeerHealth:
     def is_checked(self) -> bool:
         """Whether the peer has answered since another node last complained about it."""
         return self._answered_at >= self._alerted_at
+
+    @property
+    def current_at(self) -> Nanos:
+        """When the peer's report can be taken as up to date: reports are as late as pongs are."""
+        return self._current_at if self.state is Verdict.HEALTHY else NEVER
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -84,12 +90,14 @@ class PeerHealth:
             self._extra_pings = OBSERVED_PINGS
         if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
             self.quality.on_stall(overdue_ns, now)
+            self._current_at = Nanos(now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns))
         self._waiting_since = None
         self._answered_at = now
         self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None)
         self.quality.update(timing, now)
-        # Late pongs alone do not bring a peer back until it is clear how slow it is.
-        is_usable = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW
+        # Late pongs alone do not admit a peer to the ring until it is clear how slow it is.
+        is_measured = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW
+        is_usable = self.is_member or is_measured
         if self.links.is_too_narrow:
             self.is_unseen = False
             self._set_state(Verdict.NARROW, now)
@@ -163,10 +171,14 @@ class PeerHealth:
         return Nanos(min(silent_at, expected_at + ONE_WAY_TIMEOUTS * timing.timeout_ns))
 
     def judge(self, timing: Timing, now: Nanos) -> None:
-        """Move on to the next worse state if it is due."""
-        if self.verdict_at(timing) > now:
+        """Update `state` for the time that has passed, and for packets other than pongs."""
+        if self.state is Verdict.SILENT and self.is_member and timing.is_fast:
+            # After a jump in latency, the member's packets resume long before its pongs do.
+            if self.links.received_at > self.since:
+                self._set_state(Verdict.SUSPECT, now)
+        elif self.verdict_at(timing) > now:
             return
-        if self.state is Verdict.HEALTHY:
+        elif self.state is Verdict.HEALTHY:
             self._set_state(Verdict.SUSPECT, now)
         elif now - self.links.received_at >= timing.timeout_ns:
             self._set_state(Verdict.SILENT, now)

@@ -24,7 +24,9 @@ STUTTERING: Final = 0.4
 class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
-    __slots__ = ("_bad_since", "_pings", "_round_trips", "_stalls", "degradation", "severity")
+    __slots__ = (
+        "_bad_since", "_peaks", "_pings", "_round_trips", "_stalls", "degradation", "severity",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS)
@@ -33,6 +35,8 @@ class Quality:
         self._stalls: deque[tuple[Nanos, int]] = deque()
         """The end and the length of each recent stall."""
         self._bad_since: dict[Verdict, Nanos] = {}
+        self._peaks: dict[Verdict, tuple[float, Nanos]] = {}
+        """Each severity that has recently exceeded its threshold, and when that is forgotten."""
         self.severity = {Verdict.SLOW: 0.0, Verdict.LOSSY: 0.0, Verdict.STUTTERING: 0.0}
         """Each measurement as a multiple of the threshold at which it degrades the peer."""
         self.degradation: Verdict | None = None
@@ -46,6 +50,11 @@ class Quality:
     def needs_observation(self) -> bool:
         """Whether something is amiss, so that pings must continue while the ring is idle."""
         return bool(self._bad_since or self._stalls) or self.severity[Verdict.LOSSY] > 0.25
+
+    def peak(self, kind: Verdict, now: Nanos) -> float:
+        """Return the current severity, or a higher one from a recent period of degradation."""
+        severity, until = self._peaks.get(kind, (0.0, now))
+        return max(self.severity[kind], severity if now < until else 0.0)
 
     def on_ping(self, now: Nanos) -> None:
         """Record a ping that was sent over all links."""
@@ -81,11 +90,15 @@ class Quality:
             for kind, severity in self.severity.items()
             if severity >= (0.5 if kind is self.degradation else 1)
         }
-        sustained = (
-            kind
-            for kind, since in self._bad_since.items()
-            if kind is Verdict.STUTTERING or now - since >= timing.sustain_ns
-        )
+        for kind in self._bad_since:
+            self._peaks[kind] = self.peak(kind, now), Nanos(now + PINGS * timing.heartbeat_ns)
+        sustain_ns = {
+            Verdict.SLOW: timing.sustain_ns,
+            # With fewer samples of the other peers, loss that affects all could single one out.
+            Verdict.LOSSY: max(timing.sustain_ns, PINGS_MIN * timing.heartbeat_ns),
+            Verdict.STUTTERING: 0,
+        }
+        sustained = (k for k, since in self._bad_since.items() if now - since >= sustain_ns[k])
         self.degradation = next(sustained, None)
 
     def _loss(self) -> float:

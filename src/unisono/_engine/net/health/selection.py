@@ -97,14 +97,13 @@ class Selection:
         impartial = [node for node in self.best - self.corosync if not self.broken[node]]
         return self._me == min(impartial or self.best)
 
-    def is_corroborated(self, node: NodeId) -> bool:
-        """Return True if a quorum of our group is getting no answer from `node`."""
-        witnesses = [
+    def witnesses(self, node: NodeId) -> list[NodeId]:
+        """Return the nodes of our group that are getting no answer from `node`."""
+        return [
             witness
             for witness, report in self._reports.items()
             if witness in self.group and report.verdict_on(node) in UNRESPONSIVE
         ]
-        return self.electorate.is_quorum(witnesses)
 
     def is_conclusive(self, node: NodeId) -> bool:
         """Return True if each node of the main ring vouches for `node` or has mutually lost it."""

@@ -1,9 +1,10 @@
 """Turning this node's observations into the report that it sends to the others."""
 
 from collections.abc import Collection, Mapping
+from statistics import median_low
 from typing import Final
 
-from unisono._base.ids import NodeId
+from unisono._base.ids import Nanos, NodeId
 from unisono._engine.net.health.peer import PeerHealth
 from unisono._engine.net.health.reports import (
     BROKEN,
@@ -22,7 +23,7 @@ If all peers look bad, the cause is this node or the whole network, and no exclu
 
 
 def find_verdicts(
-    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report]
+    peers: Mapping[NodeId, PeerHealth], reports: Mapping[NodeId, Report], now: Nanos
 ) -> dict[NodeId, Verdict]:
     """Return our complaints, and our own view of the peers that others cannot reach."""
     reachable = [peer for peer in peers.values() if peer.state not in BROKEN]
@@ -34,20 +35,20 @@ def find_verdicts(
     for node, peer in peers.items():
         if peer.is_unseen:
             continue
-        degradation = peer.quality.degradation
-        if peer.state not in BROKEN and degradation and _is_outlier(peer, degradation, reachable):
-            verdicts[node] = degradation
+        kind = peer.quality.degradation
+        if peer.state not in BROKEN and kind and _is_outlier(peer, kind, reachable, now):
+            verdicts[node] = kind
         elif peer.state is not Verdict.HEALTHY or (node in accused and peer.is_checked):
             verdicts[node] = peer.state
     return verdicts
 
 
-def _is_outlier(peer: PeerHealth, kind: Verdict, reachable: Collection[PeerHealth]) -> bool:
-    others = sorted(other.quality.severity[kind] for other in reachable if other is not peer)
-    if not others:
-        return False
-    low_median = others[(len(others) - 1) // 2]
-    return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
+def _is_outlier(
+    peer: PeerHealth, kind: Verdict, reachable: Collection[PeerHealth], now: Nanos
+) -> bool:
+    """Compare with the others' recent peaks, since after a common fault some peer recovers last."""
+    others = [other.quality.peak(kind, now) for other in reachable if other is not peer]
+    return bool(others) and peer.quality.severity[kind] >= OUTLIER_FACTOR * median_low(others)
 
 
 def make_entries(
