@@ -56,10 +56,18 @@ mount -t overlay overlay -o lowerdir={directory}/agents:/usr/lib/ocf/resource.d 
 cd /
 setsid {bin}/unisonod -f >/var/log/ring.log 2>&1 </dev/null &
 echo $! >/run/ring.pid
-setsid pacemakerd -f >/var/log/pacemakerd.log 2>&1 </dev/null &
+setsid sh -c 'until corosync-cmapctl -g totem.version; do sleep 0.2; done; exec pacemakerd -f' \
+  >/var/log/pacemakerd.log 2>&1 </dev/null &
 exec bash -c 'exec -a qemu-web{n} "$@"' - {python} -I {machine} {sockets}/web{n} web{n} {mode}
 """
-"""A guest's boot script. Its last command becomes the VM process, the parent of all others."""
+"""A guest's boot script. Its last command becomes the VM process, the parent of all others.
+
+As under systemd, Pacemaker starts after the ring daemon. If it could not connect for 15 s, it would
+exit and leave the node "pending".
+"""
+DIAGNOSE: Final = """crm_mon -1; cat /proc/[0-9]*/comm; tail -n 20 /var/log/*.log
+grep -E '(notice|warning|error|crit):' /var/log/pacemaker/pacemaker.log | tail -n 40
+"""
 WRITER: Final = """#!/bin/sh
 case $1 in
 meta-data) echo '<?xml version="1.0"?><resource-agent name="Writer"><version>1.0</version>
@@ -180,6 +188,14 @@ class Guests:
         nodes = " ".join(f"node{host_id}" for host_id in self.numbers)
         return f"Online: [ {nodes} ]" in self.run(n, "crm_mon", "-1").stdout
 
+    def wait_until_idle(self, n: int) -> None:
+        """Wait until Pacemaker has no action left to execute, as seen from node `n`.
+
+        It plans to fence any node that leaves, even one that an administrator is already fencing.
+        A guest that boots before that plan is dropped could be declared dead while it joins.
+        """
+        self.do(n, "crm_resource", "--wait")
+
     def writers(self) -> list[str]:
         """Return the nodes that have written to the shared disk, in order."""
         lines = self.disk.read_text().split() if self.disk.exists() else []
@@ -191,7 +207,5 @@ class Guests:
         for n, guest in self._guests.items():
             sections.append((self.directory / f"guest{n}").read_text())
             if guest.poll() is None:
-                sections.append(
-                    self.run(n, "sh", "-c", "crm_mon -1; tail -5 /var/log/*.log").stdout
-                )
+                sections.append(self.run(n, "sh", "-c", DIAGNOSE).stdout)
         return "\n".join(sections)

@@ -47,6 +47,7 @@ def test_resource_fails_over_only_after_guest_is_dead(
     assert guests.processes(first) == []
     assert time.monotonic() - begun > QUIT_SECONDS_MAX
 
+    guests.wait_until_idle(second)
     guests.start(first)
     guests.wait_for(lambda: guests.is_complete(second), "the guest is back again")
     guests.do(first, "stonith_admin", "--fence", f"node{second}")
