@@ -6,6 +6,7 @@ waits until that evidence has stopped changing.
 """
 
 from collections.abc import Collection, Mapping
+from statistics import median_low
 from typing import Final
 
 from unisono._base.ids import Nanos, NodeId
@@ -17,6 +18,8 @@ from unisono._engine.net.health.timing import NEVER, Timing
 
 BACKUP_GRACES: Final = 3
 """How many grace periods a node that is not the arbiter waits, in case the arbiter does not act."""
+GRACE_ROUND_TRIPS: Final = 5
+"""How many round trips two other nodes may need to connect, measure each other and report it."""
 
 
 class Exclusions:
@@ -109,9 +112,12 @@ class Exclusions:
         # The time for repair tolerates pauses and outages, neither of which makes a path narrow.
         if node not in selection.sick and not selection.is_behind_narrow_path(node):
             wait_ns += timing.repair_ns
-        reachable = [self._me, *(n for n, p in self._peers.items() if p.state not in BROKEN)]
+        peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
+        round_trip_ns = median_low([peer.quality.round_trip_ns for peer in peers] or [0])
+        wait_ns += GRACE_ROUND_TRIPS * round_trip_ns
         informed_at = min(
-            self._quorum_at(reachable, selection), max(map(self._current_at, reachable))
+            self._quorum_at([self._me, *(peer.node for peer in peers)], selection),
+            max((peer.current_at for peer in peers), default=0),
         )
         return Nanos(max(self._wanted_since[node] + wait_ns, informed_at, self._settled_at))
 

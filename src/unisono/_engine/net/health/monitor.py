@@ -6,7 +6,6 @@ burst of reports costs one evaluation.
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from statistics import median_low
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.errors import WireError
@@ -37,8 +36,6 @@ if TYPE_CHECKING:
 
 SPACING_PER_NODE_NS: Final = MS
 """The minimum time between evaluations, each of which may send a report to every node."""
-SETTLE_ROUND_TRIPS: Final = 4
-"""How many round trips two other nodes need for a handshake, a ping and their reports."""
 
 
 @event
@@ -192,9 +189,9 @@ class HealthMonitor:
         peer.on_pong(sent, self._timing, now)
         if state in BROKEN and peer.state is Verdict.HEALTHY:
             self._gossip.resend(now)
-            self._await_reports(now, 0 if state is Verdict.ABSENT else self._timing.settle_ns)
-            is_tolerant_knet = self._is_knet and not self._timing.is_fast
-            if state is Verdict.ABSENT and is_tolerant_knet and self._gossip.own.quorate_ring:
+            if state is not Verdict.ABSENT:
+                self._exclusions.postpone(Nanos(now + self._timing.settle_ns))
+            elif self._is_knet and not self._timing.is_fast and self._gossip.own.quorate_ring:
                 # libknet needs about this long for a link. Being quicker would let in stuttering
                 # nodes that Corosync keeps out, and then Corosync's timers would protect them.
                 peer.quarantine.begin(self._timing.token_ns * 5 // 8)
@@ -237,12 +234,6 @@ class HealthMonitor:
             for other in self._peers.values():
                 other.alert(now)
         self._request_evaluation(now)
-
-    def _await_reports(self, now: Nanos, delay_ns: int) -> None:
-        """Postpone removals until the other nodes have also seen a peer return, and said so."""
-        round_trips = [self._peers[node].quality.round_trip_ns for node in self._reachable()]
-        delay_ns += SETTLE_ROUND_TRIPS * median_low(round_trips)
-        self._exclusions.postpone(Nanos(now + delay_ns))
 
     def _send_report(self, now: Nanos) -> None:
         running = [peer for peer in self._peers.values() if peer.state is not Verdict.ABSENT]
