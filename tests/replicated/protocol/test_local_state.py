@@ -1,5 +1,6 @@
 """Tests of the log, the client table, recovery from a store, and state transfer."""
 
+import gc
 from random import Random
 from typing import Any
 
@@ -22,7 +23,13 @@ from unisono.replicated._limits import SESSIONS_MAX
 from unisono.replicated._protocol.client import Client
 from unisono.replicated._protocol.executor import Executor
 from unisono.replicated._protocol.local_state import LocalState
-from unisono.replicated._protocol.log import Position, make_entry
+from unisono.replicated._protocol.log import (
+    ENTRY_OVERHEAD_BYTES,
+    ORIGIN,
+    TRIM_ENTRIES_MAX,
+    Position,
+    make_entry,
+)
 from unisono.replicated._protocol.messages import GetState, NewState, Part
 from unisono.replicated._protocol.settings import Tuning
 from unisono.replicated._protocol.snapshot import RecordAssembler, Session, cut_into_chunks
@@ -252,3 +259,22 @@ def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:
     assert not stale.is_covered_by(current.snapshot()[0], needs_proof=True)
     current.sessions[b"returned"] = Session(3, 1)
     assert not stale.is_covered_by(current.snapshot()[0])
+
+
+def test_garbage_collector_does_not_track_log_entries() -> None:
+    entry = make_entry(ORIGIN, client("a"), 1, process("a"), b"data")
+    assert not gc.is_tracked(entry)
+
+
+def test_log_that_was_retained_for_an_absent_replica_is_freed_in_steps() -> None:
+    state = local_state()
+    for number in range(2 * TRIM_ENTRIES_MAX):
+        state.append(make_entry(state.log.head, client("a"), number, process("a"), b""))
+    state.advance_commit(state.log.head.index)
+    state.execute_all()
+    state.retained_bytes = 0
+    state.execute()
+    assert state.log.base.index == TRIM_ENTRIES_MAX
+    state.execute()
+    assert state.log.base.index == 2 * TRIM_ENTRIES_MAX
+    assert Tuning().execute_bytes // ENTRY_OVERHEAD_BYTES < TRIM_ENTRIES_MAX

@@ -4,6 +4,7 @@ Entries form a hash chain, so two logs that share a `Position` are identical up 
 """
 
 from hashlib import blake2b
+from itertools import islice
 from struct import Struct as Layout
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -15,6 +16,11 @@ from unisono.replicated._protocol.configuration import Configuration, ProcessId
 DIGEST_BYTES: Final = 8
 ENTRY_OVERHEAD_BYTES: Final = 200
 """The approximate memory that an entry occupies besides its data."""
+TRIM_ENTRIES_MAX: Final = 4_096
+"""The number of entries that are freed at a time, which takes about 2 ms.
+
+It must exceed the number that are executed at a time, or the log could grow without bound.
+"""
 _HASHED_FIELDS: Final = Layout("<QIII")
 
 
@@ -29,10 +35,14 @@ ORIGIN: Final = Position(0, bytes(DIGEST_BYTES))
 """The position of an empty log."""
 
 
-class Entry(NamedTuple):
-    """A client's operation, or the record that starts a view."""
+class Entry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A client's operation, or the record that starts a view.
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index
+    The garbage collector does not track entries. A log can hold half a million, and visiting them
+    would make each full collection of the application several times longer.
+    """
+
+    index: int
     digest: bytes
     client: bytes
     """The ID of the client that submitted the operation, or empty for a view record."""
@@ -135,9 +145,12 @@ class Log:
         self.size += len(entry.data) + ENTRY_OVERHEAD_BYTES
 
     def trim(self, size: int, until: int) -> None:
-        """Discard the oldest entries, up to index `until`, until at most `size` bytes remain."""
+        """Discard the oldest entries, up to index `until`, until at most `size` bytes remain.
+
+        One call discards at most `TRIM_ENTRIES_MAX`, so that it does not block the event loop.
+        """
         count = 0
-        for entry in self._entries:
+        for entry in islice(self._entries, TRIM_ENTRIES_MAX):
             if self.size <= size or entry.index > until:
                 break
             self.size -= len(entry.data) + ENTRY_OVERHEAD_BYTES
