@@ -152,6 +152,18 @@ def test_node_down_report_forms_new_ring_immediately(victim: int, all_unisono: b
     assert {ring.views[number][-1].members for number in rest} == {rest}
 
 
+@pytest.mark.parametrize("reporter", [1, 2, 4])
+def test_survivors_agree_without_repeating_their_joins(reporter: int) -> None:
+    """The join that makes the representative gather also counts as its sender's agreement."""
+    ring = Ring(5)
+    ring.form()
+    ring.kill(5)
+    died = ring.now
+    ring.submit(reporter, NodeDown(NodeId(5)))
+    ring.form()
+    assert ring.now - died < SETTINGS.join_ns
+
+
 def test_member_wrongly_reported_down_rejoins() -> None:
     ring = Ring(3)
     ring.form()

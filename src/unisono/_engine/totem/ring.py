@@ -407,12 +407,8 @@ class Ring:
         sender = join.system_from
         proc, failed = set(join.proc), set(join.failed)
         our_proc, our_failed = set(self._proc), set(self._failed)
-        if proc == our_proc and failed == our_failed:
-            # Only identical sets count as agreement, because they determine the membership.
-            if join.leave:
-                return False
-            self._consensus.add(sender)
-            return self._try_commit(now)
+        if self._is_our_proposal(join):
+            return self._count_agreement(join, now)
         if (proc <= our_proc and failed <= our_failed) or sender in our_failed:
             return False  # the join adds nothing; its sender will catch up from ours
         known = len(self._proc) + len(self._failed)
@@ -437,7 +433,22 @@ class Ring:
             # start an endless exchange of joins.
             return False
         self.step(Input.MEMBERSHIP_DIFFERS, now)
+        # The sender of a proposal that we have adopted will not answer until its join timer fires.
+        # That delay lets more nodes arrive while rings merge, but is useless when a ring shrinks.
+        if self.state is State.GATHER and proc <= {*self.members} and self._is_our_proposal(join):
+            self._count_agreement(join, now)
         return True
+
+    def _is_our_proposal(self, join: Join) -> bool:
+        """Return True if both sets are identical to ours, since they determine the membership."""
+        return {*join.proc} == {*self._proc} and {*join.failed} == {*self._failed}
+
+    def _count_agreement(self, join: Join, now: Nanos) -> bool:
+        """Record that the sender agrees with us, and return True if that completes consensus."""
+        if join.leave:
+            return False
+        self._consensus.add(join.system_from)
+        return self._try_commit(now)
 
     def _add_failed(self, nodes: list[NodeId]) -> None:
         for node in nodes:
