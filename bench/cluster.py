@@ -29,7 +29,8 @@ START_SECONDS_MAX: Final = 120.0
 LIFETIME_SECONDS: Final = 900.0
 """Time after which observers and load generators exit, even if nothing stops them."""
 POLL_SECONDS: Final = 0.1
-MEASURED_NICENESS: Final = -10
+MEASURED_NICENESS: Final = -20
+"""A daemon that is starting gives itself -15, or -20 if it is Corosync."""
 _FILTER: Final = """
 flush ruleset
 table bridge faults {
@@ -66,6 +67,8 @@ def intermittently(
     finished = threading.Event()
 
     def alternate() -> None:
+        # The measured processes must not stretch the phases by competing with this thread.
+        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), MEASURED_NICENESS)
         while not finished.is_set():
             begin()
             finished.wait(on_seconds)

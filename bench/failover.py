@@ -30,7 +30,7 @@ from bench.jobs import Job, append, markdown_table, prepare_process, run_jobs, s
 from bench.objects import Programs
 from bench.observations import Observations
 from bench.ring import ROOT, Metrics, run_metadata
-from bench.soak import SYSTEMS, soak
+from bench.soak import SYSTEMS, is_passed, soak
 from bench.stores import Etcd, Members
 
 MEMBERS: Final = "members"
@@ -63,37 +63,47 @@ def _observed(cluster: Cluster) -> Observations:
     return next(iter(cluster.observers.values()))
 
 
-def _longest_gap(cluster: Cluster, inject: Callable[[], None]) -> float:
+def _require_failover(cluster: Cluster, victim: int) -> None:
+    """Raise ClusterError unless the fault has cost etcd its leader, or the ring one member."""
+    if isinstance(cluster, Etcd):
+        if cluster.leader([n for n in cluster.nodes if n != victim]) is None:
+            raise ClusterError("the surviving etcd members have not elected a new leader")
+    elif len(members := _observed(cluster).members) != len(cluster.nodes) - 1:
+        raise ClusterError(f"expected the ring to lose one node, but it has {sorted(members)}")
+
+
+def _longest_gap(cluster: Cluster, victim: int, inject: Callable[[], None]) -> float:
     def has_recovered(seen: Observations) -> bool:
         now = time.monotonic()
         return not seen.stalled(now - RECOVERED_SECONDS, now, STALL_SECONDS)
 
-    start = time.monotonic()
+    start = _observed(cluster).commits[-1].time  # the gap may begin before the fault does
     inject()
     sleep(FAULT_SECONDS_MIN)
     if not cluster.wait(has_recovered, FAULT_SECONDS_MAX):
         raise ClusterError(f"no steady service {FAULT_SECONDS_MAX} s after the fault")
     end = time.monotonic()
+    _require_failover(cluster, victim)
     cluster.refresh()
     return max(max(seen.gaps(start, end)) for seen in cluster.observers.values())
 
 
 def silent_host(cluster: Cluster, victim: int) -> float:
-    return _longest_gap(cluster, partial(cluster.drop, *traffic_of([victim])))
+    return _longest_gap(cluster, victim, partial(cluster.drop, *traffic_of([victim])))
 
 
 def sigstop(cluster: Cluster, victim: int) -> float:
-    return _longest_gap(cluster, partial(cluster.pause, victim))
+    return _longest_gap(cluster, victim, partial(cluster.pause, victim))
 
 
 def sigkill(cluster: Cluster, victim: int) -> float:
-    return _longest_gap(cluster, cluster.servers[victim].kill)
+    return _longest_gap(cluster, victim, cluster.servers[victim].kill)
 
 
 def dead_link(cluster: Cluster, victim: int) -> float:
     """Cut the victim off from the next host, and from no other."""
     return _longest_gap(
-        cluster, partial(cluster.drop, *between(victim, _successor(cluster, victim)))
+        cluster, victim, partial(cluster.drop, *between(victim, _successor(cluster, victim)))
     )
 
 
@@ -145,11 +155,8 @@ class Series(NamedTuple):
 
     def slots(self, jobs: int) -> int:
         """Return how many of the `jobs` slots one trial occupies."""
-        if self.experiment == "short stutter":
-            return jobs
-        if self.count > 5:
-            return max(1, jobs // 2) if self.system == UNISONO_UST else 1
-        return 1
+        is_large = self.count > 5 and self.system == UNISONO_UST
+        return jobs if is_large or self.experiment == "short stutter" else 1
 
 
 class Row(NamedTuple):
@@ -193,8 +200,9 @@ def _start(cluster: Cluster, series: Series, trial: int, options: argparse.Names
     else:
         assert isinstance(cluster, Daemons)
         cluster.start(*cluster.nodes)
-        cluster.observe(_writer(cluster, victim), *cluster.probe("send", PROBE_INTERVAL_MS))
-        # A node that holds the token can deliver its own messages alone, so observe another too.
+        # Agreed messages would keep flowing after the fault for as long as the writer may hold the
+        # token. Corosync treats safe messages as agreed ones, so observe a second node too.
+        cluster.observe(_writer(cluster, victim), *cluster.probe("commit", PROBE_INTERVAL_MS))
         cluster.observe(_successor(cluster, victim), *cluster.probe("watch"))
         cluster.wait_for_ring(cluster.nodes)
     return victim
@@ -219,7 +227,7 @@ def _measure(series: Series, trial: int, options: argparse.Namespace) -> Metrics
         cluster.prioritize()
         # The random part keeps the fault out of phase with the heartbeats.
         sleep(WARM_UP_SECONDS + random.uniform(0, 0.5))
-        if isinstance(cluster, Etcd) and cluster.leader() != victim:
+        if isinstance(cluster, Etcd) and cluster.leader(cluster.nodes) != victim:
             raise ClusterError("etcd changed its leader before the fault; use fewer --jobs")
         start = time.monotonic()
         value = EXPERIMENTS[series.experiment](cluster, victim)
@@ -277,12 +285,12 @@ def _compare(options: argparse.Namespace) -> list[list[str]]:
 def _soak(options: argparse.Namespace) -> list[list[str]]:
     """Run the soak test and return the table, starting with its header."""
     systems = [system for system in SYSTEMS if options.only.search(system)]
-    results = soak(systems, options.minutes, options.output) if systems else {}
+    results = {system: soak(system, options.minutes, options.output) for system in systems}
     append(options.output / "results.jsonl", [{"minutes": options.minutes, "soak": results}])
     names = ["exclusions", "ring_changes", "longest_pause_s", "longest_gap_s", "commits_per_s"]
     table = [[f"{options.minutes:g} minutes", *names, "verdict"]]
     for system, metrics in results.items():
-        verdict = "FAIL" if metrics["exclusions"] or metrics["exited"] else "pass"
+        verdict = "pass" if is_passed(metrics) else "FAIL"
         table.append([system, *(str(metrics[name]) for name in names), verdict])
     return table
 
@@ -296,7 +304,7 @@ def _parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument("--soak", action="store_true", help="count false exclusions instead")
     parser.add_argument(
-        "--minutes", type=float, default=30, help="duration of --soak (default: 30)"
+        "--minutes", type=float, default=30, help="duration of --soak per system (default: 30)"
     )
     parser.add_argument(
         "--output",

@@ -91,7 +91,8 @@ class Cell:
         cluster.prioritize()
         readmission = _wait_for_readmission(cluster, repaired)
         result = _metrics(cluster, start, repaired) | {"readmission_s": readmission}
-        result["exited"] = [n for n in exited if n != VICTIM]
+        result["exited"] = [n for n in exited if not (n == VICTIM and self._fault.may_exit)]
+        result["healthy_excluded"] = self._healthy_excluded(cluster, start)
         doctors += self._start_doctor(cluster, "after")
         for doctor in doctors:
             with suppress(subprocess.TimeoutExpired):
@@ -99,6 +100,14 @@ class Cell:
         if doctors and self._is_detectable(cluster):
             result["doctor"] = {phase: self._score(cluster, phase) for phase in PHASES}
         return result
+
+    def _healthy_excluded(self, cluster: Daemons, start: float) -> list[int]:
+        """Return the healthy nodes that left the ring, and so lost quorum even if unobserved."""
+        healthy = set(NODES).difference(self._mode.victims)
+        if self._fault.involves_partner or self._fault.inject is slow_disk:
+            healthy.discard(PARTNER)
+        departures = (cluster.observers[n].departures(start).values() for n in OBSERVERS)
+        return sorted(healthy & {n for each in departures for nodes in each for n in nodes})
 
     def _start_doctor(self, cluster: Daemons, phase: str) -> list[subprocess.Popen[bytes]]:
         if self._engine == COROSYNC:
@@ -177,6 +186,7 @@ def failures(result: Metrics, control: Metrics | None) -> list[str]:
     has_healthy_majority = Mode(result["mode"]).has_healthy_majority
     if has_healthy_majority and result["quorum_losses"]:
         reasons.append("the healthy majority lost quorum")
+    reasons += [f"the healthy node {n} was excluded" for n in result.get("healthy_excluded", ())]
     if control is None or "error" in control:
         return [*reasons, "no result of Corosync to compare with"]
     limits = {name: control[name] * TOLERANCE_FACTOR + slack for name, slack in TOLERANCES.items()}

@@ -92,9 +92,13 @@ class Observations:
     def quorum_losses(self, start: float) -> int:
         return sum(old.is_quorate and not new.is_quorate for old, new in self._changes(start))
 
-    def exclusions(self, start: float) -> int:
-        """Return the number of times that a node has left the ring."""
-        return sum(len(old.members - new.members) for old, new in self._changes(start))
+    def departures(self, start: float) -> dict[int, frozenset[int]]:
+        """Return the sequence number of each ring that has lost members, with those members."""
+        return {
+            old.sequence: old.members - new.members
+            for old, new in self._changes(start)
+            if old.members - new.members
+        }
 
     def timeline(self, start: float) -> list[str]:
         """Describe each ring since `start`, for the analysis of a failure."""

@@ -3,6 +3,7 @@
  *
  *   probe watch  SECONDS              only receive
  *   probe send   SECONDS INTERVAL_MS  also send one message at a time, at most one per interval
+ *   probe commit SECONDS INTERVAL_MS  like send, but with safe delivery, which involves every member
  *   probe flood  SECONDS              send as fast as possible, and time the daemon's responses
  *   probe greedy SECONDS              send 1 MB messages to another group, and read only after a send
  *
@@ -23,6 +24,7 @@
 #define GREEDY_MESSAGES 600
 #define FLOOD_BURST 32
 #define REPORT_SECONDS 0.01
+#define HELD_UP_SECONDS 0.1
 
 /* The part of libquorum that is needed here, so that its development package is not. */
 typedef void (*quorum_callback)(uint64_t, uint32_t, uint64_t, uint32_t, uint32_t *);
@@ -35,7 +37,8 @@ static cpg_handle_t group;
 static uint64_t quorum, delivered;
 static struct pollfd fds[2] = { { .events = POLLIN }, { .events = POLLIN } };
 static uint32_t my_node;
-static int is_quorate, is_in_flight;
+static cpg_guarantee_t guarantee = CPG_TYPE_AGREED;
+static int is_quorate, is_in_flight, was_held_up;
 static double deadline, reported_at;
 static char buffer[GREEDY_BYTES];
 
@@ -74,11 +77,18 @@ static void on_deliver(cpg_handle_t h, const struct cpg_name *name, uint32_t nod
 	/* A delivery without quorum is of no use to a cluster manager. */
 	if (!is_quorate)
 		return;
+	memcpy(&sent_at, message, sizeof sent_at);
+	/*
+	 * The message that a fault has held up may be delivered in the transitional configuration,
+	 * before the new ring serves. The gap ends with the next one, which is sent immediately.
+	 */
+	was_held_up = guarantee == CPG_TYPE_SAFE && !was_held_up && time - sent_at > HELD_UP_SECONDS;
+	if (was_held_up)
+		return;
 	delivered++;
 	if (time - reported_at < REPORT_SECONDS)
 		return;
 	reported_at = time;
-	memcpy(&sent_at, message, sizeof sent_at);
 	printf("%.4f commit %" PRIu64 " %.4f\n", time, delivered, time - sent_at);
 }
 
@@ -120,7 +130,7 @@ static int multicast(size_t size)
 	double time = now();
 
 	memcpy(buffer, &time, sizeof time);
-	return succeeded(cpg_mcast_joined(group, CPG_TYPE_AGREED, &iov, 1));
+	return succeeded(cpg_mcast_joined(group, guarantee, &iov, 1));
 }
 
 static void dispatch(double seconds)
@@ -192,9 +202,11 @@ int main(int argc, char **argv)
 	}
 	join("probe");
 	track_quorum();
+	if (!strcmp(argv[1], "commit"))
+		guarantee = CPG_TYPE_SAFE;
 	if (!strcmp(argv[1], "flood"))
 		flood();
-	else if (!strcmp(argv[1], "send") && argc == 4)
+	else if ((!strcmp(argv[1], "send") || !strcmp(argv[1], "commit")) && argc == 4)
 		send_paced(atof(argv[3]) / 1000);
 	else if (!strcmp(argv[1], "watch"))
 		while (now() < deadline)

@@ -68,6 +68,8 @@ class Fault(NamedTuple):
     """Whether joining nodes have to be started before the fault is injected."""
     is_client: bool = False
     """Whether a client causes the fault, so that its own node is healthy and is observed too."""
+    may_exit: bool = False
+    """Whether the victim's daemon may exit because of the fault."""
 
 
 @contextmanager
@@ -203,8 +205,8 @@ _THREE: Final = (Mode.ONE, Mode.ONE_JOINING, Mode.ALL)
 _EVERY: Final = tuple(Mode)
 
 FAULTS: Final = (
-    Fault("clean stop", partial(terminated, signal.SIGTERM), _RUNNING, ["stopped"]),
-    Fault("crash", partial(terminated, signal.SIGKILL), _RUNNING, ["crashed"]),
+    Fault("clean stop", partial(terminated, signal.SIGTERM), _RUNNING, ["stopped"], may_exit=True),
+    Fault("crash", partial(terminated, signal.SIGKILL), _RUNNING, ["crashed"], may_exit=True),
     Fault("silent host", _cut, _RUNNING, ["silent"]),
     Fault("long pause", paused, _ONE_OR_ALL, ["paused"], ["silent"]),
     Fault("stopped 5 s of 6", stuttering(5, 1), _ONE, ["paused"], needs_daemon=True),
@@ -223,8 +225,8 @@ FAULTS: Final = (
     Fault("slow link of two", delayed(0.3), _ONE_OR_ALL, ["latency"], links=2),
     Fault("flapping link of two", flapping, _RUNNING, ["link_flapping"], links=2),
     Fault("missing interface", missing_interface, _ONE, ["interface_missing"], links=2),
-    Fault("stale configuration", missed_update, _RUNNING, ["config_mismatch"]),
-    Fault("stale configuration", stale_file, _JOINING, ["config_mismatch"]),
+    Fault("stale configuration", missed_update, _RUNNING, ["config_mismatch"], may_exit=True),
+    Fault("stale configuration", stale_file, _JOINING, ["config_mismatch"], may_exit=True),
     Fault("wrong key", wrong_key, _JOINING, ["key_mismatch"]),
     Fault("greedy client", greedy_client, _ONE_OR_ALL, ["client_backlog"], is_client=True),
 )

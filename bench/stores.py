@@ -5,7 +5,7 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -74,7 +74,7 @@ class Etcd(_Store):
             arguments = [f"--{name}={value}" for name, value in options.items()]
             self.servers[n] = self.spawn(n, "etcd", program, *arguments)
         deadline = time.monotonic() + START_SECONDS_MAX
-        while (leader := self.leader()) is None:
+        while (leader := self.leader(self.nodes)) is None:
             if time.monotonic() > deadline:
                 raise ClusterError(f"etcd elected no leader within {START_SECONDS_MAX} s")
             sleep(2 * POLL_SECONDS)
@@ -85,10 +85,10 @@ class Etcd(_Store):
         self.observe(n, *LOAD, "etcd", LIFETIME_SECONDS, ETCD_CLIENT_PORT)
         self.require("the first write", lambda seen: seen.commits)
 
-    def leader(self) -> int | None:
-        """Return the leader, or None unless all members respond and agree on one."""
+    def leader(self, nodes: Iterable[int]) -> int | None:
+        """Return the leader, or None unless all `nodes` respond and agree on one of them."""
         try:
-            statuses = {n: self._status(n) for n in self.nodes}
+            statuses = {n: self._status(n) for n in nodes}
         except (OSError, ValueError, http.client.HTTPException):
             return None
         leaders = {leader for _, leader in statuses.values()}
