@@ -1,4 +1,4 @@
-"""Tests for the single probe that tells an exited daemon from a silent one."""
+"""Tests for the probes that tell an exited daemon from a silent one."""
 
 import asyncio
 import socket
@@ -27,3 +27,19 @@ async def test_only_a_closed_port_is_reported() -> None:
             assert closed.empty()
         finally:
             check.close()
+
+
+async def test_probe_is_repeated_if_it_gets_no_error() -> None:
+    """A host limits its ICMP errors, and the link's own pings use up most of them."""
+    loop = asyncio.get_running_loop()
+    closed = asyncio.Event()
+    with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as peer:
+        peer.bind((LOCAL, 0))
+        peers = PeerAddresses(LOCAL, 0, {NodeId(2): Endpoint(LOCAL, peer.getsockname()[1])})
+        check = PortCheck(LOCAL, peers, loop)
+        check.check(NodeId(2), closed.set)
+        assert await loop.sock_recv(peer, 1) == b""
+    try:
+        await asyncio.wait_for(closed.wait(), 10)
+    finally:
+        check.close()

@@ -17,6 +17,8 @@ from unisono._engine.net.sockets.peer_addresses import PeerAddresses
 from unisono._linux.sockets import connect_from
 
 PROBE_SECONDS: Final = 0.05
+CHECK_PROBES: Final = 50
+"""The length of a check. Linux sends us one ICMP error per second, which any packet may use up."""
 OnHint = Callable[[NodeId], None]
 """A callback for a hint that a node's port is closed."""
 
@@ -38,15 +40,15 @@ class _ProbedPort:
         self._is_reading = False
 
     def probe(self) -> None:
+        if not self._is_reading:  # first, because `on_closed` may close the socket
+            self._is_reading = True
+            self._loop.add_reader(self.socket.fileno(), self._on_answer)
         try:
             self.socket.send(b"")
         except ConnectionRefusedError:  # the error for an earlier probe
             self._on_closed()
         except OSError:
             return  # a routing error says nothing about the daemon
-        if not self._is_reading:
-            self._is_reading = True
-            self._loop.add_reader(self.socket.fileno(), self._on_answer)
 
     def _on_answer(self) -> None:
         self._is_reading = False
@@ -64,30 +66,48 @@ class _ProbedPort:
 
 
 class PortCheck:
-    """Finds out with a single probe whether a peer that has fallen silent has closed its port."""
+    """Finds out whether a peer that has fallen silent has closed its port."""
 
-    __slots__ = ("_local", "_loop", "_peers", "_ports")
+    __slots__ = ("_checks", "_local", "_loop", "_peers")
 
     def __init__(self, local: str, peers: PeerAddresses, loop: asyncio.AbstractEventLoop) -> None:
         self._local = local
         self._peers = peers
         self._loop = loop
-        self._ports: dict[NodeId, _ProbedPort] = {}
+        self._checks: dict[NodeId, tuple[_ProbedPort, asyncio.Handle]] = {}
 
     def check(self, node: NodeId, on_closed: Callable[[], None]) -> None:
-        """Probe `node`, and call `on_closed` if its host reports the port as closed."""
-        if (previous := self._ports.pop(node, None)) is not None:
-            previous.close()
+        """Probe `node` for a while, and call `on_closed` once if its port is reported closed."""
+
+        def finish() -> None:
+            self._stop(node)
+            on_closed()
+
+        self._stop(node)
         if (target := self._peers.target(node)) is not None:
             with contextlib.suppress(OSError):  # no route or no descriptor
                 sock = connect_from(self._local, target, socket.SOCK_DGRAM)
-                self._ports[node] = _ProbedPort(sock, on_closed, self._loop)
-                self._ports[node].probe()
+                port = _ProbedPort(sock, finish, self._loop)
+                self._probe(node, port, CHECK_PROBES)
+
+    def _probe(self, node: NodeId, port: _ProbedPort, remaining: int) -> None:
+        if not remaining:
+            self._stop(node)
+            return
+        timer = self._loop.call_later(PROBE_SECONDS, self._probe, node, port, remaining - 1)
+        self._checks[node] = port, timer
+        port.probe()
+
+    def _stop(self, node: NodeId) -> None:
+        if node in self._checks:
+            port, timer = self._checks.pop(node)
+            timer.cancel()
+            port.close()
 
     def close(self) -> None:
         """Close the sockets. Idempotent."""
-        while self._ports:
-            self._ports.popitem()[1].close()
+        for node in list(self._checks):
+            self._stop(node)
 
 
 class PortProbe:
