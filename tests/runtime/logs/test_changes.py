@@ -239,3 +239,21 @@ def test_hanging_target_is_reported_once(make_log, monkeypatch):
     assert [(each.event, each.text) for each in stalls] == [
         (LogEvent.DISK_WRITE_PENDING, str(log.path))
     ]
+
+
+def test_end_of_a_stall_is_reported_without_further_events(make_log, monkeypatch):
+    log = make_log()
+    stalls: list[Log] = []
+    timers = []
+    log.on_stall = stalls.append
+    log.call_later = lambda _seconds, callback: timers.append(callback)
+    write_status = {"path": "log", "pending_ms": 1_000}
+    monkeypatch.setattr(daemon_log.DaemonLog, "disk_writes", lambda _: [write_status])
+    log.on_log(Log(LogEvent.TOKEN_LOST))
+    for write_status["pending_ms"] in (2_000, 0):
+        timers.pop()()
+    assert [(each.event, each.b) for each in stalls] == [
+        (LogEvent.DISK_WRITE_PENDING, 1_000),
+        (LogEvent.DISK_WRITE_SLOW, 2_000),
+    ]
+    assert timers == []

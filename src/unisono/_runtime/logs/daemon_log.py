@@ -79,8 +79,10 @@ class DaemonLog:
         )
         """Schedules a callback in the logging thread after a delay in seconds."""
         self.on_stall: Callable[[Log], None] = self.on_log
-        """Called with an event that names a target whose write is hanging."""
-        self._stalled: set[str] = set()
+        """Called with an event that names a target whose write is hanging, or has resumed."""
+        self._stalled: dict[str, int] = {}
+        """For how many milliseconds each hanging target had been stuck when last checked."""
+        self._is_polling_stalls = False
         try:
             self._configure(settings, at_startup=True)
         except OSError:
@@ -163,13 +165,21 @@ class DaemonLog:
         return [target.status() for target in self._targets.values()]
 
     def _report_stalls(self) -> None:
-        """Report each hanging target once. Checking after each event needs no timer."""
-        slow = [each for each in self.disk_writes() if each["pending_ms"] >= SLOW_SECONDS * 1000]
-        reported, self._stalled = self._stalled, {each["path"] for each in slow}
-        for each in slow:
-            if each["path"] not in reported:
-                event = LogEvent.DISK_WRITE_PENDING
-                self.on_stall(Log(event, self._node_id, each["pending_ms"], each["path"]))
+        """Report the start and the end of each stall. Only the end needs a timer."""
+        pending = {each["path"]: each["pending_ms"] for each in self.disk_writes()}
+        stalled = {path: ms for path, ms in pending.items() if ms >= SLOW_SECONDS * 1000}
+        reported, self._stalled = self._stalled, stalled
+        for path in sorted(reported.keys() - stalled.keys()):
+            self.on_stall(Log(LogEvent.DISK_WRITE_SLOW, self._node_id, reported[path], path))
+        for path in sorted(stalled.keys() - reported.keys()):
+            self.on_stall(Log(LogEvent.DISK_WRITE_PENDING, self._node_id, stalled[path], path))
+        if stalled and not self._is_polling_stalls:
+            self._is_polling_stalls = True
+            self.call_later(SLOW_SECONDS, self._poll_stalls)
+
+    def _poll_stalls(self) -> None:
+        self._is_polling_stalls = False
+        self._report_stalls()
 
     def lost_lines(self) -> dict[str, int]:
         """Return the number of dropped lines for each target."""
