@@ -70,3 +70,9 @@ def test_control_characters_in_group_names_are_escaped() -> None:
     assert "\x1b" not in shown
     shown = "\n".join(describe({"groups": {"cib\0": [{"node": 1, "pid": 2}]}}))
     assert r"  cib\x00 " in shown  # Pacemaker's group name ends with NUL
+
+
+def test_control_characters_in_held_groups_and_process_names_are_escaped() -> None:
+    unread = {"who": "pid 7, process \x1b[2J", "bytes": 1, "reads": True}
+    status = healthy(unread=[unread]) | {"groups_held": ["\x1b]0;title\a\nquorum"]}
+    assert all(line.isprintable() for line in describe(status))

@@ -76,7 +76,11 @@ def sample(instance: Path | None, seconds: float) -> Status:
 
 
 def describe(status: Status) -> Iterator[str]:
-    """Yield the lines of the text output."""
+    """Return the lines of the text output, escaped because any client can choose some names."""
+    return map(printable, _describe(status))
+
+
+def _describe(status: Status) -> Iterator[str]:
     daemon = status.get("daemon", {})
 
     def line(label: str, text: object) -> str:
