@@ -17,7 +17,6 @@ class Kind(StrEnum):
     CLIENT_BACKLOG = "client_backlog"
     INTERFACE_MISSING = "interface_missing"
     NO_QUORUM = "no_quorum"
-    RELOAD_FAILED = "reload_failed"
 
     # These are about any node.
     STOPPED = "stopped"
@@ -25,6 +24,7 @@ class Kind(StrEnum):
     EXCLUDED = "excluded"
     CONFIG_MISMATCH = "config_mismatch"
     KEY_MISMATCH = "key_mismatch"
+    RELOAD_FAILED = "reload_failed"
 
     # These are about a link to a peer.
     NO_CONTACT = "no_contact"
@@ -41,3 +41,10 @@ class Kind(StrEnum):
 
 ROUTINE_KINDS: Final = frozenset((Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, Kind.NO_CONTACT))
 """The kinds that also occur in a healthy cluster, as do ring changes in which no node fails."""
+SELF_OBSERVED_KINDS: Final = frozenset(
+    (
+        Kind.STARTED, Kind.PAUSED, Kind.SHORT_PAUSE, Kind.STUTTERING, Kind.SLOW_DISK,
+        Kind.DISK_ERROR, Kind.CLIENT_BACKLOG, Kind.INTERFACE_MISSING, Kind.NO_QUORUM,
+    )
+)  # fmt: skip
+"""The kinds that a node cannot know about another node."""

@@ -6,14 +6,16 @@ from typing import Any
 
 from tests.cli.status_model import assert_matches_model
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.incidents import Kind
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._base.status import Diagnosis
 from unisono._base.wire.stream_protocol import ANSWER_BYTES_MAX
 from unisono._engine.diagnosis import Observer, Reading
-from unisono._engine.diagnosis.history import INCIDENTS_MAX
+from unisono._engine.diagnosis.history import INCIDENTS_MAX, Incident, Subject
 from unisono._engine.diagnosis.peer_reports import SHARED_INCIDENTS_MAX
 from unisono._engine.diagnosis.series import POINTS_MAX
+from unisono._engine.diagnosis.wire import encode_incidents
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 from unisono._engine.services.stream.diagnosis_size import limit_size
 
@@ -180,9 +182,28 @@ def test_corrupted_messages_are_dropped_or_yield_valid_bounded_reports() -> None
 
 
 def test_matrix_of_64_nodes_fits_in_a_response() -> None:
-    diagnosis = limit_size(Nodes(64).pulled())
+    diagnosis = limit_size(Nodes(64).pulled(), 1)
     assert [len(row["links"]) for row in diagnosis["matrix"]] == [63] * 64
     assert not diagnosis["is_truncated"]
-    diagnosis["matrix"] *= 4
-    assert len(json.dumps(limit_size(diagnosis), separators=(",", ":"))) < ANSWER_BYTES_MAX
+    for row in diagnosis["matrix"]:
+        row["links"] *= 4
+    assert len(json.dumps(limit_size(diagnosis, 1), separators=(",", ":"))) < ANSWER_BYTES_MAX
     assert diagnosis["is_truncated"]
+    assert diagnosis["matrix"][0]["node"] == 1, "the local row is kept"
+
+
+def test_incidents_that_a_peer_cannot_have_observed_are_dropped() -> None:
+    nodes = Nodes(3)
+    subjects = [Subject(Kind.SLOW_DISK, 3), Subject(Kind.LOSS, 0, 0)]
+    forged = [Incident(number, subject, 0, 0, None) for number, subject in enumerate(subjects)]
+    (message,) = encode_incidents(1, forged, nodes.now)
+    nodes.observers[NodeId(1)].receive(NodeId(2), message, nodes.now, EPOCH_NS)
+    assert nodes.known()["observations"] == []
+
+
+def test_incidents_of_a_node_end_when_it_is_removed_from_the_configuration() -> None:
+    nodes = Nodes(3)
+    nodes.log(1, LogEvent.NODE_EXCLUDED, 3, 0, "silent")
+    nodes.ids.remove(NodeId(3))
+    nodes.wait(3)
+    assert of_kind(nodes.known(), "excluded")[0]["end"] is not None

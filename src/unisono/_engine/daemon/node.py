@@ -390,7 +390,7 @@ class Node:
 
     def _status_for_doctor(self) -> "Status":
         """Return the status with the diagnosis, and without the groups, whose number is large."""
-        diagnosis = limit_size(self._observer.status())
+        diagnosis = limit_size(self._observer.status(), self._settings.node_id)
         return self._services.status() | {"groups": {}, "groups_held": [], "diagnosis": diagnosis}
 
     def status_report(self) -> "DaemonStatus":

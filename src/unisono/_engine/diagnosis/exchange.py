@@ -11,9 +11,9 @@ from typing import Final
 
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.incidents import Kind
+from unisono._base.incidents import SELF_OBSERVED_KINDS, Kind
 from unisono._engine.diagnosis import wire
-from unisono._engine.diagnosis.history import History, Incident, choose_victim
+from unisono._engine.diagnosis.history import History, Incident, Subject, choose_victim
 from unisono._engine.diagnosis.log_rules import PRIVATE_DETAILS
 from unisono._engine.diagnosis.peer_reports import SHARED_INCIDENTS_MAX, PeerReports
 from unisono._engine.net.links.events import SendControl, Topic
@@ -82,7 +82,7 @@ class Exchange:
         elif isinstance(content, wire.RowPart):
             peer.on_row(incarnation, content, now, wall_ns)
         elif content is not None:
-            shared = [item for item in content if item.subject.kind not in _LOCAL_KINDS]
+            shared = [item for item in content if _may_report(node, item.subject)]
             peer.on_incidents(incarnation, shared, now)
 
     def drain(self) -> list[SendControl]:
@@ -104,6 +104,12 @@ class Exchange:
         self._outbox += [
             SendControl(node, Topic.DIAGNOSIS, message) for node in nodes for message in messages
         ]
+
+
+def _may_report(peer: NodeId, subject: Subject) -> bool:
+    if subject.kind in SELF_OBSERVED_KINDS:
+        return subject.node == peer
+    return subject.node != 0 and subject.kind not in _LOCAL_KINDS
 
 
 def _without_private_detail(incident: Incident) -> Incident:

@@ -208,6 +208,8 @@ class Observer:
 
     def _take_reading(self, now: Nanos) -> None:
         reading = self._read()
+        for node in self._exchange.peers.keys() - set(reading.nodes):
+            self._history.end(Subject(Kind.EXCLUDED, node), now)  # it will never be readmitted
         self._exchange.set_peers(node for node in reading.nodes if node != self._me)
         self._link_watch.update(reading.transport, now)
         self._pauses.check_stuttering(now)

@@ -295,7 +295,7 @@ class Stream(Service):
         """Return the status as JSON, omitting entries until it fits in one response."""
         status = self.context.status()
         if query.argument == stream.WITH_DIAGNOSIS and self.context.diagnosis is not None:
-            status["diagnosis"] = limit_size(self.context.diagnosis())
+            status["diagnosis"] = limit_size(self.context.diagnosis(), status["node_id"])
         body, groups = _encode(status), status["groups"]
         shown = len(groups)
         while len(body) > stream.ANSWER_BYTES_MAX and shown:
