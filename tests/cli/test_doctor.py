@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.cli.observed_cluster import SYSTEMD
+from tests.cli.view_status import START, health, healthy, incident, ring
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
 from unisono._cli.doctor import daemons
@@ -151,3 +152,58 @@ def test_unfinished_membership_change_is_not_taken_for_a_frozen_daemon() -> None
     state, (finding,), _ = examine(status, SYSTEMD)
     assert (state, finding.cause) == ("not serving", "unknown")
     assert "systemctl restart" not in finding.remedy
+
+
+def linked_status(size: int = 3, **daemon: Any) -> Any:
+    """Return the status of a healthy cluster whose transport monitors its links."""
+    status = healthy(size, **daemon)
+    peers = [{"node": node, "links": [{"up": True}]} for node in status["nodes"][1:]]
+    status["daemon"]["transport"]["peers"] = peers
+    return status
+
+
+def test_file_that_cannot_be_written_is_reported() -> None:
+    write = {"path": "/var/log/ring.log", "error": "No space left on device"}
+    state, (finding,), _ = examine(linked_status(disk_writes=[write]), SYSTEMD)
+    assert (state, finding.cause, finding.nodes) == ("degraded", "disk_error", (1,))
+    assert "/var/log/ring.log" in finding.text
+
+
+def test_member_that_has_stopped_answering_is_reported_before_its_links_time_out() -> None:
+    status = linked_status()
+    status["daemon"]["transport"]["health"][1] = health(3, "suspect")
+    assert examine(status, SYSTEMD).state == "healthy", "it has just sent its report"
+    del status["diagnosis"]["matrix"][2]
+    state, (finding,), _ = examine(status, SYSTEMD)
+    assert (state, finding.cause, finding.nodes) == ("degraded", "silent", (3,))
+
+
+def test_node_that_was_removed_from_the_configuration_is_no_fault() -> None:
+    status = linked_status()
+    status["diagnosis"]["incidents"] = [
+        incident("link_down", 4, "link 0 is down", -200, link=0, end=START - 10),
+        ring(-200, [1, 2, 3], left=[4]),
+    ]
+    assert examine(status, SYSTEMD) == ("healthy", [], [])
+
+
+def test_truncated_report_is_not_blamed_on_the_peers() -> None:
+    status = linked_status()
+    status["diagnosis"]["is_truncated"] = True
+    del status["diagnosis"]["matrix"][2]
+    notes = examine(status, SYSTEMD).notes
+    assert len(notes) == 2
+    assert all("too large" in note for note in notes)
+
+
+@in_one_test(("members", "started", "count"), [([1], -12, 0), ([1], -99, 1), ([1, 3], -12, 1)])
+def test_only_starting_nodes_may_dissolve_a_minority_ring_unreported(
+    members: list[int], started: int, count: int
+) -> None:
+    status = linked_status(5)
+    status["diagnosis"]["incidents"] = [
+        incident("started", 1, "started", started, end=START + started),
+        ring(-9, members, left=[2]),
+        ring(-8, [1, 2, 3, 4, 5], joined=[2, 4, 5]),
+    ]
+    assert len(examine(status, SYSTEMD).findings) == count

@@ -98,6 +98,26 @@ def test_staggered_start_is_no_fault(transport: str) -> None:
     assert cluster.doctor() == ("healthy", [], [])
 
 
+def test_admission_wait_of_starting_knet_nodes_is_no_fault() -> None:
+    """The two newcomers form a ring of their own while they wait."""
+    cluster = formed("knet", (3, 4, 5))
+    cluster.gray.wait(2)
+    for node in (1, 2):
+        cluster.gray.start(NodeId(node))
+    cluster.gray.wait(2)
+    assert cluster.nodes[1].status()["daemon"]["transport"]["excluded_because"] == "joining"
+    for node in (1, 3):
+        status = cluster.nodes[node].status()
+        texts = [finding.text for finding in examine(status, SYSTEMD).findings]
+        assert "has just started" in texts[0]
+        assert not any("not known" in text or "faults" in text for text in texts)
+    cluster.gray.wait(5)
+    for node in (1, 3):
+        status = cluster.status(node)
+        assert examine(status, SYSTEMD) == ("healthy", [], [])
+        assert "excluded" not in {item["kind"] for item in status["diagnosis"]["incidents"]}
+
+
 def test_clean_stop_is_reported_until_it_is_old() -> None:
     cluster = formed("knet", nodes=3)
     cluster.gray.degrade("stop 3")

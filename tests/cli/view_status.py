@@ -40,7 +40,8 @@ def _row(node: int, nodes: list[int], links: int) -> Any:
         for link in range(links)
         if peer != node
     ]
-    return {"node": node, "age_ms": 0, "paused_ms": 0, "longest_pause_ms": 0, "links": cells}
+    summary = {"paused_ms": 0, "longest_pause_ms": 0, "config_version": 0, "clock_ahead_ms": 0}
+    return {"node": node, "age_ms": 0, **summary, "links": cells}
 
 
 def healthy(size: int = 3, links: int = 1, **daemon: Any) -> Any:

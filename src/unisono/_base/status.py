@@ -94,8 +94,8 @@ class PeerHealthStatus(TypedDict):
     state: str
     """`healthy`, `suspect`, `excluded`, `quarantined`, or `absent` if its daemon is not running."""
     cause: str
-    """Empty, or one of `silent`, `one_way`, `narrow`, `partition`, `slow`, `lossy`, `stuttering`
-    and `unstable`.
+    """Empty, or one of `silent`, `one_way`, `narrow`, `partition`, `slow`, `lossy`, `stuttering`,
+    `unstable` and `joining`.
     """
     exclusions: int
     """How often the peer's current incarnation has been removed from the ring."""

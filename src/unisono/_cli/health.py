@@ -21,6 +21,7 @@ CAUSES: Final = {
     "lossy": "it loses too many packets",
     "stuttering": "it pauses repeatedly",
     "unstable": "it has dropped out repeatedly",
+    "joining": "it has just started and is waiting to be admitted",
 }
 
 

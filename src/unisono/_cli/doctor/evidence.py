@@ -15,7 +15,7 @@ from unisono._base.incidents import Kind
 from unisono._cli.doctor.report import Cause, Commands, Finding
 
 if TYPE_CHECKING:
-    from unisono._base.status import IncidentStatus, MatrixRow, Status
+    from unisono._base.status import IncidentStatus, MatrixRow, Status, TransportStatus
 
 LEAD_SECONDS: Final = 3.0
 """How long before a fault its symptoms may seem to begin, given how coarsely both are timed."""
@@ -112,6 +112,9 @@ class Evidence:
         }
         """The rows of the nodes that have just answered."""
         incidents = [*diagnosis["incidents"], *diagnosis["observations"]] if diagnosis else []
+        if self.monitors_links:  # a node that has been removed from the nodelist needs no attention
+            known = {None, *self.nodes, *self.members}
+            incidents = [item for item in incidents if item["node"] in known]
         self.rings = [(item["start"], item["ring"]) for item in incidents if "ring" in item]
         self._episodes = [self._episode(incident) for incident in incidents]
         self.notes: list[str] = []
@@ -184,6 +187,16 @@ class Evidence:
         """Return the names of several nodes as an English list."""
         *others, last = map(self.name, sorted(nodes))
         return f"{', '.join(others)} and {last}" if others else last
+
+    @property
+    def transport(self) -> TransportStatus:
+        """The status of the transport."""
+        return self.status.get("daemon", {}).get("transport", {})
+
+    @property
+    def monitors_links(self) -> bool:
+        """Whether the transport measures links and carries reports, which needs a nodelist."""
+        return "peers" in self.transport
 
     @property
     def ports(self) -> str:

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.incidents import Kind
 from unisono._cli.doctor.evidence import RECOVERY_SECONDS, Evidence, Period, span
 from unisono._cli.doctor.report import Cause, Finding
 
+if TYPE_CHECKING:
+    from unisono._base.status import RingChangeStatus
+
+ANSWER_MS_MAX: Final = 1_000
+"""The age beyond which a row was not an answer to the doctor's own requests."""
+_WAIT: Final = "Wait a few seconds, then run `unisono doctor` again"
 _HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
 """The causes that never remove a node from the ring."""
 _DISRUPTIVE: Final = (
@@ -25,6 +31,7 @@ _VERDICTS: Final = {
     "lossy": (Cause.LOSS, "too many of its packets were lost"),
     "stuttering": (Cause.PAUSED, "it stalled again and again"),
     "unstable": (Cause.UNKNOWN, "it had dropped out repeatedly, for a reason that is not known"),
+    "joining": (Cause.UNKNOWN, "it did not answer steadily enough to be admitted after its start"),
 }
 """The cause and the description of each reason for which a node is excluded."""
 
@@ -56,17 +63,30 @@ def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterato
         yield evidence.finding(cause, [node], span(local), text, remedy)
 
 
+def _is_part_of_joining(evidence: Evidence, at: float, ring: RingChangeStatus) -> bool:
+    """Return True if starting nodes dissolved their own ring to enter the main one one by one."""
+    previous = {*ring["members"], *ring["left"]}.difference(ring["joined"])
+    starts = evidence.episodes(Kind.STARTED, node=evidence.me)
+    is_starting = any(at - start.last < RECOVERY_SECONDS for start in starts)
+    return is_starting and 2 * len(previous) < len(evidence.nodes)
+
+
 def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
     """Report members that were lost, and tokens that timed out, for no known reason."""
     remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
     losses: dict[int, list[float]] = {}
     for at, ring in evidence.rings:
-        for node in set(ring["left"]).difference(ring["stopped"]):
+        lost = set(ring["left"]).difference(ring["stopped"])
+        if evidence.monitors_links:
+            lost &= evidence.nodes
+        if _is_part_of_joining(evidence, at, ring):
+            continue
+        for node in lost:
             if not any(_is_explained(end, at, findings) for end in (node, evidence.me)):
                 losses.setdefault(node, []).append(at)
     for node, moments in sorted(losses.items()):
         period = Period(moments[0], evidence.absence(node, moments[-1]).end)
-        if not evidence.status.get("daemon", {}).get("transport", {}).get("peers"):
+        if not evidence.monitors_links:
             text = (
                 f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
                 "so it is not known whether it crashed, was paused or was cut off"
@@ -81,15 +101,42 @@ def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[
             yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
 
 
+def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report members that answer neither pings nor requests, but have not timed out yet."""
+    explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    for peer in evidence.transport.get("health", ()):
+        node, row = peer["node"], evidence.rows.get(peer["node"])
+        is_overdue = peer["state"] == "suspect" and peer["cause"] in ("", "silent")
+        has_answered = row is not None and row["age_ms"] < ANSWER_MS_MAX
+        if is_overdue and not has_answered and node in evidence.members - explained:
+            text = f"{evidence.name(node)} has stopped answering, but is still in the ring"
+            remedy = "Run `unisono doctor` on that node; the ring waits for it until it times out"
+            yield Finding(text, remedy, Cause.SILENT, (node,))
+
+
+def _check_joining(evidence: Evidence) -> Iterator[Finding]:
+    """Report nodes that are waiting for their first admission."""
+    nodes = [p["node"] for p in evidence.transport.get("health", ()) if p["cause"] == "joining"]
+    if evidence.transport.get("excluded_because") == "joining":
+        nodes = [evidence.me]
+    for node in nodes:
+        text = f"{evidence.name(node)} has just started and is waiting to be admitted to the ring"
+        yield Finding(text, _WAIT, Cause.JOINING, (node,))
+
+
 def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
     """Report the configured nodes that are outside the ring, unless a current fault says why."""
-    transport = evidence.status.get("daemon", {}).get("transport", {})
+    transport = evidence.transport
     answering = {
         peer["node"]
         for peer in transport.get("peers", ())
         if any(link["up"] for link in peer["links"])
     }
     explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    for finding in _check_joining(evidence):
+        if explained.isdisjoint(finding.nodes):
+            yield finding
+        explained.update(answering if finding.nodes == (evidence.me,) else finding.nodes)
     quarantines = {
         peer["node"]: peer["quarantine_ms"]
         for peer in transport.get("health", ())
@@ -106,8 +153,7 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
             )
             yield Finding(text, remedy, cause, nodes)
         elif node in answering and _is_explained(node, evidence.now, recent):
-            remedy = "Wait a few seconds, then run `unisono doctor` again"
-            yield Finding(f"{name} has not rejoined the ring yet", remedy, cause, nodes)
+            yield Finding(f"{name} has not rejoined the ring yet", _WAIT, cause, nodes)
         elif node in answering or node in evidence.rows:
             text = f"{name} answers but is not in the ring, and the cause is not known"
             remedy = f"Unless it has just started, check {evidence.commands.log} on that node"

@@ -29,6 +29,7 @@ SIMILAR_PAUSE_RATIO: Final = 0.7
 """Nodes that were paused for this share of the longest total are reported together."""
 SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
+_DISK_ERROR_REMEDY: Final = "Check the free space and the permissions of that directory"
 _PAUSE_REMEDY: Final = (
     "Look for what keeps the process from running on that node: CPU load or a CPU limit, swapping, "
     "or a paused or migrating VM (`vmstat 1`, `/proc/pressure`)"
@@ -91,7 +92,7 @@ def check_interfaces(evidence: Evidence) -> Iterator[Finding]:
 
 
 def check_disks(evidence: Evidence) -> Iterator[Finding]:
-    """Report slow and failing writes to a state directory."""
+    """Report slow and failing writes to a state directory or a log."""
     for node, group in evidence.by_node(Kind.SLOW_DISK):
         yield evidence.finding(
             Cause.SLOW_DISK,
@@ -106,8 +107,13 @@ def check_disks(evidence: Evidence) -> Iterator[Finding]:
             [node],
             span(group),
             f"{evidence.name(node)} cannot store its state: {worst(group).detail}",
-            "Check the free space and the permissions of that directory",
+            _DISK_ERROR_REMEDY,
         )
+    daemon = evidence.status.get("daemon", {})
+    for write in daemon.get("disk_writes", ()):
+        if write["error"] not in ("", daemon.get("ring_seq_trouble")):  # the latter is an incident
+            text = f"{evidence.name(evidence.me)} cannot write {write['path']} ({write['error']})"
+            yield Finding(text, _DISK_ERROR_REMEDY, Cause.DISK_ERROR, (evidence.me,))
 
 
 def check_pauses(evidence: Evidence) -> Iterator[Finding]:

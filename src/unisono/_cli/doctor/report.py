@@ -43,6 +43,7 @@ class Cause(StrEnum):
     KEY_MISMATCH = "key_mismatch"
     CLIENT_BACKLOG = "client_backlog"
     CLOCK_OFFSET = "clock_offset"
+    JOINING = "joining"
     NO_QUORUM = "no_quorum"
     QUORUM_DEVICE = "quorum_device"
     UNKNOWN = "unknown"

@@ -39,6 +39,7 @@ _CAUSE_RULES: Final = (
 _REMAINDER_RULES: Final = (
     membership_rules.check_exclusions,
     membership_rules.check_removals,
+    membership_rules.check_unresponsive,
     membership_rules.check_absent,
 )
 
@@ -106,7 +107,7 @@ def _rank(finding: Finding, now: float) -> tuple[bool, bool]:
     is_past = finding.end is not None and finding.end < now - RECOVERY_SECONDS
     is_restart = finding.cause is Cause.STOPPED and finding.end is not None
     is_overload = finding.cause is Cause.PAUSED and len(finding.nodes) > 1
-    return is_past, is_restart or is_overload or finding.cause is Cause.UNKNOWN
+    return is_past, is_restart or is_overload or finding.cause in (Cause.UNKNOWN, Cause.JOINING)
 
 
 def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Finding]:
@@ -197,12 +198,17 @@ def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
     yield from evidence.notes
     if older:
         yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
+    is_truncated = "diagnosis" in status and status["diagnosis"]["is_truncated"]
+    if is_truncated:
+        yield "its report was too large, so some incidents or links were not checked"
     if "diagnosis" not in status:
         yield "it predates the incident history, so only its present state was checked"
     elif mute := evidence.members - evidence.rows.keys():
         reason = "they did not answer"
-        if not status.get("daemon", {}).get("transport", {}).get("peers"):
+        if not evidence.monitors_links:
             reason = "this transport cannot carry them"
+        elif is_truncated:
+            reason = "they did not answer or the report was too large"
         elif not status.get("all_unisono"):
             reason = "Corosync sends none"
         yield (

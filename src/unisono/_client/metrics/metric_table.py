@@ -34,6 +34,7 @@ SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 PEER_STATES: Final = ("healthy", "suspect", "excluded", "quarantined", "absent")
 PEER_CAUSES: Final = (
     "silent", "one_way", "narrow", "partition", "slow", "lossy", "stuttering", "unstable",
+    "joining",
 )  # fmt: skip
 
 

@@ -19,12 +19,14 @@ PARTITION: Final = "partition"
 """The cause for a node that some members can reach and others cannot."""
 UNSTABLE: Final = "unstable"
 """The cause for a node that is healthy now, but has dropped out repeatedly."""
+JOINING: Final = "joining"
+"""The cause for a node that has no known fault, and is waiting for its first admission."""
 
 
 class Journal:
     """Logs each exclusion once, except the brief ones that are part of joining."""
 
-    __slots__ = ("_causes", "_me", "_peers", "_unlogged_since", "due_at")
+    __slots__ = ("_causes", "_has_served", "_joining", "_me", "_peers", "_unlogged_since", "due_at")
 
     def __init__(self, me: NodeId, peers: Mapping[NodeId, PeerHealth]) -> None:
         self._me = me
@@ -32,6 +34,10 @@ class Journal:
         self._causes: dict[NodeId, str] = {}
         """The logged cause for each excluded node, which may be this one."""
         self._unlogged_since: dict[NodeId, Nanos] = {}
+        self._joining: set[NodeId] = set()
+        """The excluded nodes whose cause is `JOINING`, whether or not it has been logged."""
+        self._has_served = False
+        """Whether this node has been in a quorate ring."""
         self.due_at = NEVER
         """When the next exclusion will have lasted long enough to be logged."""
 
@@ -50,31 +56,38 @@ class Journal:
             del self._causes[node]
             if node == self._me or (node in selection.live and node not in exclusions.effective):
                 logs.append(Log(LogEvent.NODE_READMITTED, node))
-        waiting, self._unlogged_since = self._unlogged_since, {}
+        waiting, self._unlogged_since, self._joining = self._unlogged_since, {}, set()
+        self._has_served |= reports[self._me].quorate_ring > 0
         for node in sorted(excluded):
             is_member = node in exclusions.members and len(exclusions.members) > 1
             is_running = node == self._me or self._peers[node].state is not Verdict.ABSENT
             if node not in selection.live and not (is_member and is_running):
                 continue
             since = waiting.get(node, now)
-            if node in self._causes or is_member or now >= since + timing.token_ns:
-                logs += self._explain(node, selection, exclusions, reports)
+            cause = _find_cause(node, selection, reports)
+            if cause == UNSTABLE and self._is_newcomer(node):
+                cause = JOINING
+                self._joining.add(node)
+            is_due = (is_member and cause != JOINING) or now >= since + timing.token_ns
+            if node in self._causes or is_due:
+                logs += self._explain(node, cause, selection, exclusions)
             else:
                 self._unlogged_since[node] = since
         oldest = min(self._unlogged_since.values(), default=None)
         self.due_at = NEVER if oldest is None else Nanos(oldest + timing.token_ns)
         return logs
 
+    def _is_newcomer(self, node: NodeId) -> bool:
+        if node == self._me:
+            return not self._has_served
+        return not self._peers[node].quarantine.exclusions
+
     def _explain(
-        self,
-        node: NodeId,
-        selection: Selection,
-        exclusions: Exclusions,
-        reports: Mapping[NodeId, Report],
+        self, node: NodeId, cause: str, selection: Selection, exclusions: Exclusions
     ) -> list[Log]:
-        """Log an exclusion if it is new, or if a silent node has turned out to be degraded."""
-        cause, known = _find_cause(node, selection, reports), self._causes.get(node)
-        if known is not None and (node not in selection.degraded or cause == known):
+        """Log an exclusion if it is new, or if a more specific cause has emerged."""
+        known = self._causes.get(node)
+        if cause == known or not (known in (None, JOINING) or node in selection.degraded):
             return []
         self._causes[node] = cause
         if node == self._me:
@@ -92,8 +105,11 @@ class Journal:
         return {
             "health": [self._peer_status(peer, peer.node in excluded) for peer in peers],
             "left_out": [p.node for p in peers if p.node in excluded and p.state not in BROKEN],
-            "excluded_because": self._causes.get(self._me, ""),
+            "excluded_because": self._cause_of(self._me),
         }
+
+    def _cause_of(self, node: NodeId) -> str:
+        return self._causes.get(node, JOINING if node in self._joining else "")
 
     def _peer_status(self, peer: PeerHealth, is_excluded: bool) -> "PeerHealthStatus":
         verdict = peer.state if peer.state in BROKEN else peer.quality.degradation
@@ -106,7 +122,7 @@ class Journal:
         return {
             "node": peer.node,
             "state": state,
-            "cause": self._causes.get(peer.node) or (verdict.name.lower() if verdict else ""),
+            "cause": self._cause_of(peer.node) or (verdict.name.lower() if verdict else ""),
             "exclusions": peer.quarantine.exclusions,
             "quarantine_ms": peer.quarantine.period_ns // MS,
         }
