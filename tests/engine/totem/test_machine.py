@@ -35,7 +35,7 @@ from unisono._engine.limits import (
     RING_SEQ_TRUSTED_MAX,
     STORED_MESSAGES_MAX,
 )
-from unisono._engine.totem import TABLE, Input, Start, State, Totem
+from unisono._engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
 from unisono._engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.ring import DELAYS_PER_TOKEN
@@ -727,6 +727,17 @@ def test_pause_while_gathering_fails_no_candidate() -> None:
     one.expire(resumed)
     assert one.state is State.GATHER
     assert one.counters["consensus_timeouts"] == 0
+
+
+def test_shortened_token_timeout_is_not_mistaken_for_a_pause() -> None:
+    ring = Ring(3, settings=replace(SETTINGS, token_timeout_ns=60_000 * MS))
+    ring.form()
+    for machine in ring.machines.values():
+        machine.submit(Reconfigure(SETTINGS, None), ring.now)
+    del ring.machines[2]
+    ring.run((SETTINGS.token_timeout_ns + SETTINGS.consensus_ns) // MS + 500)
+    assert ring.logged(1, LogEvent.PAUSE_DETECTED) == []
+    assert ring.is_formed()
 
 
 def test_representative_holds_idle_token_until_cancelled() -> None:

@@ -31,6 +31,11 @@ class PauseDetector:
         interval = self._context.settings.token_timeout_ns // TICKS_PER_TOKEN_TIMEOUT
         self._context.timers.deadlines[Timer.PAUSE_TICK] = now + interval
 
+    def reconfigure(self, now: Nanos) -> None:
+        """Restart a pending tick, which would look like a pause under a shorter token timeout."""
+        if now < self._context.timers.deadlines[Timer.PAUSE_TICK] != NEVER:
+            self.tick(now)
+
     def was_paused(self, now: Nanos) -> bool:
         """Return True if the last tick was more than half a token timeout ago."""
         return now - self._ticked_at > self._context.settings.token_timeout_ns // 2
