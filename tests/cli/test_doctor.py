@@ -187,6 +187,17 @@ def test_node_that_was_removed_from_the_configuration_is_no_fault() -> None:
     assert examine(status, SYSTEMD) == ("healthy", [], [])
 
 
+def test_flooding_client_is_listed_before_the_stalls_that_it_causes() -> None:
+    status = linked_status()
+    status["diagnosis"]["incidents"] = [
+        incident("stuttering", 1, "the process was paused 52% of the time", -20, value=52),
+        incident("client_flood", 1, "a client sends too fast (pid 77)", -18),
+    ]
+    findings = examine(status, SYSTEMD).findings
+    assert [finding.cause for finding in findings] == ["client_backlog", "paused"]
+    assert "pid 77" in findings[0].text
+
+
 def test_truncated_report_is_not_blamed_on_the_peers() -> None:
     status = linked_status()
     status["diagnosis"]["is_truncated"] = True

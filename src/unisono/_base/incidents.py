@@ -15,6 +15,7 @@ class Kind(StrEnum):
     SLOW_DISK = "slow_disk"
     DISK_ERROR = "disk_error"
     CLIENT_BACKLOG = "client_backlog"
+    CLIENT_FLOOD = "client_flood"
     INTERFACE_MISSING = "interface_missing"
     NO_QUORUM = "no_quorum"
 
@@ -44,7 +45,8 @@ ROUTINE_KINDS: Final = frozenset((Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, 
 SELF_OBSERVED_KINDS: Final = frozenset(
     (
         Kind.STARTED, Kind.PAUSED, Kind.SHORT_PAUSE, Kind.STUTTERING, Kind.SLOW_DISK,
-        Kind.DISK_ERROR, Kind.CLIENT_BACKLOG, Kind.INTERFACE_MISSING, Kind.NO_QUORUM,
+        Kind.DISK_ERROR, Kind.CLIENT_BACKLOG, Kind.CLIENT_FLOOD, Kind.INTERFACE_MISSING,
+        Kind.NO_QUORUM,
     )
 )  # fmt: skip
 """The kinds that a node cannot know about another node."""

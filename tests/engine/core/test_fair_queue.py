@@ -53,3 +53,12 @@ def test_departed_clients_are_forgotten_while_the_queue_stays_busy() -> None:
         queue.push(message(client, 0))
         queue.pop()
     assert len(queue._flows) < 1_100
+
+
+def test_flooder_is_the_client_with_the_fullest_queue() -> None:
+    queue = FairQueue(8_000)
+    queue.push(message(1, 100))
+    assert queue.find_flooder() is None
+    queue.push(message(2, 9_000))
+    queue.push(message(3, 3_000))
+    assert queue.find_flooder() == 2

@@ -5,6 +5,7 @@ from random import Random
 from typing import Any
 
 from tests.cli.status_model import assert_matches_model
+from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.incidents import Kind
 from unisono._base.log_events import LogEvent
@@ -34,6 +35,8 @@ class Nodes:
         self.now = Nanos(0)
         self.ids = [NodeId(node) for node in range(1, count + 1)]
         self.links = links
+        self.flooders: dict[int, str] = {}
+        self.is_stalled = False
         self.clock_ahead_ns = dict.fromkeys(self.ids, 0)
         self.observers = {node: self.create(node, 1) for node in self.ids}
         self.messages: list[bytes] = []
@@ -41,7 +44,12 @@ class Nodes:
     def create(self, me: NodeId, incarnation: int) -> Observer:
         links = [LINK | {"link": link} for link in range(self.links)]
         transport: Any = {"peers": [{"node": n, "links": links} for n in self.ids if n != me]}
-        observer = Observer(me, incarnation, lambda: Reading(self.ids, transport), self.now)
+
+        def read() -> Reading:
+            messages = 0 if self.is_stalled else self.now
+            return Reading(self.ids, transport, messages, flooder=self.flooders.get(me, ""))
+
+        observer = Observer(me, incarnation, read, self.now)
         observer.expire(self.now)
         return observer
 
@@ -142,6 +150,20 @@ def test_peers_do_not_learn_which_client_is_lagging() -> None:
     nodes.log(2, LogEvent.CLIENT_BACKLOG_STARTED, 2, 77, "pid 77, group payroll")
     nodes.wait(3)
     assert of_kind(nodes.pulled(), "client_backlog")
+    assert not any(b"payroll" in message for message in nodes.messages)
+
+
+@in_one_test(("seconds", "is_stalled", "count"), [(9, False, 1), (4, False, 0), (9, True, 0)])
+def test_only_a_lasting_flood_on_a_working_ring_is_recorded(
+    seconds: int, is_stalled: bool, count: int
+) -> None:
+    nodes = Nodes()
+    nodes.flooders[2], nodes.is_stalled = "pid 77, group payroll", is_stalled
+    nodes.wait(seconds)
+    nodes.flooders.clear()
+    nodes.wait(9)
+    floods = of_kind(nodes.pulled(), "client_flood")
+    assert [item["end"] - item["start"] for item in floods] == [6] * count
     assert not any(b"payroll" in message for message in nodes.messages)
 
 

@@ -182,16 +182,23 @@ def _was_noticed(evidence: Evidence, pause: Episode) -> bool:
 
 
 def check_clients(evidence: Evidence) -> Iterator[Finding]:
-    """Report clients that do not keep up with their messages."""
+    """Report clients that do not keep up with their messages, or that saturate the ring."""
     for node, group in evidence.by_node(Kind.CLIENT_BACKLOG):
         start, end = span(group)
         if not worst(group).value and min(end, evidence.now) - start < BACKLOG_SECONDS_MIN:
             continue
         remedy = "Make that client read its messages, also while it is sending, or restart it"
-        if node != evidence.me:
-            remedy = "Run `unisono doctor` on that node to see which client it is"
-        text = f"On {evidence.name(node)}, {worst(group).detail}"
-        yield evidence.finding(Cause.CLIENT_BACKLOG, [node], span(group), text, remedy)
+        yield _client_finding(evidence, node, group, remedy)
+    for node, group in evidence.by_node(Kind.CLIENT_FLOOD):
+        remedy = "If other clients suffer and no other fault slows the ring, limit its send rate"
+        yield _client_finding(evidence, node, group, remedy)
+
+
+def _client_finding(evidence: Evidence, node: int, group: list[Episode], remedy: str) -> Finding:
+    if node != evidence.me:
+        remedy = "Run `unisono doctor` on that node to see which client it is"
+    text = f"On {evidence.name(node)}, {worst(group).detail}"
+    return evidence.finding(Cause.CLIENT_BACKLOG, [node], span(group), text, remedy)
 
 
 def check_exits(evidence: Evidence) -> Iterator[Finding]:

@@ -79,6 +79,14 @@ class FairQueue:
             self._flows.clear()
         return request
 
+    def find_flooder(self) -> ClientId | None:
+        """Return the client with the most bytes waiting, if that is near its limit or above."""
+        flows = self._flows
+        client = max(flows, key=lambda key: flows[key].bytes_waiting, default=None)
+        if client is None or flows[client].bytes_waiting < self._client_bytes // 4:
+            return None
+        return ClientId(client)
+
     def take_effects(self) -> list[HoldClient | ReleaseClient]:
         """Remove and return the pending holds and releases, in order."""
         effects, self.effects = self.effects, []

@@ -94,6 +94,7 @@ RULES: Final[dict[LogEvent, Rule]] = {
 }
 PRIVATE_DETAILS: Final[dict[str, str]] = {
     Kind.CLIENT_BACKLOG: "a client did not keep up with its messages",
+    Kind.CLIENT_FLOOD: "a client sent faster than the ring could carry its messages",
     Kind.RELOAD_FAILED: "cannot reload its configuration",
 }
 """What peers are told instead of details that name local processes or quote local files."""

@@ -9,6 +9,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.core.membership_log import parse_membership
 from unisono._engine.diagnosis.exchange import Exchange
+from unisono._engine.diagnosis.floods import Floods
 from unisono._engine.diagnosis.history import History, Incident, RingChange, Subject
 from unisono._engine.diagnosis.link_watch import LinkWatch
 from unisono._engine.diagnosis.log_rules import RULES, Action
@@ -34,14 +35,17 @@ class Reading(NamedTuple):
     messages: int = 0
     """The number of messages that this node has sent and received on the ring."""
     config_version: int = 0
+    flooder: str = ""
+    """A description of the local client whose send queue is full, if there is one."""
 
 
 class Observer:
     """The incident history, link matrix and time series of one node."""
 
     __slots__ = (
-        "_backlogs", "_changed", "_due", "_exchange", "_history", "_leaving", "_link_watch", "_me",
-        "_members", "_pauses", "_read", "_reading_at", "_series", "_started_at", "_was_quorate",
+        "_backlogs", "_changed", "_due", "_exchange", "_floods", "_history", "_leaving",
+        "_link_watch", "_me", "_members", "_pauses", "_read", "_reading_at", "_series",
+        "_started_at", "_was_quorate",
     )  # fmt: skip
 
     EVENTS: Final = frozenset(
@@ -67,6 +71,7 @@ class Observer:
         """The incidents about this node that have changed since they were last pushed."""
         self._history = History(self._on_change)
         self._pauses = Pauses(me, self._history)
+        self._floods = Floods(me, self._history)
         self._link_watch = LinkWatch(self._history)
         self._series = Series(now)
         self._exchange = Exchange(incarnation, self._history, self._read_row)
@@ -213,6 +218,7 @@ class Observer:
         self._exchange.set_peers(node for node in reading.nodes if node != self._me)
         self._link_watch.update(reading.transport, now)
         self._pauses.check_stuttering(now)
+        self._floods.update(reading.flooder, reading.messages, now)
         self._series.update(
             reading.transport, reading.messages, self._pauses.total_ns, len(self._members), now
         )

@@ -114,7 +114,7 @@ def build_node(
     )
     network.on_control.append(observer.on_control)
     observer.send = network.send_control
-    observer.read = lambda: _take_reading(get_settings(), totem, network)
+    observer.read = lambda: _take_reading(get_settings(), totem, network, core)
     services.provide_diagnosis(observer.status, observer.pause_counts)
     services.cfg.link_states = network.link_states
     reloader = ConfigReloader(
@@ -130,12 +130,14 @@ def build_node(
     return NodeComponents(totem, services, core, driver, network, reloader)
 
 
-def _take_reading(settings: Settings, totem: Totem, network: Network) -> Reading:
+def _take_reading(settings: Settings, totem: Totem, network: Network, core: NodeCore) -> Reading:
+    flooder = core.fair_queue.find_flooder()
     return Reading(
         [node.node_id for node in settings.nodes],
         network.status(),
         totem.counters["messages_sent"] + totem.counters["messages_received"],
         settings.config_version,
+        "" if flooder is None else core.readers.describe(flooder),
     )
 
 
