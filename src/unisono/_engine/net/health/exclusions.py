@@ -6,7 +6,6 @@ waits until that evidence has stopped changing.
 """
 
 from collections.abc import Collection, Mapping
-from statistics import median_low
 from typing import Final
 
 from unisono._base.ids import Nanos, NodeId
@@ -113,8 +112,8 @@ class Exclusions:
         if node not in selection.sick and not selection.is_behind_narrow_path(node):
             wait_ns += timing.repair_ns
         peers = [peer for peer in self._peers.values() if peer.state not in BROKEN]
-        round_trip_ns = median_low([peer.quality.round_trip_ns for peer in peers] or [0])
-        wait_ns += GRACE_ROUND_TRIPS * round_trip_ns
+        if round_trips := sorted(peer.quality.round_trip_ns for peer in peers):
+            wait_ns += GRACE_ROUND_TRIPS * round_trips[(len(round_trips) - 1) // 2]
         informed_at = min(
             self._quorum_at([self._me, *(peer.node for peer in peers)], selection),
             max((peer.current_at for peer in peers), default=0),
@@ -134,7 +133,8 @@ class Exclusions:
         alone_at = Nanos(min((peer.since for peer in lost), default=0) + timing.timeout_ns)
         for peer in lost:
             if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
-                times[peer.node] = NEVER
+                # Totem's timers take as long, unless a node that joins meanwhile restarts them.
+                times[peer.node] = Nanos(peer.since + timing.repair_ns)
             else:
                 corroborated_at = self._quorum_at(selection.witnesses(peer.node), selection)
                 times[peer.node] = min(alone_at, max(corroborated_at, self._settled_at))

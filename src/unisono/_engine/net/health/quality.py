@@ -1,6 +1,8 @@
 """Measurement of how well a peer answers: its round-trip time, packet loss and stalls."""
 
 from collections import deque
+from itertools import dropwhile, islice
+from operator import not_
 from typing import Final
 
 from unisono._base.ids import Nanos
@@ -12,6 +14,8 @@ ROUND_TRIPS: Final = 8
 PINGS: Final = 64
 """The number of pings in the loss window."""
 PINGS_MIN: Final = 24
+RECENT_PINGS: Final = 10
+"""The number of consecutive answers which show that a burst of loss is over."""
 LOSS_RUN_MAX: Final = 6
 """The most consecutive losses that count as such. A longer run is an outage."""
 LOSSY: Final = 0.17
@@ -51,8 +55,16 @@ class Quality:
         """Whether something is amiss, so that pings must continue while the ring is idle."""
         return bool(self._bad_since or self._stalls) or self.severity[Verdict.LOSSY] > 0.25
 
-    def peak(self, kind: Verdict, now: Nanos) -> float:
-        """Return the current severity, or a higher one from a recent period of degradation."""
+    def baseline(self, kind: Verdict, now: Nanos) -> float:
+        """Return the severity against which another peer is judged.
+
+        It errs on the high side, because a fault that affects all peers shows up in one of them
+        first, and in one of them last.
+        """
+        sampling_error = 1 / PINGS_MIN / LOSSY if kind is Verdict.LOSSY else 0.0
+        return self._peak(kind, now) + sampling_error
+
+    def _peak(self, kind: Verdict, now: Nanos) -> float:
         severity, until = self._peaks.get(kind, (0.0, now))
         return max(self.severity[kind], severity if now < until else 0.0)
 
@@ -90,16 +102,21 @@ class Quality:
             for kind, severity in self.severity.items()
             if severity >= (0.5 if kind is self.degradation else 1)
         }
+        if Verdict.LOSSY in self._bad_since and self._has_loss_ended():
+            self._bad_since[Verdict.LOSSY] = now
         for kind in self._bad_since:
-            self._peaks[kind] = self.peak(kind, now), Nanos(now + PINGS * timing.heartbeat_ns)
-        sustain_ns = {
-            Verdict.SLOW: timing.sustain_ns,
-            # With fewer samples of the other peers, loss that affects all could single one out.
-            Verdict.LOSSY: max(timing.sustain_ns, PINGS_MIN * timing.heartbeat_ns),
-            Verdict.STUTTERING: 0,
-        }
-        sustained = (k for k, since in self._bad_since.items() if now - since >= sustain_ns[k])
+            self._peaks[kind] = self._peak(kind, now), Nanos(now + PINGS * timing.heartbeat_ns)
+        sustained = (
+            kind
+            for kind, since in self._bad_since.items()
+            if kind is Verdict.STUTTERING or now - since >= timing.sustain_ns
+        )
         self.degradation = next(sustained, None)
+
+    def _has_loss_ended(self) -> bool:
+        """Return True if only old pings are missing from a peer that is not yet called lossy."""
+        newest_first = dropwhile(not_, reversed(self._pings.values()))  # skip those in flight
+        return self.degradation is not Verdict.LOSSY and all(islice(newest_first, RECENT_PINGS))
 
     def _loss(self) -> float:
         """Return the share of the pings that were overtaken by a later ping's answer."""

@@ -1,7 +1,6 @@
 """Turning this node's observations into the report that it sends to the others."""
 
 from collections.abc import Collection, Mapping
-from statistics import median_low
 from typing import Final
 
 from unisono._base.ids import Nanos, NodeId
@@ -46,9 +45,11 @@ def find_verdicts(
 def _is_outlier(
     peer: PeerHealth, kind: Verdict, reachable: Collection[PeerHealth], now: Nanos
 ) -> bool:
-    """Compare with the others' recent peaks, since after a common fault some peer recovers last."""
-    others = [other.quality.peak(kind, now) for other in reachable if other is not peer]
-    return bool(others) and peer.quality.severity[kind] >= OUTLIER_FACTOR * median_low(others)
+    others = sorted(other.quality.baseline(kind, now) for other in reachable if other is not peer)
+    if not others:
+        return False
+    low_median = others[(len(others) - 1) // 2]
+    return peer.quality.severity[kind] >= OUTLIER_FACTOR * low_median
 
 
 def make_entries(
