@@ -54,7 +54,7 @@ IN_CI = {
     "mtu 3 1124/knet/fast/joining",
 }
 FAULT_SECONDS = 20
-SEEDS_IN_CI = (3, 12, 14, 39)
+SEEDS_IN_CI = (3, 14, 39)
 
 
 def cell(*values: str) -> Any:

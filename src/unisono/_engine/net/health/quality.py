@@ -1,7 +1,7 @@
 """Measurement of how well a peer answers: its round-trip time, packet loss and stalls."""
 
 from collections import deque
-from itertools import dropwhile, islice
+from itertools import dropwhile
 from operator import not_
 from typing import Final
 
@@ -14,8 +14,6 @@ ROUND_TRIPS: Final = 8
 PINGS: Final = 64
 """The number of pings in the loss window."""
 PINGS_MIN: Final = 24
-RECENT_PINGS: Final = 10
-"""The number of consecutive answers which show that a burst of loss is over."""
 LOSS_RUN_MAX: Final = 6
 """The most consecutive losses that count as such. A longer run is an outage."""
 LOSSY: Final = 0.17
@@ -102,8 +100,6 @@ class Quality:
             for kind, severity in self.severity.items()
             if severity >= (0.5 if kind is self.degradation else 1)
         }
-        if Verdict.LOSSY in self._bad_since and self._has_loss_ended():
-            self._bad_since[Verdict.LOSSY] = now
         for kind in self._bad_since:
             self._peaks[kind] = self._peak(kind, now), Nanos(now + PINGS * timing.heartbeat_ns)
         sustained = (
@@ -113,15 +109,11 @@ class Quality:
         )
         self.degradation = next(sustained, None)
 
-    def _has_loss_ended(self) -> bool:
-        """Return True if only old pings are missing from a peer that is not yet called lossy."""
-        newest_first = dropwhile(not_, reversed(self._pings.values()))  # skip those in flight
-        return self.degradation is not Verdict.LOSSY and all(islice(newest_first, RECENT_PINGS))
-
     def _loss(self) -> float:
         """Return the share of the pings that were overtaken by a later ping's answer."""
         answered = lost = run = 0
-        for is_answered in self._pings.values():
+        # Losses at the start of the window may be the end of an outage.
+        for is_answered in dropwhile(not_, self._pings.values()):
             if is_answered:
                 answered += 1
                 lost += run if run <= LOSS_RUN_MAX else 0

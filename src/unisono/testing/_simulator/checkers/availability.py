@@ -79,6 +79,11 @@ class Bounds:
         """
         return self.detection_ns - self.retransmit_ns
 
+    @property
+    def loss_window_ns(self) -> int:
+        """How long a node can still count as lossy after its loss has ended."""
+        return LOSS_WINDOW_PINGS * (self.failover_ns // 4 or TOLERANT_PING_NS)
+
     def disturbances(self, elapsed_ns: int) -> int:
         """Return how often one sick node may disturb the ring: twice per doubling quarantine."""
         doublings = (min(elapsed_ns, self.quarantine_max_ns) // self.quarantine_ns).bit_length()
@@ -91,9 +96,7 @@ class Bounds:
     def readmission_ns(self, exclusions: int) -> int:
         """Return the time within which a recovered node must commit again."""
         quarantine_ns = min(self.quarantine_ns << exclusions, self.quarantine_max_ns)
-        # Before its quarantine starts, a lossy node's lost pings must leave the loss window.
-        window_ns = LOSS_WINDOW_PINGS * (self.failover_ns // 4 or TOLERANT_PING_NS)
-        return window_ns + quarantine_ns + self.degraded_outage_ns
+        return self.loss_window_ns + quarantine_ns + self.degraded_outage_ns
 
 
 BOUNDS: Final = Bounds()

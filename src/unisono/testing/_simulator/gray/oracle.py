@@ -56,7 +56,8 @@ class Oracle:
         """Record a repair. The fault counts until the cluster has had time to notice it."""
         if self._faults.get(fault, 0) is None:
             in_flight_ns = int(2 * fault.values[0] * MS) if fault.kind == "delay" else 0
-            self._faults[fault] = now + in_flight_ns + self._bounds.outage_ns
+            measured_ns = self._bounds.loss_window_ns if fault.kind == "loss" else 0
+            self._faults[fault] = now + in_flight_ns + max(measured_ns, self._bounds.outage_ns)
             self._known = None
 
     def forget(self, fault: GrayFault) -> None:

@@ -1,0 +1,36 @@
+"""Tests of the measurements that decide whether a peer is degraded."""
+
+from unisono._base.ids import MS, SECOND, Nanos
+from unisono._engine.net.health.quality import PINGS, Quality
+from unisono._engine.net.health.reports import Verdict
+from unisono._engine.net.health.timing import Timing
+
+TIMING = Timing.derive(400 * MS, SECOND, SECOND)
+
+
+def measured(pings: str) -> Quality:
+    """Replay one ping per heartbeat: `x` is lost, `.` is answered and `s` is answered slowly."""
+    quality = Quality()
+    for number, fate in enumerate(pings):
+        now = Nanos(number * TIMING.heartbeat_ns)
+        quality.on_ping(now)
+        if fate != "x":
+            quality.on_pong(now, SECOND if fate == "s" else MS)
+            quality.update(TIMING, now)
+    return quality
+
+
+def test_continuing_loss_degrades_a_peer() -> None:
+    assert measured("x." * 10).degradation is Verdict.LOSSY
+
+
+def test_outage_does_not_count_as_loss_while_it_leaves_the_window() -> None:
+    for answers in range(1, PINGS + 1):
+        assert measured("." + "x" * 10 + "." * answers).severity[Verdict.LOSSY] == 0
+
+
+def test_baseline_remembers_a_degradation_that_has_just_ended() -> None:
+    quality = measured("s" * 10 + ".")
+    assert quality.severity[Verdict.SLOW] < 0.01
+    assert quality.baseline(Verdict.SLOW, Nanos(2 * SECOND)) == 2.5
+    assert quality.baseline(Verdict.SLOW, Nanos(10 * SECOND)) < 0.01
