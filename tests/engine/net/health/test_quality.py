@@ -6,16 +6,17 @@ from unisono._engine.net.health.reports import Verdict
 from unisono._engine.net.health.timing import Timing
 
 TIMING = Timing.derive(400 * MS, SECOND, SECOND)
+ROUND_TRIPS_NS = {".": MS, "m": 300 * MS, "s": SECOND}
 
 
 def measured(pings: str) -> Quality:
-    """Replay one ping per heartbeat: `x` is lost, `.` is answered and `s` is answered slowly."""
+    """Replay one ping per heartbeat: `x` is lost, and the others are keys of `ROUND_TRIPS_NS`."""
     quality = Quality()
     for number, fate in enumerate(pings):
         now = Nanos(number * TIMING.heartbeat_ns)
         quality.on_ping(now)
         if fate != "x":
-            quality.on_pong(now, SECOND if fate == "s" else MS)
+            quality.on_pong(now, ROUND_TRIPS_NS[fate])
             quality.update(TIMING, now)
     return quality
 
@@ -34,3 +35,9 @@ def test_baseline_remembers_a_degradation_that_has_just_ended() -> None:
     assert quality.severity[Verdict.SLOW] < 0.01
     assert quality.baseline(Verdict.SLOW, Nanos(2 * SECOND)) == 2.5
     assert quality.baseline(Verdict.SLOW, Nanos(10 * SECOND)) < 0.01
+
+
+def test_baseline_forgets_a_peak_although_a_milder_degradation_lasts() -> None:
+    quality = measured("s" * 10 + "m" * 2 * PINGS)
+    assert quality.degradation is Verdict.SLOW
+    assert quality.baseline(Verdict.SLOW, Nanos(2 * PINGS * TIMING.heartbeat_ns)) == 0.75

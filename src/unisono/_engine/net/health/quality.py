@@ -37,8 +37,8 @@ class Quality:
         self._stalls: deque[tuple[Nanos, int]] = deque()
         """The end and the length of each recent stall."""
         self._bad_since: dict[Verdict, Nanos] = {}
-        self._peaks: dict[Verdict, tuple[float, Nanos]] = {}
-        """Each severity that has recently exceeded its threshold, and when that is forgotten."""
+        self._peaks: dict[Verdict, list[tuple[float, Nanos]]] = {}
+        """A sliding maximum of each severity while it is bad: falling values, and their expiry."""
         self.severity = {Verdict.SLOW: 0.0, Verdict.LOSSY: 0.0, Verdict.STUTTERING: 0.0}
         """Each measurement as a multiple of the threshold at which it degrades the peer."""
         self.degradation: Verdict | None = None
@@ -63,8 +63,17 @@ class Quality:
         return self._peak(kind, now) + sampling_error
 
     def _peak(self, kind: Verdict, now: Nanos) -> float:
-        severity, until = self._peaks.get(kind, (0.0, now))
-        return max(self.severity[kind], severity if now < until else 0.0)
+        peaks = (severity for severity, until in self._peaks.get(kind, ()) if now < until)
+        return max(self.severity[kind], next(peaks, 0.0))
+
+    def _record_peak(self, kind: Verdict, timing: Timing, now: Nanos) -> None:
+        latest = self.severity[kind]
+        higher = [
+            (severity, until)
+            for severity, until in self._peaks.get(kind, ())
+            if severity > latest and now < until
+        ]
+        self._peaks[kind] = [*higher, (latest, Nanos(now + PINGS * timing.heartbeat_ns))]
 
     def on_ping(self, now: Nanos) -> None:
         """Record a ping that was sent over all links."""
@@ -101,7 +110,7 @@ class Quality:
             if severity >= (0.5 if kind is self.degradation else 1)
         }
         for kind in self._bad_since:
-            self._peaks[kind] = self._peak(kind, now), Nanos(now + PINGS * timing.heartbeat_ns)
+            self._record_peak(kind, timing, now)
         sustained = (
             kind
             for kind, since in self._bad_since.items()
