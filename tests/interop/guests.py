@@ -28,7 +28,7 @@ RING: Final = """totem {{
   version: 2
   cluster_name: guests
   transport: ust
-  token: 1000
+  token_coefficient: 0
 }}
 nodelist {{
 {}}}

@@ -1,6 +1,7 @@
 """Debian's Pacemaker in guests: a resource fails over only after its guest is dead."""
 
 import shutil
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,6 +33,8 @@ def test_resource_fails_over_only_after_guest_is_dead(
     guests.do(1, "pcs", "property", "set", "stonith-enabled=true", "stonith-action=off")
     guests.do(1, "pcs", "resource", "create", "writer", "ocf:test:Writer")
     guests.wait_for(lambda: len(guests.writers()) == 1, "the resource runs")
+    status = guests.do(1, str(Path(sys.executable).with_name("unisono")), "status")
+    assert "Pacemaker depends on the token timeout" in status
 
     first = int(guests.writers()[0][-1])
     guests.do(first, "sh", "-c", "kill -STOP $(cat /run/ring.pid)")  # the resource keeps writing
