@@ -254,6 +254,15 @@ def test_corosync_timers_tolerate_a_partial_outage(fault: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seconds", [2.05, 2.1])
+def test_member_that_returns_just_before_the_consensus_timeout_stays(seconds: float) -> None:
+    """Its joins arrive in time, but its pongs do not."""
+    cluster = formed(3, Deployment("ust", token_ms=1_000))
+    play(cluster, "cut 3", seconds, "-cut 3", 1)
+    assert (seen(cluster).ring_changes, seen(cluster, 3).quorum_losses) == (1, 0)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [FAST, FAST_KNET])
 def test_reboot_clears_the_record(deployment: Deployment) -> None:
     cluster = formed(3, deployment)

@@ -172,8 +172,8 @@ class PeerHealth:
 
     def judge(self, timing: Timing, now: Nanos) -> None:
         """Update `state` for the time that has passed, and for packets other than pongs."""
-        if self.state is Verdict.SILENT and self.is_member and timing.is_fast:
-            # After a jump in latency, the member's packets resume long before its pongs do.
+        if self.state is Verdict.SILENT and self.is_member:
+            # After an outage or a jump in latency, the member's packets resume before its pongs do.
             if self.links.received_at > self.since:
                 self._set_state(Verdict.SUSPECT, now)
         elif self.verdict_at(timing) > now:
