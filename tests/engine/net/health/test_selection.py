@@ -80,6 +80,10 @@ def test_degraded_path_costs_one_of_its_ends() -> None:
     assert select(5, {1: {3: LOSSY}, 2: {1: OUTSIDE}, 3: {1: LOSSY}}).best == {2, 3, 4, 5}
 
 
+def test_complaint_of_a_third_node_decides_which_end_is_degraded() -> None:
+    assert select(5, {2: {3: LOSSY}, 3: {5: LOSSY}, 5: {3: LOSSY}}).best == {1, 2, 4, 5}
+
+
 def test_sick_member_stays_until_its_replacement_has_joined() -> None:
     one, two, three = nodes = [NodeId(node) for node in (1, 2, 3)]
     electorate = Electorate(dict.fromkeys(nodes, 1), 2)

@@ -167,8 +167,10 @@ class Selection:
     def _blame_degraded_paths(self) -> None:
         """Count one end of each degraded path as degraded, since the ring uses every path.
 
-        Both ends must complain. A node with a fault of its own does not, as all peers look alike.
+        Both ends must complain. A node that is itself at fault rarely does: all peers look alike.
+        If it does by chance, the complaints of other nodes tell it from the healthy end.
         """
+        complaints = Counter(n for report in self._reports.values() for n in report.nodes(DEGRADED))
         paths = {
             (author, node): report.entries[node].verdict
             for author, report in self._reports.items()
@@ -177,7 +179,7 @@ class Selection:
         }
         while paths := {p: v for p, v in paths.items() if self.degraded.keys().isdisjoint(p)}:
             outsiders, ends = self._outsiders(), Counter(author for author, _ in paths)
-            _, _, blamed = max((node in outsiders, count, node) for node, count in ends.items())
+            *_, blamed = max((n in outsiders, count, complaints[n], n) for n, count in ends.items())
             self.degraded[blamed] = min(v for (author, _), v in paths.items() if author == blamed)
 
     def _outsiders(self) -> set[NodeId]:
