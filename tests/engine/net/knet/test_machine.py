@@ -159,7 +159,7 @@ def test_recent_unicast_is_sent_when_the_link_comes_up(is_recent: bool) -> None:
     network.form()
     for number in (1, 2):  # Only a member is tolerated, and only until the consensus timeout.
         network.submit(number, RingInstalled(RingId(NodeId(1), RingSeq(4)), (NodeId(1), NodeId(2))))
-        network.submit(number, network.plan(number, consensus_ns=60_000 * MS))
+        network.submit(number, Reconfigure(network.plan(number, consensus_ns=60_000 * MS)))
     network.lose = lambda *_: True
     network.run_until(lambda: bool(network.logged(1, LogEvent.LINK_DOWN)))
     network.submit(1, SendTo(NodeId(2), b"old"))
