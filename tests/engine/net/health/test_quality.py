@@ -25,9 +25,13 @@ def test_continuing_loss_degrades_a_peer() -> None:
     assert measured("x." * 10).degradation is Verdict.LOSSY
 
 
+def test_rare_answers_are_loss_rather_than_a_series_of_outages() -> None:
+    assert measured("..." + ("x" * 20 + ".") * 3).degradation is Verdict.LOSSY
+
+
 def test_outage_does_not_count_as_loss_while_it_leaves_the_window() -> None:
     for answers in range(1, PINGS + 1):
-        assert measured("." + "x" * 10 + "." * answers).severity[Verdict.LOSSY] == 0
+        assert measured("..." + "x" * 10 + "." * answers).severity[Verdict.LOSSY] == 0
 
 
 def test_baseline_remembers_a_degradation_that_has_just_ended() -> None:

@@ -1,8 +1,6 @@
 """Measurement of how well a peer answers: its round-trip time, packet loss and stalls."""
 
 from collections import deque
-from itertools import dropwhile
-from operator import not_
 from typing import Final
 
 from unisono._base.ids import Nanos
@@ -16,6 +14,8 @@ PINGS: Final = 64
 PINGS_MIN: Final = 24
 LOSS_RUN_MAX: Final = 6
 """The most consecutive losses that count as such. A longer run is an outage."""
+STEADY_ANSWERS: Final = 3
+"""The consecutive answers that must precede an outage. Without them, it is just very heavy loss."""
 LOSSY: Final = 0.17
 """The round-trip loss at which a peer becomes lossy. It recovers at half of that."""
 STALL_WINDOW_TIMEOUTS: Final = 6
@@ -27,13 +27,18 @@ class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
     __slots__ = (
-        "_bad_since", "_peaks", "_pings", "_round_trips", "_stalls", "degradation", "severity",
+        "_bad_since", "_newest", "_peaks", "_pings", "_round_trips", "_stalls", "_streak",
+        "degradation", "severity",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS)
         self._pings: dict[Nanos, bool] = {}
         """Whether each recent ping was answered, by the time it was sent, oldest first."""
+        self._newest = Nanos(-1)
+        """When the newest answered ping was sent."""
+        self._streak = STEADY_ANSWERS
+        """The number of consecutive answers up to that one."""
         self._stalls: deque[tuple[Nanos, int]] = deque()
         """The end and the length of each recent stall."""
         self._bad_since: dict[Verdict, Nanos] = {}
@@ -85,8 +90,19 @@ class Quality:
         """Record an answer. The round trip is None if a pause of this process distorted it."""
         if sent in self._pings:
             self._pings[sent] = True
+            if sent > self._newest:
+                self._advance(sent)
         if round_trip_ns is not None:
             self._round_trips.append(round_trip_ns)
+
+    def _advance(self, sent: Nanos) -> None:
+        """Record the newest answer, and discard the pings that it overtook if it ends an outage."""
+        missed = [time for time in self._pings if self._newest < time < sent]
+        if len(missed) > LOSS_RUN_MAX and self._streak >= STEADY_ANSWERS:
+            for time in missed:
+                del self._pings[time]
+        self._streak = 1 if missed else self._streak + 1
+        self._newest = sent
 
     def on_stall(self, length_ns: int, now: Nanos) -> None:
         """Record that the peer has just answered after a stall."""
@@ -111,22 +127,16 @@ class Quality:
         }
         for kind in self._bad_since:
             self._record_peak(kind, timing, now)
-        sustained = (
-            kind
-            for kind, since in self._bad_since.items()
-            if kind is Verdict.STUTTERING or now - since >= timing.sustain_ns
-        )
+        sustain_ns = {
+            Verdict.SLOW: timing.sustain_ns,
+            # Heavier loss is less likely to be chance, and stalls the ring while we wait.
+            Verdict.LOSSY: timing.sustain_ns / max(1, self.severity[Verdict.LOSSY]),
+            Verdict.STUTTERING: 0,
+        }
+        sustained = (k for k, since in self._bad_since.items() if now - since >= sustain_ns[k])
         self.degradation = next(sustained, None)
 
     def _loss(self) -> float:
         """Return the share of the pings that were overtaken by a later ping's answer."""
-        answered = lost = run = 0
-        # Losses at the start of the window may be the end of an outage.
-        for is_answered in dropwhile(not_, self._pings.values()):
-            if is_answered:
-                answered += 1
-                lost += run if run <= LOSS_RUN_MAX else 0
-                run = 0
-            else:
-                run += 1
-        return lost / max(answered + lost, PINGS_MIN)
+        fates = [is_answered for sent, is_answered in self._pings.items() if sent <= self._newest]
+        return fates.count(False) / max(len(fates), PINGS_MIN)
