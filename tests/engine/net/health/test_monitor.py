@@ -153,6 +153,14 @@ def test_degraded_node_is_quarantined_until_it_recovers(
 
 
 @pytest.mark.long
+def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers() -> None:
+    cluster = formed(5, Deployment("ust", token_ms=1_000))
+    cluster.degrade("loss 3 0.9")
+    cluster.wait(4)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2, 4, 5), 0)
+
+
+@pytest.mark.long
 def test_flapping_node_disturbs_the_ring_only_twice() -> None:
     cluster = formed()
     cluster.degrade("stutter 3 5000 6000")

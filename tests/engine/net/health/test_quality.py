@@ -1,7 +1,7 @@
 """Tests of the measurements that decide whether a peer is degraded."""
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.net.health.quality import PINGS, Quality
+from unisono._engine.net.health.quality import PINGS, PINGS_MIN, Quality
 from unisono._engine.net.health.reports import Verdict
 from unisono._engine.net.health.timing import Timing
 
@@ -23,6 +23,10 @@ def measured(pings: str) -> Quality:
 
 def test_continuing_loss_degrades_a_peer() -> None:
     assert measured("x." * 10).degradation is Verdict.LOSSY
+
+
+def test_long_run_of_answers_ends_the_degradation() -> None:
+    assert measured("x." * 20 + "." * PINGS_MIN).degradation is None
 
 
 def test_rare_answers_are_loss_rather_than_a_series_of_outages() -> None:

@@ -15,7 +15,7 @@ from unisono._engine.net.health.timing import NEVER, RETRY_FOR_NS, RETRY_NS, Tim
 from unisono._engine.net.links.links import Links
 
 ONE_WAY_TIMEOUTS: Final = 3
-"""How many timeouts may pass without a pong while the peer's other packets arrive.
+"""How many failover timeouts may pass without a pong while the peer's other packets arrive.
 
 A lossy or overloaded peer can look like this for a while.
 """
@@ -166,8 +166,10 @@ class PeerHealth:
             return NEVER
         if self.state is Verdict.HEALTHY:
             return Nanos(expected_at + timing.suspect_ns)
+        if not timing.is_fast:  # a token timeout is long enough for a lossy or overloaded peer
+            return Nanos(expected_at + timing.timeout_ns)
         silent_at = max(expected_at, self.links.received_at) + timing.timeout_ns
-        silent_at += self._slack_at(expected_at) if timing.is_fast else 0
+        silent_at += self._slack_at(expected_at)
         return Nanos(min(silent_at, expected_at + ONE_WAY_TIMEOUTS * timing.timeout_ns))
 
     def judge(self, timing: Timing, now: Nanos) -> None:

@@ -103,6 +103,8 @@ class Quality:
                 del self._pings[time]
         self._streak = 1 if missed else self._streak + 1
         self._newest = sent
+        if self._streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
+            self._pings = {time: ok for time, ok in self._pings.items() if ok or time > sent}
 
     def on_stall(self, length_ns: int, now: Nanos) -> None:
         """Record that the peer has just answered after a stall."""
