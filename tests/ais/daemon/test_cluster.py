@@ -130,8 +130,10 @@ async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
     await cluster.until(lambda: cluster.services[2].status()["ais"]["serves"])
     handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
-    expected = [line for line in cluster.lines if "has diverged (" in line]
-    assert expected == ["AIS: Replica on node 2 has diverged (digest mismatch)"] * 3
+    # The other nodes log it too, unless node 2 leaves the view before they apply the last digest.
+    logged = [line for line in cluster.lines if "has diverged (" in line]
+    assert set(logged) == {"AIS: Replica on node 2 has diverged (digest mismatch)"}
+    assert len(logged) <= 3
     differences = [cluster.services[n].status()["ais"]["differences"] for n in (1, 2, 3)]
     assert differences == [0, 1, 0]
     assert not client.notifications
