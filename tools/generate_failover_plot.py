@@ -63,7 +63,7 @@ def _panel(panel: Panel, rows: list[Row]) -> Iterator[str]:
     yield _text((LEFT + right) / 2, TOP - 16, panel.title, extra=' font-weight="bold"')
     for tick in (10.0**exponent for exponent in range(low, high + 1)):
         yield f'<path d="M{LEFT} {y_of(tick):.1f}H{right}" stroke="#ddd"/>'
-        yield _text(LEFT - 8, y_of(tick) + 4, f"{tick:,.10g}", "end")
+        yield _text(LEFT - 8, y_of(tick) + 4, f"{tick:,.10g}".replace(",000,000", "M"), "end")
     for nodes in sizes:
         yield _text(x_of(nodes), bottom + 18, str(nodes))
     yield _text((LEFT + right) / 2, bottom + 36, "nodes")
