@@ -147,7 +147,7 @@ def test_non_regular_key_file_is_rejected_without_blocking(tmp_path: Path, kind:
         read_key_file(path, 4096)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to somebody else")
+@pytest.mark.root
 def test_key_file_of_another_user_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "authkey"
     path.write_bytes(bytes(128))
