@@ -153,9 +153,10 @@ def test_degraded_node_is_quarantined_until_it_recovers(
 
 
 @pytest.mark.long
-def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers() -> None:
+@pytest.mark.parametrize("loss", [0.8, 0.9])
+def test_almost_silent_node_does_not_cost_quorum_with_corosync_timers(loss: float) -> None:
     cluster = formed(5, Deployment("ust", token_ms=1_000))
-    cluster.degrade("loss 3 0.9")
+    cluster.degrade(f"loss 3 {loss}")
     cluster.wait(4)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2, 4, 5), 0)
 
@@ -168,6 +169,35 @@ def test_flapping_node_disturbs_the_ring_only_twice() -> None:
     assert seen(cluster).ring_changes == 3
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["stutter 3 5000 6000", "flap 3 4000 7000"])
+def test_newcomer_that_fails_immediately_gets_no_second_chance(fault: str) -> None:
+    cluster = gray_cluster(3, FAST, checkers=[Liveness()])
+    cluster.form([1, 2])
+    cluster.wait(3)
+    cluster.meter.reset()
+    cluster.start(NodeId(3))
+    cluster.wait(2)
+    cluster.degrade(fault)
+    cluster.wait(15)
+    assert (seen(cluster).members, seen(cluster).ring_changes) == ((1, 2), 2)
+    cluster.restore()
+    cluster.wait(5)
+    assert seen(cluster).members == (1, 2, 3)
+
+
+@pytest.mark.long
+def test_repeated_outages_exclude_a_node_under_corosync_timers() -> None:
+    """Each outage is shorter than the token timeout, and a pause of that length is tolerated."""
+    cluster = formed(3, Deployment("knet", token_ms=5_000))
+    cluster.degrade("flap 3 4000 7000")
+    cluster.wait(7)
+    assert seen(cluster).members == (1, 2, 3)
+    cluster.wait(18)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 2), 0)
+    assert seen(cluster).stalled_ns < 11_000 * MS
+
+
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])
 def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
     cluster = formed()
@@ -177,6 +207,21 @@ def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
     cluster.degrade(failure)
     cluster.wait(4)
     assert (seen(cluster).members, seen(cluster).quorum_losses) == ((1, 3), 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "members"), [("stutter 3 200 250", (1, 2)), ("stutter all 200 250", (1, 2, 3))]
+)
+def test_short_pauses_delay_admission_unless_all_nodes_have_them(
+    fault: str, members: tuple[int, ...]
+) -> None:
+    cluster = gray_cluster(3, Deployment("knet", token_ms=5_000), checkers=[Liveness()])
+    cluster.form([1, 2])
+    cluster.start(NodeId(3))
+    cluster.degrade(fault)
+    cluster.wait(15)
+    assert seen(cluster).members == members
 
 
 @pytest.mark.parametrize("fault", ["stutter 3 1500 1800", "flap 3 1200 1500"])

@@ -16,7 +16,7 @@ def measured(pings: str) -> Quality:
         now = Nanos(number * TIMING.heartbeat_ns)
         quality.on_ping(now)
         if fate != "x":
-            quality.on_pong(now, ROUND_TRIPS_NS[fate])
+            quality.on_pong(now, ROUND_TRIPS_NS[fate], TIMING)
             quality.update(TIMING, now)
     return quality
 

@@ -132,12 +132,12 @@ class Exclusions:
         # these members in one step, because those that still hear it would adopt a partial list.
         alone_at = Nanos(min((peer.since for peer in lost), default=0) + timing.timeout_ns)
         for peer in lost:
-            if not timing.is_fast and peer.state is not Verdict.NARROW:  # a pause cannot cause that
-                # Totem's timers take as long, unless a node that joins meanwhile restarts them.
-                times[peer.node] = Nanos(peer.since + timing.repair_ns)
-            else:
-                corroborated_at = self._quorum_at(selection.witnesses(peer.node), selection)
-                times[peer.node] = min(alone_at, max(corroborated_at, self._settled_at))
+            # Totem's timers wait this long too, unless a node that joins meanwhile restarts them.
+            # They tolerate pauses and outages, neither of which makes a path narrow.
+            repair_ns = 0 if peer.state is Verdict.NARROW else timing.repair_ns
+            corroborated_at = self._quorum_at(selection.witnesses(peer.node), selection)
+            due = max(peer.since + repair_ns, corroborated_at, self._settled_at)
+            times[peer.node] = Nanos(min(alone_at + repair_ns, due))
         return times
 
     def _quorum_at(self, nodes: Collection[NodeId], selection: Selection) -> Nanos:

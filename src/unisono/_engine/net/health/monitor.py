@@ -114,7 +114,8 @@ class HealthMonitor:
                     peer.is_member = False
                 elif node in members and not peer.is_member and node not in self.excluded:
                     peer.is_member = True
-                    peer.quarantine.on_joined(now)
+                    is_latecomer = now - peer.added_at > self._timing.quarantine_ns
+                    peer.quarantine.on_joined(now, is_latecomer=is_latecomer)
         self._request_evaluation(now)
 
     def on_frames_sent(self, now: Nanos) -> bool:
@@ -195,12 +196,26 @@ class HealthMonitor:
                 # libknet needs about this long for a link. Being quicker would let in stuttering
                 # nodes that Corosync keeps out, and then Corosync's timers would protect them.
                 peer.quarantine.begin(self._timing.token_ns * 5 // 8)
+        if peer.quarantine.is_active and self._is_jittery_outlier(peer, now):
+            peer.quarantine.restart(now)
         if peer.quarantine.try_end(now):
             self._request_evaluation(now)
         # Degradation is relative to the other peers, so it can change with any measurement.
         if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
             self._request_evaluation(now)
         self._schedule(peer, now)
+
+    def _is_jittery_outlier(self, peer: PeerHealth, now: Nanos) -> bool:
+        """Return True if `peer` has just been late again, and most of the others are punctual.
+
+        Corosync's timers tolerate short pauses in a member, so only admission can keep them out.
+        """
+        if self._timing.is_fast or peer.late_at[-1] != now:
+            return False
+        since = now - self._timing.token_ns
+        others = [each for each in self._peers.values() if each.is_member]
+        jittery = sum(each.late_at[-1] > since for each in others)
+        return peer.late_at[0] > since and 2 * jittery < len(others)
 
     # -- timers ------------------------------------------------------------------------------------
 

@@ -31,8 +31,8 @@ class PeerHealth:
     __slots__ = (
         "_alerted_at", "_answered_at", "_busy_ticks", "_current_at", "_extra_pings", "_frames",
         "_incarnation", "_pinged_at", "_resumed_at", "_sampled_at", "_slack", "_waiting_since",
-        "added_at", "failover_ms", "is_member", "is_unseen", "links", "node", "quality",
-        "quarantine", "since", "state",
+        "added_at", "failover_ms", "is_member", "is_unseen", "late_at", "links", "node",
+        "quality", "quarantine", "since", "state",
     )  # fmt: skip
 
     def __init__(self, node: NodeId, links: Links, now: Nanos) -> None:
@@ -49,6 +49,8 @@ class PeerHealth:
         """When `state` last changed."""
         self.failover_ms: int | None = None
         """The peer's own `totem.failover_timeout`, if it has reported one."""
+        self.late_at = -NEVER, -NEVER
+        """When the last two late pongs arrived, oldest first."""
         self.quality = Quality()
         self.quarantine = Quarantine()
         self._waiting_since: Nanos | None = None
@@ -88,12 +90,13 @@ class PeerHealth:
         overdue_ns = now - self._expected_at
         if overdue_ns >= timing.probe_ns and self.state not in BROKEN:
             self._extra_pings = OBSERVED_PINGS
+            self.late_at = self.late_at[-1], now
         if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
             self.quality.on_stall(overdue_ns, now)
             self._current_at = Nanos(now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns))
         self._waiting_since = None
         self._answered_at = now
-        self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None)
+        self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None, timing)
         self.quality.update(timing, now)
         # Late pongs alone do not admit a peer to the ring until it is clear how slow it is.
         is_measured = now - sent < timing.slow_ns or self.quality.degradation is Verdict.SLOW

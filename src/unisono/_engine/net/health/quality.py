@@ -27,8 +27,8 @@ class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
     __slots__ = (
-        "_bad_since", "_newest", "_peaks", "_pings", "_round_trips", "_stalls", "_streak",
-        "degradation", "severity",
+        "_bad_since", "_newest", "_outage_end", "_peaks", "_pings", "_round_trips", "_stalls",
+        "_streak", "degradation", "severity",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -39,6 +39,8 @@ class Quality:
         """When the newest answered ping was sent."""
         self._streak = STEADY_ANSWERS
         """The number of consecutive answers up to that one."""
+        self._outage_end: Nanos | None = None
+        """When the last long outage ended."""
         self._stalls: deque[tuple[Nanos, int]] = deque()
         """The end and the length of each recent stall."""
         self._bad_since: dict[Verdict, Nanos] = {}
@@ -86,25 +88,37 @@ class Quality:
             del self._pings[next(iter(self._pings))]
         self._pings[now] = False
 
-    def on_pong(self, sent: Nanos, round_trip_ns: int | None) -> None:
+    def on_pong(self, sent: Nanos, round_trip_ns: int | None, timing: Timing) -> None:
         """Record an answer. The round trip is None if a pause of this process distorted it."""
         if sent in self._pings:
             self._pings[sent] = True
             if sent > self._newest:
-                self._advance(sent)
+                self._advance(sent, timing)
         if round_trip_ns is not None:
             self._round_trips.append(round_trip_ns)
 
-    def _advance(self, sent: Nanos) -> None:
+    def _advance(self, sent: Nanos, timing: Timing) -> None:
         """Record the newest answer, and discard the pings that it overtook if it ends an outage."""
         missed = [time for time in self._pings if self._newest < time < sent]
-        if len(missed) > LOSS_RUN_MAX and self._streak >= STEADY_ANSWERS:
+        is_outage = len(missed) > LOSS_RUN_MAX and self._streak >= STEADY_ANSWERS
+        if is_outage and not self._record_outage(missed[0], sent, timing):
             for time in missed:
                 del self._pings[time]
         self._streak = 1 if missed else self._streak + 1
         self._newest = sent
         if self._streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
             self._pings = {time: ok for time, ok in self._pings.items() if ok or time > sent}
+
+    def _record_outage(self, start: Nanos, end: Nanos, timing: Timing) -> bool:
+        """Return True if the path is flapping, in which case the outage counts as loss.
+
+        This concerns outages that are too short for Corosync's timers, but long enough for libknet
+        to take a link down. A pause is not one of them, since its pings are answered in the end.
+        """
+        if timing.is_fast or end - start < timing.slow_ns:
+            return False
+        previous, self._outage_end = self._outage_end, end
+        return previous is not None and start - previous < timing.quarantine_ns
 
     def on_stall(self, length_ns: int, now: Nanos) -> None:
         """Record that the peer has just answered after a stall."""
