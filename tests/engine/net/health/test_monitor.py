@@ -198,6 +198,17 @@ def test_repeated_outages_exclude_a_node_under_corosync_timers() -> None:
     assert seen(cluster).stalled_ns < 11_000 * MS
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("period_ms", "members"), [(1_700, (1, 2)), (3_000, (1, 2, 3))])
+def test_pauses_that_break_the_ring_are_tolerated_only_if_they_are_apart(
+    period_ms: int, members: tuple[int, ...]
+) -> None:
+    cluster = formed(3, TOLERANT)
+    cluster.degrade(f"stutter 3 1500 {period_ms}")
+    cluster.wait(8)
+    assert (seen(cluster).members, seen(cluster).quorum_losses) == (members, 0)
+
+
 @pytest.mark.parametrize("failure", ["stop 2", "crash 2", "cut 2"])
 def test_quarantined_node_returns_when_its_vote_is_needed(failure: str) -> None:
     cluster = formed()

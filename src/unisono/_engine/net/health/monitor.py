@@ -112,7 +112,9 @@ class HealthMonitor:
             for node, peer in self._peers.items():
                 if node not in members and peer.state is Verdict.HEALTHY:
                     peer.is_member = False
-                elif node in members and not peer.is_member and node not in self.excluded:
+                elif node in members and peer.is_member:
+                    peer.quality.on_ring_reformed(self._timing, now)
+                elif node in members and node not in self.excluded:
                     peer.is_member = True
                     is_latecomer = now - peer.added_at > self._timing.quarantine_ns
                     peer.quarantine.on_joined(now, is_latecomer=is_latecomer)

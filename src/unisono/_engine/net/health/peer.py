@@ -94,6 +94,8 @@ class PeerHealth:
         if overdue_ns >= timing.suspect_ns and timing.is_fast and self.state is not Verdict.ABSENT:
             self.quality.on_stall(overdue_ns, now)
             self._current_at = Nanos(now + min(overdue_ns, ONE_WAY_TIMEOUTS * timing.timeout_ns))
+        if overdue_ns >= timing.slow_ns and not timing.is_fast and self.is_member:
+            self.quality.on_pause(self._expected_at, now)
         self._waiting_since = None
         self._answered_at = now
         self.quality.on_pong(sent, now - sent if sent >= self._resumed_at else None, timing)

@@ -1,6 +1,7 @@
 """Measurement of how well a peer answers: its round-trip time, packet loss and stalls."""
 
 from collections import deque
+from math import ceil
 from typing import Final
 
 from unisono._base.ids import Nanos
@@ -27,8 +28,8 @@ class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
     __slots__ = (
-        "_bad_since", "_newest", "_outage_end", "_peaks", "_pings", "_round_trips", "_stalls",
-        "_streak", "degradation", "severity",
+        "_bad_since", "_newest", "_outage_end", "_pauses", "_peaks", "_pings", "_round_trips",
+        "_stalls", "_streak", "degradation", "severity",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -41,6 +42,8 @@ class Quality:
         """The number of consecutive answers up to that one."""
         self._outage_end: Nanos | None = None
         """When the last long outage ended."""
+        self._pauses: deque[tuple[Nanos, Nanos]] = deque(maxlen=2)
+        """The start and the end of the last long pauses, under Corosync's timers."""
         self._stalls: deque[tuple[Nanos, int]] = deque()
         """The end and the length of each recent stall."""
         self._bad_since: dict[Verdict, Nanos] = {}
@@ -118,11 +121,28 @@ class Quality:
         if timing.is_fast or end - start < timing.slow_ns:
             return False
         previous, self._outage_end = self._outage_end, end
-        return previous is not None and start - previous < timing.quarantine_ns
+        return previous is not None and start - previous < timing.timeout_ns
 
     def on_stall(self, length_ns: int, now: Nanos) -> None:
         """Record that the peer has just answered after a stall."""
         self._stalls.append((now, length_ns))
+
+    def on_pause(self, start: Nanos, end: Nanos) -> None:
+        """Record a pause that was long enough for libknet to take a link down."""
+        self._pauses.append((start, end))
+
+    def on_ring_reformed(self, timing: Timing, now: Nanos) -> None:
+        """Count the peer as stuttering if it has broken the ring by pausing twice in a row.
+
+        The time between the pauses is too short for libknet to bring a link up again. Corosync
+        therefore sees a single pause, and excludes the peer too.
+        """
+        if len(self._pauses) < 2:
+            return
+        (_, previous_end), (start, end) = self._pauses
+        if start - previous_end < timing.slow_ns and now - end < timing.suspect_ns:
+            self._stalls += [(now, timing.timeout_ns)] * ceil(STUTTERING * STALL_WINDOW_TIMEOUTS)
+            self.update(timing, now)
 
     def update(self, timing: Timing, now: Nanos) -> None:
         """Recompute `severity` and `degradation`."""
