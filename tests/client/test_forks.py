@@ -12,7 +12,7 @@ import unisono
 from tests.client.fake_daemon import FakeDaemon, ThreadedDaemon, daemon_in_thread
 from tests.support import forked
 from unisono import Gap, Message, blocking
-from unisono._linux import forks
+from unisono._os import forks
 
 PARENT_AND_CHILD = """
 import asyncio, os, sys, threading

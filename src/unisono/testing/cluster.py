@@ -26,10 +26,10 @@ from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
-from unisono._linux.entropy import source as entropy
 from unisono._linux.lease_host import ProcessIdentity, lease_host
 from unisono._linux.qb.endpoint import Endpoint
-from unisono._linux.wall_clock import clock as wall_clock
+from unisono._os.entropy import source as entropy
+from unisono._os.wall_clock import clock as wall_clock
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.replicated._aio.store import store_factory
 from unisono.testing._simulator import cluster as simulated

@@ -9,7 +9,7 @@ import pytest
 from unisono import ais
 from unisono._base.errors import ClusterError
 from unisono._base.ids import SECOND, NodeId
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 from unisono.testing import Cluster
 
 YEAR = 365 * 86_400

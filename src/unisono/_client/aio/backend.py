@@ -33,8 +33,8 @@ from unisono._client.limits import (
     CLIENT_INBOX_BYTES_RESUME,
     CLIENT_UNREAD_SECONDS_MAX,
 )
-from unisono._linux import forks
 from unisono._linux.qb.endpoint import Endpoint
+from unisono._os import forks
 
 __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 

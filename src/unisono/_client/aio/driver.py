@@ -15,7 +15,7 @@ from unisono._client.aio.leaks import call, close_leaked
 from unisono._client.aio.waiters import Waiters
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.socket_core import SocketCore
-from unisono._linux import forks
+from unisono._os import forks
 
 _Core = TypeVar("_Core", bound=SocketCore)
 

@@ -31,8 +31,8 @@ from unisono._client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS
 from unisono._client.stream import StreamCore
 from unisono._client.sync.clock import now, sleep
 from unisono._client.sync.driver import SocketDriver
-from unisono._linux import forks
 from unisono._linux.qb.endpoint import Endpoint
+from unisono._os import forks
 
 __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 

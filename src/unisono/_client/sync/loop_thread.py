@@ -18,7 +18,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
 from unisono._client.sync.deadline import current_deadline
-from unisono._linux import forks
+from unisono._os import forks
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

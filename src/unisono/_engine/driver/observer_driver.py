@@ -9,7 +9,7 @@ from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.ring_interface import Log
 from unisono._engine.diagnosis import Observer, Reading
 from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 
 if TYPE_CHECKING:
     from unisono._base.status import Diagnosis, PauseCounts

@@ -28,7 +28,7 @@ from unisono._engine.net.sockets.secure_factory import SecureOwner, open_secure_
 from unisono._engine.net.ust.context import Context, Keyring
 from unisono._engine.net.ust.rotation import Rotation
 from unisono._engine.net.ust.sender_keys import CIPHERS
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 
 if TYPE_CHECKING:
     from unisono._base.status import DiskWriteStatus

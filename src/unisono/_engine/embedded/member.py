@@ -35,7 +35,7 @@ from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.totem import Start
-from unisono._linux import forks
+from unisono._os import forks
 from unisono._runtime.logs.daemon_log import failure_text
 
 if TYPE_CHECKING:

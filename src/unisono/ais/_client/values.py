@@ -4,7 +4,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.ids import SECOND
 from unisono._base.limits import KIB, MIB
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 from unisono.ais._wire.ckpt import CheckpointAttributes, CreationFlag
 from unisono.ais._wire.msg import PRIORITIES, QueueAttributes
 from unisono.ais._wire.objects import END

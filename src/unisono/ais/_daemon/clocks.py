@@ -3,7 +3,7 @@
 import asyncio
 
 from unisono._base.ids import SECOND
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 from unisono.ais._services.clock import CLOCK_TOLERANCE_NS, ClusterClock
 from unisono.ais._services.context import Context
 

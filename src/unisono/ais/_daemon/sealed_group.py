@@ -17,7 +17,7 @@ from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._linux.entropy import random_bytes
+from unisono._os.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._daemon.sealed_members import SealedMembers

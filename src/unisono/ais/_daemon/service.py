@@ -19,7 +19,7 @@ from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
 from unisono._linux.peer import maps_all_uids
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.admission import Admission

@@ -14,9 +14,9 @@ from typing import Final, TypeAlias
 from msgspec import DecodeError, msgpack
 
 from unisono._base.errors import UnisonoError, WireError
-from unisono._linux import forks
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials
+from unisono._os import forks
 from unisono.replicated._admin.socket_protocol import (
     LENGTH_BYTES,
     REQUEST_BYTES_MAX,

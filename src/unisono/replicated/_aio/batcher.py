@@ -14,8 +14,8 @@ from threading import get_ident
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, Diverged, UsageError
-from unisono._linux.entropy import random_bytes
-from unisono._linux.wall_clock import wall_time
+from unisono._os.entropy import random_bytes
+from unisono._os.wall_clock import wall_time
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine

@@ -11,8 +11,8 @@ from typing import Final
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
-from unisono._linux.entropy import random_bytes
-from unisono._linux.wall_clock import wall_time
+from unisono._os.entropy import random_bytes
+from unisono._os.wall_clock import wall_time
 from unisono.replicated._aio.envelope import unwrap, wrap
 from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Store

@@ -9,8 +9,8 @@ from itertools import count
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._linux import forks
 from unisono._linux.lease_host import lease_host
+from unisono._os import forks
 from unisono.replicated._aio.handle import Handle
 from unisono.replicated._aio.leases import MAJORITY_POLL_SECONDS, Coordinator, default_lease
 from unisono.replicated._aio.session import Session

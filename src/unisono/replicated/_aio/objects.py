@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import UsageError
-from unisono._linux import forks
+from unisono._os import forks
 from unisono.replicated._aio.batcher import fail_all
 from unisono.replicated._aio.events import Watch
 from unisono.replicated._aio.handle import Handle

@@ -12,7 +12,7 @@ from typing import Final, Protocol, TypeAlias
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
-from unisono._linux import forks
+from unisono._os import forks
 from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.events import Synced, Waiting
 from unisono.replicated._aio.interfaces import GroupProvider, Store

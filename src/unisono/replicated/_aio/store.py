@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
-from unisono._linux import forks
+from unisono._os import forks
 from unisono.replicated._aio.interfaces import Store
 from unisono.replicated._protocol.storage import Contents, Transaction
 from unisono.replicated._storage.layout import LogFiles

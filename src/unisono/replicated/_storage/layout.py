@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
-from unisono._linux import forks
 from unisono._linux.atomic_file import sync_directory
+from unisono._os import forks
 
 MAIN_STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"

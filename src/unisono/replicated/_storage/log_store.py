@@ -8,9 +8,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
-from unisono._linux import forks
-from unisono._linux.entropy import random_bytes
 from unisono._linux.memory import leak_reference
+from unisono._os import forks
+from unisono._os.entropy import random_bytes
 from unisono.replicated._protocol.storage import (
     Contents,
     Transaction,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
 from unisono._linux.atomic_file import sync_directory, write_atomically
-from unisono._linux.entropy import random_bytes
+from unisono._os.entropy import random_bytes
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
 from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record

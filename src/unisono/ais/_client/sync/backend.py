@@ -21,7 +21,7 @@ from unisono._client.discovery import connect_ais
 from unisono._client.sync.clock import now, sleep
 from unisono._client.sync.driver import SocketDriver
 from unisono._client.sync.retry import is_try_again, retry
-from unisono._linux import forks
+from unisono._os import forks
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Self
 
 from unisono._base.ids import SECOND
-from unisono._linux.wall_clock import wall_time
+from unisono._os.wall_clock import wall_time
 from unisono.ais._client.sync.backend import now, sleep
 from unisono.ais._client.values import nanoseconds
 from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing

@@ -1,0 +1,1 @@
+"""Operating system services that need nothing specific to Linux, and so are open to clients."""
