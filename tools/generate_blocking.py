@@ -111,6 +111,7 @@ def strip_keywords(source: str) -> str:
 
 def strip_async_only(source: str) -> str:
     """Remove the lines and sections that are marked "only with an event loop"."""
+    source = source.replace("(ObjectApi):", ":")  # the blocking one is written by hand
     source = re.sub(r"(?m)^.*  # only with an event loop\n", "", source)
     return re.sub(r"(?ms)^( *)# -- only with an event loop -+\n.*?(?=^\1# -- )", "", source)
 

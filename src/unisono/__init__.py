@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono._client.aio.group import Group
     from unisono._client.aio.node import Node, connect
+    from unisono._client.remote.client import Client, client
     from unisono._engine.embedded.node import embedded
     from unisono.replicated._aio.events import Synced, Waiting
     from unisono.replicated._aio.replica import Replica, replicate
@@ -60,6 +61,7 @@ else:
                 "Ring",
                 "View",
             ),
+            "unisono._client.remote.client": ("Client", "client"),
             "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
             "unisono.replicated._aio.events": ("Synced", "Waiting"),
@@ -69,6 +71,7 @@ else:
 
 __all__ = [
     "Batch",
+    "Client",
     "ClusterError",
     "ClusterTimeout",
     "CommitUnknown",
@@ -90,6 +93,7 @@ __all__ = [
     "WireError",
     "ais",
     "blocking",
+    "client",
     "connect",
     "embedded",
     "replicate",

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from unisono._client.sync.deadline import timeout
     from unisono._client.sync.group import Group
     from unisono._client.sync.object_node import Node, connect
+    from unisono._client.sync.remote import Client, client
     from unisono._client.sync.store import StoreAdmin
     from unisono._engine.embedded.blocking_node import embedded
 else:
@@ -53,12 +54,14 @@ else:
                 "Ring",
                 "View",
             ),
+            "unisono._client.sync.remote": ("Client", "client"),
             "unisono._engine.embedded.blocking_node": ("embedded",),
         },
     )
 
 __all__ = [
     "Batch",
+    "Client",
     "ClusterError",
     "ClusterTimeout",
     "CommitUnknown",
@@ -74,6 +77,7 @@ __all__ = [
     "UnisonoError",
     "UsageError",
     "View",
+    "client",
     "connect",
     "embedded",
     "timeout",

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+import unisono
 from unisono import blocking
-from unisono._client import aio
 from unisono._client.sync.group import Group
 from unisono._client.sync.node import Node
 
@@ -53,10 +53,10 @@ def public_names(cls: type[object]) -> set[str]:
 
 
 def test_blocking_node_has_the_same_public_names() -> None:
-    assert public_names(blocking.Node) == public_names(aio.Node)
+    assert public_names(blocking.Node) == public_names(unisono.Node)
 
 
-@pytest.mark.parametrize(("generated", "original"), [(Node, aio.Node), (Group, aio.Group)])
+@pytest.mark.parametrize(("generated", "original"), [(Node, unisono.Node), (Group, unisono.Group)])
 def test_generated_class_mirrors_asyncio_class(
     generated: type[object],
     original: type[object],

@@ -35,3 +35,9 @@ SESSIONS_MAX: Final = 1_024
 """Number of clients whose last request is remembered. The longest absent is discarded."""
 LOCK_REQUESTS_MAX: Final = 50_000
 """Maximum number of locks that one member holds or awaits. Further requests are rejected."""
+
+# -- remote clients --------------------------------------------------------------------------------
+REMOTE_SESSIONS_MAX: Final = 16_384
+"""Number of remote clients whose last request is remembered. An absent one makes room for more."""
+REMOTE_GRACE_SECONDS: Final = 10.0
+"""How long a disconnected client keeps its open objects and reservations."""

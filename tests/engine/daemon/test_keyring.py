@@ -24,7 +24,7 @@ from unisono._base.errors import CsError
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.stream_protocol import Verb
-from unisono._client import aio
+from unisono._client.aio import node as aio
 from unisono._engine.driver.key_files import load_authkeys
 from unisono._engine.driver.keyring_driver import KeyFiles
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys

@@ -18,7 +18,7 @@ from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.log_events import LogEvent
-from unisono._client import aio
+from unisono._client.aio import node as aio
 from unisono._engine.daemon.ring_id_file import RingIdFile
 from unisono._runtime import disk_writer
 

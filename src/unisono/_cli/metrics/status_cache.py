@@ -13,7 +13,7 @@ from typing import TypeAlias
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._cli.limits import METRICS_QUERY_INTERVAL_SECONDS, METRICS_TIMEOUT_SECONDS
-from unisono._client import aio
+from unisono._client.aio import node as aio
 from unisono._client.discovery import connect_stream, fenced_endpoint
 from unisono._client.metrics.metric_table import measure_down, measure_status
 from unisono._client.metrics.metrics import Measured

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import WATCH_TIMEOUT_SECONDS
 from unisono._cli.watch.history import History, Timestamp
-from unisono._client import aio
+from unisono._client.aio import node as aio
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import status_endpoint
 

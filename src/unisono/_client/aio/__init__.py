@@ -5,8 +5,3 @@ start no task or thread that outlives a call, although the libqb handshake brief
 tools/generate_blocking.py generates the blocking client from `retry`, `session`, `group` and
 `node`.
 """
-
-from unisono._client.aio.group import Group
-from unisono._client.aio.node import Node, connect
-
-__all__ = ["Group", "Node", "connect"]

@@ -8,7 +8,7 @@ import socket
 import weakref
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from unisono._base.errors import WireError
 from unisono._client.aio.leaks import call, close_leaked
@@ -17,6 +17,7 @@ from unisono._client.aio.watched_socket import Socket
 from unisono._client.socket_core import SocketCore
 from unisono._os import forks
 
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _Core = TypeVar("_Core", bound=SocketCore)
 
 
@@ -81,7 +82,7 @@ class SocketDriver(ABC, Generic[_Core]):
         core = self.core
         try:
             while core.unsent_bytes and self._is_open:
-                core.sent(self._socket.sendmsg(core.output(), (), socket.MSG_NOSIGNAL))
+                core.sent(self._socket.sendmsg(core.output(), (), _SEND_FLAGS))
         except BlockingIOError:
             self._set_write_blocked(True)
         except OSError as error:

@@ -6,17 +6,18 @@ import asyncio
 import json
 import os
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
-from unisono._base.limits import GRACE_SECONDS
 from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.backend import Lock as Mutex
 from unisono._client.aio.group import Group
+from unisono._client.aio.object_api import ObjectApi
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import find_instance, parse_protocol
@@ -24,17 +25,15 @@ from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
     MemberOptions,
     parse_member_options,
-    reject_file_argument,
 )
 
 if TYPE_CHECKING:
+    from unisono._client.gateway.server import Gateway
     from unisono.replicated._admin.live import StoreAdmin
-    from unisono.replicated._aio.events import Watch
-    from unisono.replicated._aio.interfaces import OpenObject
     from unisono.replicated._aio.lock_client import LockClient
-    from unisono.replicated._aio.locks import Barrier, Leader, Lock
     from unisono.replicated._aio.member import Member as ClusterMember
-    from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
+    from unisono.replicated._aio.session import Session
+    from unisono.replicated._core.replicated_object import Replicated
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -90,7 +89,7 @@ def connect(
 # -- the node --------------------------------------------------------------------------------------
 
 
-class Node:
+class Node(ObjectApi):
     """A connection to the local daemon, through which groups and replicated objects are opened.
 
     Create a node with `connect` or `embedded`, and open it with `async with`. Leaving the block
@@ -114,7 +113,6 @@ class Node:
         "_groups",
         "_member_lock",  # only with an event loop
         "_member_options",  # only with an event loop
-        "_objects",  # only with an event loop
         "_reconnect",
         "_timeout",
     )
@@ -138,7 +136,7 @@ class Node:
         self._member_options = MemberOptions()  # only with an event loop
         self._member_lock = Mutex()  # only with an event loop
         self._cluster_member: ClusterMember | None = None  # only with an event loop
-        self._objects: set[OpenObject] = set()  # only with an event loop
+        super().__init__()  # only with an event loop
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -202,49 +200,25 @@ class Node:
 
     # -- only with an event loop -------------------------------------------------------------------
 
-    def replicated(
-        self,
-        name: str | bytes,
-        kind: type[S],
-        *,
-        writes: Writes = "majority",
-        watch: Watch | None = None,
-        verify_replay: bool = True,
-        file: None = None,
-    ) -> ReplicatedContextManager[S]:
-        """Open a replicated object, creating it if it does not exist.
+    def serve(self, *addresses: str) -> AbstractAsyncContextManager[Gateway]:
+        """Accept remote clients for the duration of an `async with` block.
 
-        `await node.replicated(...)` keeps the object open until the node is closed, whereas `async
-        with` closes it at the end of the block. Both wait until the local replica is in sync.
-        Connect with `reconnect=True` for the object to survive a restart of the daemon.
+        Clients, which `unisono.client` creates, use this member's objects and locks without voting.
 
         Args:
-            name: The name of the object. A string is encoded as UTF-8.
-            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
-            writes: With "majority", committed writes survive as long as a majority of the voters
-                does. With "always", every partition accepts writes, and the class must define a
-                `merge` method. The two modes have separate objects, even under the same name.
-            watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
-            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
-                effects than they had originally. Pass False once to accept the new effects.
-            file: No longer supported. Pass `data_dir` when creating the node.
+            *addresses: Where to listen. A Unix socket is given as `"unix:PATH"`, and admits the
+                processes of this user and of root.
 
         Returns:
-            An awaitable and asynchronous context manager that produces the object.
+            An asynchronous context manager.
 
         Raises:
-            UsageError: If an argument is invalid. Awaiting the result raises it if the object is
-                already open on this node, or if the class is incompatible with the object.
-            Diverged: On awaiting the result, if the replay fails as described above.
-            StorageError: On awaiting the result, if the data directory cannot be used.
+            UsageError: On entering the block, if an address is invalid or the node is not open.
+            ConfigError: On entering the block, if an address cannot be used.
         """
-        from unisono.replicated._aio.objects import ReplicatedContextManager
+        from unisono._client.gateway.listeners import serve
 
-        if file is not None:
-            reject_file_argument()
-        return ReplicatedContextManager(
-            self, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
-        )
+        return serve(self._member, addresses)
 
     @property
     def store(self) -> StoreAdmin:
@@ -266,6 +240,14 @@ class Node:
                 await member.start(options.voters)
                 self._cluster_member = member
             return member
+
+    async def _shared_session(self) -> Session:
+        return (await self._member()).session
+
+    async def _mergeable_session(
+        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
+    ) -> Session:
+        return await (await self._member()).open_mergeable(name, cls, verify_replay=verify_replay)
 
     async def _lock_client(self) -> LockClient:
         return (await self._member()).locks
@@ -313,76 +295,11 @@ class Node:
         try:
             if self._cluster_member is not None:  # holders may need objects while they clean up
                 await self._cluster_member.locks.close()
-            if objects := sorted(self._objects, key=lambda each: each.name):
-                await asyncio.gather(*(each.close() for each in objects))
+            await self._close_each_object()
         finally:
             member, self._cluster_member = self._cluster_member, None
             if member is not None:
                 await member.close()
-
-    def lock(
-        self,
-        name: str,
-        *,
-        ttl: float | None = None,
-        lease: float | None = None,
-        grace: float = GRACE_SECONDS,
-    ) -> Lock:
-        """Create a cluster-wide lock, to be acquired with `async with`.
-
-        The lock is a lease, which the node renews until the block ends or the node is closed.
-
-        Args:
-            name: The name of the lock.
-            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
-            lease: How long the holder continues without a committed renewal, in seconds. The
-                default, derived from the ring's timeouts, outlasts the failure of another member.
-            grace: The time that a holder has to stop after it has lost the lock, in seconds.
-
-        Returns:
-            The lock, not yet acquired.
-
-        Raises:
-            UsageError: If a duration is out of range.
-        """
-        from unisono.replicated._aio.locks import Lock
-
-        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace)
-
-    def leader(
-        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
-    ) -> Leader:
-        """Create a leader election, to be entered with `async for`.
-
-        Args:
-            name: The name of the election.
-            lease: How long the leader continues without a committed renewal, in seconds. The
-                default, derived from the ring's timeouts, outlasts the failure of another member.
-            grace: The time that a leader has to stop after it has lost the lease, in seconds.
-
-        Returns:
-            An asynchronous iterable that yields the current leader and then each change.
-
-        Raises:
-            UsageError: If a duration is out of range.
-        """
-        from unisono.replicated._aio.locks import Leader
-
-        return Leader(self._lock_client, name, lease=lease, grace=grace)
-
-    def barrier(self, name: str, parties: int) -> Barrier:
-        """Create a cluster-wide barrier.
-
-        Args:
-            name: The name of the barrier.
-            parties: The number of callers that must be waiting before all of them proceed.
-
-        Returns:
-            The barrier. Call its `wait` method to wait for the other parties.
-        """
-        from unisono.replicated._aio.locks import Barrier
-
-        return Barrier(self._lock_client, name, parties)
 
     # -- queries -----------------------------------------------------------------------------------
 

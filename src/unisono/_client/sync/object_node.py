@@ -7,29 +7,22 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from unisono._base.errors import ConnectionLost
-from unisono._base.limits import GRACE_SECONDS
 from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
     MemberOptions,
     parse_member_options,
-    reject_file_argument,
 )
 from unisono._client.sync import node
 from unisono._client.sync.node import TIMEOUT_SECONDS
+from unisono._client.sync.object_api import ObjectApi
 
 if TYPE_CHECKING:
     from unisono._client.aio.node import Node as AsyncioNode
-    from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
     from unisono._client.sync.store import StoreAdmin
-    from unisono.replicated._aio.events import Watch
-    from unisono.replicated._aio.locks import Leadership
-    from unisono.replicated._aio.objects import Writes
-    from unisono.replicated._core.replicated_object import Replicated
 
 
 def connect(
@@ -75,7 +68,7 @@ def connect(
     return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout, options=options)
 
 
-class Node(node.Node):
+class Node(node.Node, ObjectApi):
     """A connection to the local daemon, through which groups and replicated objects are opened.
 
     Create a node with `connect` or `embedded`, and open it with `with`. Leaving the block closes
@@ -138,122 +131,7 @@ class Node(node.Node):
             finally:
                 loop.close()
 
-    # -- objects -----------------------------------------------------------------------------------
-
-    def replicated(
-        self,
-        name: str | bytes,
-        kind: type[Replicated],
-        *,
-        writes: Writes = "majority",
-        watch: Watch | None = None,
-        verify_replay: bool = True,
-        file: None = None,
-    ) -> Any:
-        """Open a replicated object, creating it if it does not exist.
-
-        This blocks until the local replica is in sync. The object stays open until the node is
-        closed or, if it is used as a context manager, until the end of the `with` block.
-
-        Args:
-            name: The name of the object. A string is encoded as UTF-8.
-            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
-            writes: With "majority", committed writes survive as long as a majority of the voters
-                does. With "always", every partition accepts writes, and the class must define a
-                `merge` method. The two modes have separate objects, even under the same name.
-            watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event. It runs in
-                the node's background thread and must return quickly.
-            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
-                effects than they had originally. Pass False once to accept the new effects.
-            file: No longer supported. Pass `data_dir` when creating the node.
-
-        Returns:
-            A thread-safe proxy with the methods and attributes of the class. Commands block until
-            they are committed, and reads return copies.
-
-        Raises:
-            ClusterTimeout: If an enclosing `timeout` block expires.
-            UsageError: If an argument is invalid, the node is not open, the object is already open
-                on this node, or the class is incompatible with the object.
-            Diverged: If the replay fails as described above.
-            StorageError: If the data directory cannot be used.
-        """
-        from unisono._client.sync.objects import open_proxy
-
-        if file is not None:
-            reject_file_argument()
-        loop, node = self._open_async_node()
-        return loop.run(
-            lambda: open_proxy(
-                loop, node, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
-            )
-        )
-
-    def lock(
-        self,
-        name: str,
-        *,
-        ttl: float | None = None,
-        lease: float | None = None,
-        grace: float = GRACE_SECONDS,
-    ) -> Lock:
-        """Create a cluster-wide lock, to be acquired with `with`.
-
-        Args:
-            name: The name of the lock.
-            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
-            lease: How long the holder continues without a committed renewal, in seconds. The
-                default, derived from the ring's timeouts, outlasts the failure of another member.
-            grace: The time that a holder has to stop after it has lost the lock, in seconds.
-
-        Returns:
-            The lock, not yet acquired.
-
-        Raises:
-            UsageError: If a duration is out of range, or the node is not open.
-        """
-        from unisono._client.sync.locks import Lock
-
-        loop, node = self._open_async_node()
-        return Lock(loop, node.lock(name, ttl=ttl, lease=lease, grace=grace))
-
-    def leader(
-        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
-    ) -> Iterator[Leadership]:
-        """Create a leader election, to be entered with a `for` loop.
-
-        Args:
-            name: The name of the election.
-            lease: How long the leader continues without a committed renewal, in seconds. The
-                default, derived from the ring's timeouts, outlasts the failure of another member.
-            grace: The time that a leader has to stop after it has lost the lease, in seconds.
-
-        Returns:
-            An iterator that yields the current leader and then blocks until each change.
-
-        Raises:
-            UsageError: If a duration is out of range, or the node is not open.
-        """
-        loop, node = self._open_async_node()
-        return loop.iterate(aiter(node.leader(name, lease=lease, grace=grace)))
-
-    def barrier(self, name: str, parties: int) -> Barrier:
-        """Create a cluster-wide barrier.
-
-        Args:
-            name: The name of the barrier.
-            parties: The number of callers that must be waiting before all of them proceed.
-
-        Returns:
-            The barrier. Call its `wait` method to wait for the other parties.
-
-        Raises:
-            UsageError: If the node is not open.
-        """
-        from unisono._client.sync.locks import Barrier
-
-        loop, node = self._open_async_node()
-        return Barrier(loop, node.barrier(name, parties))
+    # -- the store ---------------------------------------------------------------------------------
 
     @property
     def store(self) -> StoreAdmin:

@@ -17,7 +17,7 @@ from unisono.replicated._core.plain_values import ATOMS
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
 if TYPE_CHECKING:
-    from unisono._client.aio.node import Node
+    from unisono._client.aio.object_api import ObjectApi
     from unisono._client.sync.loop_thread import LoopThread
     from unisono.replicated._aio.objects import ReplicatedContextManager
 
@@ -133,7 +133,7 @@ def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy]:
 
 
 async def open_proxy(
-    loop: LoopThread, node: Node, name: str | bytes, cls: type[Replicated], **options: Any
+    loop: LoopThread, node: ObjectApi, name: str | bytes, cls: type[Replicated], **options: Any
 ) -> ObjectProxy:
     """Open a replicated object on the background loop and return its proxy."""
     manager = node.replicated(name, cls, **options)

@@ -16,6 +16,7 @@ from unisono._base.errors import CommitUnknown, UnisonoError
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.operations import Vote, encode_operation
+from unisono.replicated._core.remote_clients import is_remote
 from unisono.replicated._limits import HISTORY_BYTES_MIN, STEPS_PER_VOTE_MAX
 
 VOTE_INTERVAL_SECONDS: Final = 0.1
@@ -53,10 +54,25 @@ class Auditor:
         if self._is_stopped or self._session.client not in state.holders:
             return
         if state.position > state.verified and not self._is_voting:
-            if state.votes or self._timer is None or self._awaited > state.verified:
+            is_due = bool(state.votes) or self._timer is None
+            if self._awaited > state.verified or (is_due and self._is_regular_voter):
                 self._vote()
-        if self._publisher is None and state.needs_image and self._session.is_synced:
+        if self._publisher is None and self._should_publish and self._session.is_synced:
             self._publisher = self._loop.create_task(self._publish_when_due())
+
+    @property
+    def _is_regular_voter(self) -> bool:
+        """Whether to vote unasked. Clients can be many, so only one does, and only if it has to."""
+        client, catalog = self._session.client, self._session.catalog
+        return not (is_remote(client) and catalog.has_older_holders(self._target, client))
+
+    @property
+    def _may_publish(self) -> bool:
+        return self._session.catalog.may_decide(self._target, self._session.client)
+
+    @property
+    def _should_publish(self) -> bool:
+        return self._target.state.needs_image and self._may_publish
 
     def stop(self) -> None:
         """Cancel all background work."""
@@ -112,12 +128,12 @@ class Auditor:
     async def _publish_when_due(self) -> None:
         target = self._target
         try:
-            rank = [*target.state.holders, self._session.client].index(self._session.client)
+            rank = self._session.catalog.rank_holder(target, self._session.client)
             progress = None
-            while target.state.needs_image and progress != target.state.image_bytes:
+            while self._should_publish and progress != target.state.image_bytes:
                 progress = target.state.image_bytes  # it changes while another holder publishes
                 await asyncio.sleep(rank * PUBLISH_DELAY_SECONDS)
-            if target.state.needs_image:
+            if self._should_publish:
                 with suppress(UnisonoError):  # the next poll starts over
                     await self.publish()
         finally:
@@ -137,5 +153,6 @@ class Auditor:
         """Verify the state, and publish it if it is small, so that no replay is needed later."""
         await self.verify()
         state = self._target.state
-        if state.written > state.published and state.image_bytes <= HISTORY_BYTES_MIN:
+        is_small = state.image_bytes <= HISTORY_BYTES_MIN
+        if state.written > state.published and is_small and self._may_publish:
             await self.publish()

@@ -13,10 +13,9 @@ from unisono._base.values import Gap, Ring, View
 from unisono.replicated._aio.auditor import Auditor
 from unisono.replicated._aio.batcher import Batcher, fail_all, raise_in
 from unisono.replicated._aio.change_stream import ChangeStream
-from unisono.replicated._aio.driver import LOG
 from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.pacing import run_in_slices
-from unisono.replicated._aio.session import CLOSED, Session
+from unisono.replicated._aio.session import CLOSED, LOG, Session
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_machine import CommandMachine
@@ -28,6 +27,7 @@ from unisono.replicated._core.operations import (
     encode_operation,
 )
 from unisono.replicated._core.program import decode_program, describe_program
+from unisono.replicated._core.remote_clients import is_remote
 from unisono.replicated._core.replicated_object import Change, Replicated, set_failure
 
 S = TypeVar("S", bound=Replicated)
@@ -70,7 +70,8 @@ class Handle(Generic[S]):
         """Create or join the object, and return it once it is up to date."""
         session = self.session
         session.subscribe(self)
-        if not is_builtin(self._cls):
+        session.follow(self._name)
+        if is_remote(session.client) or not is_builtin(self._cls):
             await session.commit(b"")
         while (target := await self._prepare(verify_replay=verify_replay)) is None:
             pass
@@ -116,12 +117,12 @@ class Handle(Generic[S]):
 
     @property
     def _is_holder(self) -> bool:
-        target = self.session.catalog.objects.get(self._name)
-        return (
-            self._has_registered
-            and target is not None
-            and (target.state.holders.get(self.session.client) == self._program)
-        )
+        target, client = self.session.catalog.objects.get(self._name), self.session.client
+        if target is None:
+            return False
+        if is_remote(client) and target.state.is_builtin:  # it only has to exist
+            return target.state.program.version == self._cls._version
+        return self._has_registered and target.state.holders.get(client) == self._program
 
     def _raise_if_refused(self) -> None:
         self._raise_if_failed()
@@ -216,8 +217,9 @@ class Handle(Generic[S]):
             self._auditor.stop()
         if self._target is not None and self._target.observer is self:
             self._target.detach(session.client)
-        if self._has_registered and not session.is_stopping:
+        if (self._has_registered or self._batcher is not None) and not session.is_stopping:
             session.submit((encode_operation(Close(self._name)),), lambda _: None)
+        session.unfollow(self._name)
         self._reject(failure or UsageError(CLOSED), blocks_reads=failure is not None)
         self.on_end()
 

@@ -71,9 +71,6 @@ class OpenObject(Protocol):
 class MemberHost(GroupProvider, Protocol):
     """The part of a node that replicated objects and locks need."""
 
-    _objects: set[OpenObject]
-    """The objects that are open on this node."""
-
     async def _failure_detection_seconds(self) -> float:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
         ...

@@ -39,7 +39,7 @@ class LockClient:
         self._handle: Handle[Coordination] | None = None
         self._coordinator: Coordinator | None = None
         self._is_closed = False
-        session.on_synced = self._on_synced
+        session.on_synced.append(self._on_synced)
 
     def on_started(self) -> None:
         """Start the time in which to find the other members, now that the store has been loaded."""
@@ -54,6 +54,11 @@ class LockClient:
             raise self._session.error or UsageError(_CLOSED)
         return opening.result()
 
+    def watch_leases(self) -> None:
+        """Open the table in the background, in order to expire the leases of remote clients."""
+        if not self._is_closed and self._session.error is None:
+            self._start()
+
     async def try_open(self) -> Coordinator | None:
         """Return the coordinator, or None if there is no majority or none forms within a lease."""
         opening, began = self._start(), self._loop.time()
@@ -67,7 +72,7 @@ class LockClient:
     def lacks_majority(self) -> bool:
         """Whether no view can start. A new member first gets some time to find the others."""
         is_starting = not self._has_synced and self._loop.time() - self._started_at < self._lease
-        return self._session.driver.core.blocked is not None and not is_starting
+        return self._session.lacks_majority and not is_starting
 
     async def close(self) -> None:
         """Release all locks and close the table. This is idempotent."""
@@ -117,7 +122,7 @@ class LockClient:
             self,
             self._host,
             session.client.hex(),
-            session.driver.me[0],
+            session.node_id,
             self._lease,
             self._numbers,
         )
@@ -126,8 +131,10 @@ class LockClient:
         return self._coordinator
 
     def is_present(self, client: str) -> bool:
-        """Return True if a client takes part in the latest view."""
-        return any(each.hex() == client for each in self._session.catalog.participants)
+        """Return True if a client takes part in the latest view, or is attached to a member."""
+        catalog, key = self._session.catalog, bytes.fromhex(client)
+        row = catalog.remote_clients.rows.get(key)
+        return key in catalog.participants or bool(row and row.gateway)
 
     def _on_synced(self) -> None:
         """Help to expire leases even if this process takes no locks.
@@ -135,6 +142,8 @@ class LockClient:
         A client that tries a lock only once cannot watch a dead holder for long enough by itself.
         """
         self._has_synced = True
+        if self._coordinator is not None:
+            self._coordinator.on_view()  # a remote client gets a new table without a new view
         target = self._session.catalog.objects.get(LOCK_TABLE)
         table = target.machine.object if target and target.machine else None
         if isinstance(table, Coordination) and not self._is_closed and self._session.error is None:

@@ -12,7 +12,8 @@ from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.lock_client import LockClient
-from unisono.replicated._aio.session import Service, Session
+from unisono.replicated._aio.member_session import MemberSession, Service
+from unisono.replicated._aio.orphans import OrphanReaper
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._protocol.settings import ReplicaSettings
@@ -37,9 +38,10 @@ class Member:
     def __init__(self, node: MemberHost, data_dir: Path | None, namespace: str) -> None:
         self.data_dir = data_dir
         self.namespace = namespace
-        self.session: Session
+        self.session: MemberSession
         self.locks: LockClient
-        self.mergeable_sessions: dict[bytes, Session] = {}
+        self.orphans: OrphanReaper
+        self.mergeable_sessions: dict[bytes, MemberSession] = {}
         """The replicas of the open `writes="always"` objects, by log name."""
         self._node = node
         self._name = ""
@@ -66,6 +68,10 @@ class Member:
         mergeable = self.mergeable_sessions.values()
         return [self.catalog, *(each.catalog for each in mergeable if not each.has_ended)]
 
+    async def failure_detection_seconds(self) -> float:
+        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
+        return await self._node._failure_detection_seconds()
+
     async def start(self, voters: int | None) -> None:
         """Load the store and join the group, without waiting for the other members."""
         self._name = await self._node._member_name()
@@ -73,6 +79,7 @@ class Member:
         log = log_name(self.namespace)
         self.session = self._create_session(log, size, None)
         self.locks = LockClient(self.session, self._node._failure_detection_seconds)
+        self.orphans = OrphanReaper(self.session)
         await self.session.start(self._node, log, self._create_admin_socket())
         self.locks.on_started()
 
@@ -86,7 +93,7 @@ class Member:
 
     async def open_mergeable(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
-    ) -> Session:
+    ) -> MemberSession:
         """Start the replica of a `writes="always"` object. The caller must close it."""
         log = log_name(self.namespace, name)
         session = self._create_session(log, 1, cls)
@@ -99,7 +106,7 @@ class Member:
 
     def _create_session(
         self, log: bytes, size: int, mergeable_class: type[Replicated] | None
-    ) -> Session:
+    ) -> MemberSession:
         store = None
         if self.data_dir is not None:
             from unisono.replicated._aio.store import open_store  # lazy: avoids loading SQLite
@@ -112,9 +119,10 @@ class Member:
             is_mergeable=mergeable_class is not None,
             has_safe_delivery=self._node.protocol != "qb",
         )
-        return Session(settings, Catalog(mergeable_class), store)
+        return MemberSession(settings, Catalog(mergeable_class), store)
 
     async def close(self) -> None:
         """Leave all groups and close the store."""
+        self.orphans.close()
         for session in (*self.mergeable_sessions.values(), self.session):
             await session.close()

@@ -12,8 +12,7 @@ from unisono._os import forks
 from unisono.replicated._aio.batcher import fail_all
 from unisono.replicated._aio.events import Watch
 from unisono.replicated._aio.handle import Handle
-from unisono.replicated._aio.interfaces import MemberHost
-from unisono.replicated._aio.member import Member
+from unisono.replicated._aio.interfaces import OpenObject
 from unisono.replicated._aio.session import CLOSED, Session
 from unisono.replicated._core.replicated_object import Replicated
 
@@ -21,11 +20,20 @@ S = TypeVar("S", bound=Replicated)
 Writes: TypeAlias = Literal["majority", "always"]
 
 
-class ObjectHost(MemberHost, Protocol):
+class ObjectHost(Protocol):
     """A node on which objects can be opened."""
 
-    async def _member(self) -> Member:
-        """Return the node's member, which is running but not necessarily in sync."""
+    _objects: set[OpenObject]
+    """The objects that are open on this node."""
+
+    async def _shared_session(self) -> Session:
+        """Return the session of the shared log, which is running but not necessarily in sync."""
+        ...
+
+    async def _mergeable_session(
+        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
+    ) -> Session:
+        """Start the session of a `writes="always"` object. The caller must close it."""
         ...
 
 
@@ -136,10 +144,11 @@ class ReplicatedContextManager(Generic[S]):
         return await handle.open(verify_replay=self._verify_replay)
 
     async def _open_session(self) -> Session:
-        member = await self._node._member()
         if not self._is_mergeable:
-            return member.session
-        return await member.open_mergeable(self.name, self._cls, verify_replay=self._verify_replay)
+            return await self._node._shared_session()
+        return await self._node._mergeable_session(
+            self.name, self._cls, verify_replay=self._verify_replay
+        )
 
     async def _run(self, opening: asyncio.Task[S], ready: asyncio.Future[S]) -> None:
         """Report the outcome of opening, and clean up when the handle has ended."""

@@ -1,33 +1,35 @@
-"""A catalog and the replica that keeps it up to date: everything that an object handle needs."""
+"""A catalog and the means of keeping it up to date: everything that an object handle needs.
+
+A member's session runs a replica of the log. That of a remote client talks to a member.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import suppress
 from itertools import chain, count
 from typing import Final, Protocol, TypeAlias
 
-from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
+from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
-from unisono._os import forks
-from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.events import Synced, Waiting
-from unisono.replicated._aio.interfaces import GroupProvider, Store
 from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._core.history import History
 from unisono.replicated._core.operations import ImageChunk, encode_operation
-from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.snapshot import cut_into_chunks
 
+LOG: Final = logging.getLogger("unisono")
 STALL_WARNING_SECONDS: Final = 5.0
 """How long open objects wait for a view before the reason is logged."""
 IMAGE_CHUNK_BYTES: Final = 256 * KIB
 CLOSED: Final = "the object or its node was closed"
 
-Service: TypeAlias = AbstractAsyncContextManager[None]
+Submit: TypeAlias = Callable[[tuple[bytes, ...], CommitCallback], None]
 
 
 class Subscriber(Protocol):
@@ -40,63 +42,85 @@ class Subscriber(Protocol):
         """Handle a change of the session's `is_synced`, `error` or `has_ended`."""
 
 
-class Session:
-    """Runs the replica of one log in a background task."""
+class Session(ABC):
+    """One process's access to one log."""
 
-    def __init__(self, settings: ReplicaSettings, catalog: Catalog, store: Store | None) -> None:
+    def __init__(self, catalog: Catalog, client: bytes, submit: Submit) -> None:
         self.catalog = catalog
-        catalog.on_image_request = self._offer_image
-        self.driver = ReplicaDriver(settings, catalog, store=store, watch=self._on_event)
-        self.driver.on_status = self._on_status
-        self.client = self.driver.core.client.id
+        self.client = client
         """The ID under which this process appears in the log."""
-        self.is_mergeable = settings.is_mergeable
-        self.submit = self.driver.submit
-        self.on_synced: Callable[[], object] = lambda: None
-        """Called whenever the replica has joined a view, even if there are no subscribers."""
+        self.submit = submit
+        """Submits operations, and calls back right after the last one has been executed here."""
+        self.is_mergeable = False
+        self.on_synced: list[Callable[[], object]] = []
+        """Called whenever the session has caught up, even if there are no subscribers."""
         self.batch_numbers = count(1)
         self._closed = UsageError(CLOSED)
         self._end_reason: Exception | None = None
         self._subscribers: dict[Subscriber, None] = {}
         self._view: View | None = None
         self._progress: Synced | Waiting | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._closing = asyncio.Event()
-        self._offers: dict[bytes, asyncio.Task[None]] = {}
         self._publishing: defaultdict[bytes, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._label = ""
+        """What the session is waiting for while it is out of sync, for the log."""
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
 
     @property
+    @abstractmethod
     def is_synced(self) -> bool:
         """Whether operations can be committed."""
-        return self.driver.is_synced and self.error is None
 
     @property
+    @abstractmethod
+    def lacks_majority(self) -> bool:
+        """Whether it is known that no operation can be committed for the time being."""
+
+    @property
+    @abstractmethod
     def is_full(self) -> bool:
         """Whether the caller should hold back further operations."""
-        return self.driver.core.client.is_full
 
     @property
+    @abstractmethod
     def is_stopping(self) -> bool:
         """Whether `submit` would raise. The reason follows with `has_ended`."""
-        return self.driver.stopped.is_set()
+
+    @property
+    @abstractmethod
+    def node_id(self) -> int:
+        """The ID of the node through which operations enter the log."""
+
+    @abstractmethod
+    def explain_unavailability(self) -> str:
+        """Return why operations cannot be committed, or an empty string if they can."""
+
+    @abstractmethod
+    def follow(self, name: bytes) -> None:
+        """Keep an object up to date in `catalog`, starting before the next commit returns."""
+
+    @abstractmethod
+    def unfollow(self, name: bytes) -> None:
+        """Undo `follow`."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """End the session. This is idempotent."""
 
     @property
     def has_ended(self) -> bool:
-        """Whether the replica has stopped for good."""
+        """Whether the session has stopped for good."""
         return self._end_reason is not None
 
     @property
     def has_failed(self) -> bool:
-        """Whether there is an `error` other than that the replica was closed."""
+        """Whether there is an `error` other than that the session was closed."""
         return self.error is not None and self.error is not self._closed
 
     @property
     def error(self) -> Exception | None:
-        """The reason why the replica has stopped, or is suspended until its disk recovers."""
-        return self._end_reason or self.driver.storage_error
+        """The reason why the session has stopped or is suspended."""
+        return self._end_reason
 
     async def commit(self, operation: bytes) -> None:
         """Submit an operation and wait until it has been executed here. It may be empty."""
@@ -120,71 +144,10 @@ class Session:
             for number, data in enumerate(chunks):
                 await self.commit(encode_operation(ImageChunk(name, position, number, data)))
 
-    def _offer_image(self, name: bytes, history: History) -> None:
-        async def offer() -> None:
-            with suppress(UnisonoError):  # the requester times out
-                await self.publish(name, history.position, history.read_image())
-            del self._offers[name]
-
-        if self.is_synced and name not in self._offers:
-            self._offers[name] = asyncio.create_task(offer())
-
-    # -- lifecycle ---------------------------------------------------------------------------------
-
-    async def start(
-        self, node: GroupProvider, log_name: bytes, service: Service | None = None
-    ) -> None:
-        """Load the store and join the group, without waiting for the other members.
-
-        `service` is kept open for as long as the replica runs and has its store locked.
-        """
-        self._label = log_name.decode(errors="backslashreplace")
-        started = asyncio.get_running_loop().create_future()
-        self._task = asyncio.create_task(self._run(node, log_name, service, started))
-        forks.watch(self)
-        try:
-            await asyncio.wait([started, self._task], return_when=asyncio.FIRST_COMPLETED)
-        except asyncio.CancelledError:
-            self._task.cancel()
-            await asyncio.wait([self._task])
-            raise
-        if self._end_reason is not None:
-            raise self._end_reason
-
-    async def _run(
-        self,
-        node: GroupProvider,
-        log_name: bytes,
-        service: Service | None,
-        started: asyncio.Future[None],
-    ) -> None:
-        try:
-            async with self.driver.run(node, log_name), service or nullcontext():
-                started.set_result(None)
-                await self._closing.wait()
-        except Exception as error:  # noqa: BLE001  # re-raised in the callers of the objects
-            if started.done() and self._task is not None:  # not in a forked child
-                LOG.error("The replica of %s has stopped: %s", self._label, error)
-            self._end(error)
-        finally:
-            self._end(self._closed)
-            for offer in self._offers.values():
-                offer.cancel()
-
     def _end(self, reason: Exception) -> None:
         if self._end_reason is None:
             self._end_reason = reason
             self._on_status()
-
-    async def close(self) -> None:
-        """Leave the group and close the store. This is idempotent."""
-        if self._task is not None:
-            self._closing.set()
-            await asyncio.wait([self._task])
-
-    def disown(self) -> None:
-        """Leave the replica to the parent in a forked child."""
-        self._task = None
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -209,12 +172,11 @@ class Session:
         for subscriber in [*self._subscribers]:
             subscriber.on_event(event)
         if isinstance(event, Synced):
-            self.on_synced()
+            for callback in self.on_synced:
+                callback()
         self._schedule_warning()
 
     def _on_status(self) -> None:
-        if self.is_stopping:
-            self._closing.set()
         for subscriber in [*self._subscribers]:
             subscriber.on_status()
         self._schedule_warning()
@@ -230,7 +192,7 @@ class Session:
 
     def _warn(self) -> None:
         self._warning_timer = None
-        reason = self.driver.explain_unavailability()
+        reason = self.explain_unavailability()
         if self._subscribers and reason != self._last_warning:
             self._last_warning = reason
-            LOG.warning("Waiting for the replicas of %s: %s", self._label, reason)
+            LOG.warning("Waiting for %s: %s", self._label, reason)

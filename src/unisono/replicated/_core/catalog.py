@@ -1,7 +1,8 @@
 """The catalog: the state machine that holds all objects of a log."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import chain, islice, takewhile
 from typing import Any, Final, NamedTuple
 
@@ -21,18 +22,24 @@ from unisono.replicated._core.coordination import Coordination, may_have_lost_en
 from unisono.replicated._core.history import Calls, Fork, History, Step, decode_step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
+    Attach,
     Batch,
     Close,
+    Detach,
+    Forward,
     ImageChunk,
     Open,
     Operation,
     Override,
     RequestImage,
     Vote,
+    decode_entry,
     decode_operation,
+    encode_operation,
 )
 from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
+from unisono.replicated._core.remote_clients import RemoteClient, RemoteClients, is_remote
 from unisono.replicated._core.replicated_object import Replicated
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
 from unisono.replicated._protocol.configuration import ProcessId
@@ -43,7 +50,7 @@ BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
 }
 PENDING_KEY: Final = "<pending commands>"
 """The key under which `export` lists the commands that it cannot execute."""
-FORMAT: Final = 1
+FORMAT: Final = 2
 SAMPLED_RECORDS: Final = 8
 
 # The first byte of each snapshot record.
@@ -89,16 +96,39 @@ class _Header(Struct, frozen=True, array_like=True):
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
     lossy_view: tuple[int, ViewRecord] | None = None
+    remote_clients: dict[bytes, RemoteClient] = {}
+
+
+class Feed:
+    """Receives what a mirror of some of the objects needs, in the order of execution."""
+
+    def on_operation(self, name: bytes, entry: Entry) -> None:
+        """Handle an entry that has been applied to the object `name`."""
+
+    def on_view(self, index: int, view: ViewRecord) -> None:
+        """Handle a view record."""
+
+    def on_client(self, client: bytes) -> None:
+        """Handle a remote client that has been attached to any member, or detached."""
+
+    def on_replaced(self) -> None:
+        """Handle a state transfer, which leaves a gap in the feed."""
 
 
 class Catalog:
-    """All objects of one log. It needs none of the application's classes."""
+    """All objects of one log. It needs none of the application's classes.
+
+    A remote client has a catalog too, which mirrors just the objects that it has opened. Each of
+    them starts from `snapshot_of`, and then follows the `Feed` of a member's catalog.
+    """
 
     def __init__(self, mergeable_class: type[Replicated] | None = None) -> None:
         """Create an empty catalog. A log whose partitions merge needs the class of its object."""
         self.objects: dict[bytes, CatalogObject] = {}
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
+        self.remote_clients = RemoteClients()
+        self.feed = Feed()
         self.malformed_operations = 0
         self.on_image_request: Callable[[bytes, History], object] = lambda name, history: None
         """Called if another member needs the stored image of an object that has no holder."""
@@ -112,30 +142,71 @@ class Catalog:
         self._mergeable_class = mergeable_class
 
     def has_older_holders(self, target: CatalogObject, client: bytes) -> bool:
-        """Return True if a participant has had the object open for longer than `client`."""
-        older = takewhile(client.__ne__, target.state.holders)
-        return any(each in self.participants for each in older)
+        """Return True if a participant or remote client takes precedence over `client`."""
+        return bool(self.rank_holder(target, client))
+
+    def rank_holder(self, target: CatalogObject, client: bytes) -> int:
+        """Return the number of holders that are present and take precedence over `client`.
+
+        Members come before remote clients, on which they must never depend. Otherwise the order is
+        that in which they opened the object.
+        """
+        holders = target.state.holders
+        older = takewhile(client.__ne__, holders)
+        if not is_remote(client):
+            return sum(each in self.participants for each in older)
+        return sum(each in holders for each in self.participants) + sum(map(is_remote, older))
+
+    def may_decide(self, target: CatalogObject, client: bytes) -> bool:
+        """Return False if `client` is remote, and leaves verdicts and images to the members."""
+        holders = target.state.holders
+        return not (is_remote(client) and any(each in holders for each in self.participants))
 
     # -- execution ---------------------------------------------------------------------------------
 
     def apply(self, entry: Entry) -> None:
         """Execute an operation. One that is malformed is counted and ignored."""
         try:
-            operation = decode_operation(entry.data)
-            if type(operation) is Open:
-                self._open(entry.client, operation)
-            target = self.objects.get(operation.name)
-            if target is None:
-                return
-            if type(operation) is Batch:
-                target.run_batch(entry, operation, self._token_base)
+            operation = decode_entry(entry.data)
+            if isinstance(operation, Forward):
+                request = self.remote_clients.unwrap(entry, operation)
+                if request is not None and request.data:
+                    self._execute(request, decode_operation(request.data))
+            elif isinstance(operation, Attach):
+                if self.remote_clients.attach(entry, operation):
+                    self.feed.on_client(operation.client)
+            elif isinstance(operation, Detach):
+                self._detach(entry, operation)
             else:
-                self._control(target, entry, operation)
-        except (DecodeError, WireError):
+                self._execute(entry, operation)
+        except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
+
+    def _execute(self, entry: Entry, operation: Operation) -> None:
+        # Mirrors must see an operation even if it turns out to be malformed halfway through.
+        self.feed.on_operation(operation.name, entry)
+        if type(operation) is Open:
+            self._open(entry.client, operation)
+        target = self.objects.get(operation.name)
+        if target is None:
             return
+        if type(operation) is Batch:
+            target.run_batch(entry, operation, self._token_base)
+        else:
+            self._control(target, entry, operation)
         if target.observer is not None:
             target.observer.on_applied()
+
+    def _detach(self, entry: Entry, operation: Detach) -> None:
+        if not self.remote_clients.detach(operation):
+            return
+        client = operation.client
+        self.feed.on_client(client)
+        for name, target in self.objects.items():
+            if client in target.state.holders or client in target.state.writers:
+                close = Close(name)
+                data = encode_operation(close)
+                self._execute(Entry(entry.index, b"", client, 0, entry.sender, data), close)
 
     def _open(self, client: bytes, operation: Open) -> None:
         target = self.objects.get(operation.name)
@@ -151,16 +222,18 @@ class Catalog:
         if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
             target.state.add_holder(client, operation.program)
             target.execute(target.state.update_enabled())
+            if operation.is_builtin and is_remote(client):
+                del target.state.holders[client]  # there is nothing for it to vote on or publish
 
     def _control(self, target: CatalogObject, entry: Entry, operation: Operation) -> None:
         state = target.state
         match operation:
             case Close():
-                others = [client for client in self._clients if client != entry.client]
-                target.retain(others, entry.index, self._token_base)
+                target.remove({entry.client}, entry.index, self._token_base)
                 target.execute(state.decide(self.participants))
             case Vote() if state.add_vote(entry.client, operation):
-                target.execute(state.decide(self.participants, is_final=operation.is_final))
+                is_final = operation.is_final and self.may_decide(target, entry.client)
+                target.execute(state.decide(self.participants, is_final=is_final))
             case RequestImage():
                 state.is_image_requested = True
                 history = target.history
@@ -168,26 +241,33 @@ class Catalog:
                 is_held = self.has_older_holders(target, entry.client)
                 if history is not None and history.position > operation.position and not is_held:
                     self.on_image_request(state.name, history)
-            case Override() if target.history is not None:
+            case Override() if target.history is not None and self.may_decide(target, entry.client):
                 state.is_image_requested = True
                 target.execute(Fork(state.advance(), entry.client))
-            case ImageChunk():
+            case ImageChunk() if self.may_decide(target, entry.client):
                 target.add_chunk(entry.client, operation)
             case _:
                 pass
 
-    def start_view(self, index: int, view: ViewRecord) -> None:
-        """Execute a view record."""
+    def start_view(
+        self, index: int, view: ViewRecord, only: Collection[bytes] | None = None
+    ) -> None:
+        """Execute a view record, in all objects or `only` in some."""
+        self.feed.on_view(index, view)
         self._token_base = view.configuration.token_base
         if may_have_lost_entries(index, view):
             self._lossy_view = index, view
         self.participants = tuple(each.client for each in view.participants)
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
-        for target in self.objects.values():
+        for name, target in self.objects.items():
+            if only is not None and name not in only:
+                continue
             if target.history is None and target.machine is not None:
                 target.machine.start_view(index, view)
-            target.retain(self._clients, index, self._token_base)
+            users = chain(target.state.holders, target.state.writers)
+            absent = {each for each in users if each not in self._clients and not is_remote(each)}
+            target.remove(absent, index, self._token_base)
             target.execute(target.state.decide(self.participants))
         self._notify_all()
 
@@ -200,23 +280,37 @@ class Catalog:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call. The records are encoded as they are consumed."""
+        return self._snapshot(self.objects.values(), self.remote_clients.rows)
+
+    def snapshot_of(self, name: bytes) -> Iterator[bytes]:
+        """Return a snapshot of one object, which need not exist, for a mirror."""
+        return self._snapshot([self.objects[name]] if name in self.objects else [], {})
+
+    def _snapshot(
+        self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient]
+    ) -> Iterator[bytes]:
         header = _Header(
-            FORMAT, self._token_base, self._clients, self.participants, self._lossy_view
+            FORMAT, self._token_base, self._clients, self.participants, self._lossy_view, remote
         )
-        parts = [_snapshot_object(target) for target in self.objects.values()]
-        return chain([_HEADER + msgpack.encode(header)], *parts)
+        return chain([_HEADER + msgpack.encode(header)], *map(_snapshot_object, objects))
 
-    def begin_restore(self) -> "_Receiver":
-        """Return a receiver for a snapshot."""
+    def begin_restore(self, only: bytes | None = None) -> "_Receiver":
+        """Return a receiver for a snapshot, or for the `snapshot_of` the object named `only`."""
         classes = {name: each.machine.cls for name, each in self.objects.items() if each.machine}
-        return _Receiver(self._restore, classes)
+        return _Receiver(partial(self._restore, only), classes)
 
-    def _restore(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
+    def _restore(
+        self, only: bytes | None, header: _Header, objects: dict[bytes, CatalogObject]
+    ) -> None:
+        self.feed.on_replaced()
+        self.remote_clients = RemoteClients(header.remote_clients)
         self._token_base, self._clients = header.token_base, header.clients
         self.participants, self._lossy_view = header.participants, header.lossy_view
         previous, self.objects = self.objects, objects
         for name, target in previous.items():
-            if name in objects and _class_of(objects[name]) == _class_of(target):
+            if only not in (None, name):
+                objects[name] = target
+            elif name in objects and _class_of(objects[name]) == _class_of(target):
                 replacement, objects[name] = objects[name], target
                 target.become(replacement)
             else:

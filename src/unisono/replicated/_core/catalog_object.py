@@ -5,7 +5,7 @@ a process that has opened the object also runs a machine. Snapshots contain the 
 the machine, so a replica that has diverged remains a valid voter and donor.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Set
 from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
@@ -89,18 +89,16 @@ class CatalogObject:
         writer = entry.sender[0], entry.sender[1]  # commands may store it, so it must be plain
         self.execute(Calls(state.position, entry.index, token_base, writer, entry.client, batch))
 
-    def retain(self, clients: Collection[bytes], index: int, token_base: int) -> None:
-        """Remove the holders and writers that are not among `clients`."""
+    def remove(self, clients: Set[bytes], index: int, token_base: int) -> None:
+        """Remove `clients` from the holders and the writers."""
         state = self.state
-        self._uploads = {key: each for key, each in self._uploads.items() if key in clients}
-        if not all(client in clients for client in state.holders):
-            state.holders = {key: each for key, each in state.holders.items() if key in clients}
+        self._uploads = {key: each for key, each in self._uploads.items() if key not in clients}
+        if not clients.isdisjoint(state.holders):
+            state.holders = {key: each for key, each in state.holders.items() if key not in clients}
             self.execute(state.update_enabled())
-        writers = [client for client in state.writers if client in clients]
-        # An idle history must not grow with every view.
-        if writers != state.writers or state.is_builtin:
-            state.writers = writers
-            self.execute(Departure(state.advance(), index, token_base, tuple(clients)))
+        if not clients.isdisjoint(state.writers):
+            state.writers = [client for client in state.writers if client not in clients]
+            self.execute(Departure(state.advance(), index, token_base, tuple(state.writers)))
 
     def add_chunk(self, client: bytes, chunk: ImageChunk) -> None:
         """Collect a published image, and adopt it once it is complete. Raises WireError."""

@@ -40,6 +40,7 @@ class Departure(_Step, frozen=True, tag=2):
     index: int
     token_base: int
     remaining: tuple[bytes, ...]
+    """The other clients that have sent commands to the object."""
 
 
 class Enable(_Step, frozen=True, tag=3):

@@ -18,6 +18,7 @@ from unisono.replicated._core.program import (
     find_difference,
     list_common_commands,
 )
+from unisono.replicated._core.remote_clients import is_remote
 from unisono.replicated._limits import HISTORY_BYTES_MIN
 
 
@@ -122,12 +123,18 @@ class ObjectState(Struct, array_like=True):
         return True
 
     def decide(self, participants: Collection[bytes], *, is_final: bool = False) -> Verdict | None:
-        """Return the verdict once most holders agree or all have voted. The earliest wins a tie."""
-        if not self.votes:
+        """Return the verdict once most holders agree or all have voted. The earliest wins a tie.
+
+        Remote clients are never waited for. If a member holds the object, their votes only start a
+        ballot.
+        """
+        members = self.holders.keys() & participants
+        votes = {key: each for key, each in self.votes.items() if not (members and is_remote(key))}
+        if not votes:
             return None
-        voters = self.holders.keys() & participants | self.votes.keys()
-        ((digests, count),) = Counter(self.votes.values()).most_common(1)
-        if not (is_final or 2 * count > len(voters) or len(self.votes) == len(voters)):
+        voters = members | votes.keys()
+        ((digests, count),) = Counter(votes.values()).most_common(1)
+        if not (is_final or 2 * count > len(voters) or len(votes) == len(voters)):
             return None
         self.verified += self.ballot_size
         self.votes = {}

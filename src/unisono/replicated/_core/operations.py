@@ -65,7 +65,37 @@ class Override(_Operation, frozen=True, tag=7):
     """Make the client's replica the valid one, although it contradicts the history."""
 
 
+class _OnBehalf(Struct, frozen=True, array_like=True, gc=False):
+    client: bytes
+    """The remote client for which a member has submitted the operation."""
+    attempt: int
+    """The number of the client's connection, which increases each time that it reconnects."""
+
+
+class Attach(_OnBehalf, frozen=True, tag=8):
+    """Start or resume a remote client's session, and fence its earlier connections."""
+
+    pid: int
+
+
+class Detach(_OnBehalf, frozen=True, tag=9):
+    """Close the objects of a remote client that has gone."""
+
+    is_final: bool
+    """Whether the client has said that it will not return, so that its session can be discarded."""
+
+
+class Forward(_OnBehalf, frozen=True, tag=10):
+    """A request of a remote client."""
+
+    number: int
+    data: bytes
+    """An encoded `Operation`, or empty for a read barrier."""
+
+
 Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override
+ClientOperation: TypeAlias = Attach | Detach | Forward
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_operation: Final = msgpack.Decoder(Operation).decode
+decode_entry: Final = msgpack.Decoder(Operation | ClientOperation).decode

@@ -21,8 +21,9 @@ CommitCallback: TypeAlias = Callable[[CommitUnknown | None], object]
 class Client:
     """The operations that this replica has submitted and not yet seen executed."""
 
-    def __init__(self, client_id: bytes) -> None:
+    def __init__(self, client_id: bytes, operation_bytes_max: int = OPERATION_BYTES_MAX) -> None:
         self.id = client_id
+        self._bytes_max = operation_bytes_max
         self.pending: deque[tuple[bytes, CommitCallback | None]] = deque()
         self._pending_bytes = 0
         self._session = Session(0, 0)
@@ -44,8 +45,8 @@ class Client:
             ClusterError: With code TOO_BIG, if any of them is too large. None is queued then.
         """
         largest = max(map(len, operations))
-        if largest > OPERATION_BYTES_MAX:
-            message = f"operation too large: {largest} bytes (maximum {OPERATION_BYTES_MAX})"
+        if largest > self._bytes_max:
+            message = f"operation too large: {largest} bytes (maximum {self._bytes_max})"
             raise ClusterError(CsError.TOO_BIG, f"{message}; split it")
         for count, operation in enumerate(operations, 1):
             self.pending.append((operation, callback if count == len(operations) else None))

@@ -1,0 +1,154 @@
+"""The methods for objects and locks, which members and remote clients have in common."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING
+
+from unisono._base.limits import GRACE_SECONDS
+from unisono._client.member_options import reject_file_argument
+
+if TYPE_CHECKING:
+    from unisono.replicated._aio.events import Watch
+    from unisono.replicated._aio.interfaces import OpenObject
+    from unisono.replicated._aio.lock_client import LockClient
+    from unisono.replicated._aio.locks import Barrier, Leader, Lock
+    from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
+    from unisono.replicated._aio.session import Session
+    from unisono.replicated._core.replicated_object import Replicated
+
+
+class ObjectApi(ABC):
+    """The base class of `Node` and `Client`."""
+
+    __slots__ = ("_objects",)
+
+    def __init__(self) -> None:
+        self._objects: set[OpenObject] = set()
+
+    def replicated(
+        self,
+        name: str | bytes,
+        kind: type[S],
+        *,
+        writes: Writes = "majority",
+        watch: Watch | None = None,
+        verify_replay: bool = True,
+        file: None = None,
+    ) -> ReplicatedContextManager[S]:
+        """Open a replicated object, creating it if it does not exist.
+
+        `await node.replicated(...)` keeps the object open until the node is closed, whereas `async
+        with` closes it at the end of the block. Both wait until the local replica is in sync.
+        Connect with `reconnect=True` for the object to survive a restart of the daemon.
+
+        Args:
+            name: The name of the object. A string is encoded as UTF-8.
+            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
+            writes: With "majority", committed writes survive as long as a majority of the voters
+                does. With "always", every partition accepts writes, and the class must define a
+                `merge` method. The two modes have separate objects, even under the same name.
+            watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
+            verify_replay: Whether to raise `Diverged` if replaying stored commands has other
+                effects than they had originally. Pass False once to accept the new effects.
+            file: No longer supported. Pass `data_dir` when creating the node.
+
+        Returns:
+            An awaitable and asynchronous context manager that produces the object.
+
+        Raises:
+            UsageError: If an argument is invalid. Awaiting the result raises it if the object is
+                already open on this node, or if the class is incompatible with the object.
+            Diverged: On awaiting the result, if the replay fails as described above.
+            StorageError: On awaiting the result, if the data directory cannot be used.
+        """
+        from unisono.replicated._aio.objects import ReplicatedContextManager
+
+        if file is not None:
+            reject_file_argument()
+        return ReplicatedContextManager(
+            self, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
+        )
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: float | None = None,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
+    ) -> Lock:
+        """Create a cluster-wide lock, to be acquired with `async with`.
+
+        The lock is a lease, which the node renews until the block ends or the node is closed.
+
+        Args:
+            name: The name of the lock.
+            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            lease: How long the holder continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a holder has to stop after it has lost the lock, in seconds.
+
+        Returns:
+            The lock, not yet acquired.
+
+        Raises:
+            UsageError: If a duration is out of range.
+        """
+        from unisono.replicated._aio.locks import Lock
+
+        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace)
+
+    def leader(
+        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
+    ) -> Leader:
+        """Create a leader election, to be entered with `async for`.
+
+        Args:
+            name: The name of the election.
+            lease: How long the leader continues without a committed renewal, in seconds. The
+                default, derived from the ring's timeouts, outlasts the failure of another member.
+            grace: The time that a leader has to stop after it has lost the lease, in seconds.
+
+        Returns:
+            An asynchronous iterable that yields the current leader and then each change.
+
+        Raises:
+            UsageError: If a duration is out of range.
+        """
+        from unisono.replicated._aio.locks import Leader
+
+        return Leader(self._lock_client, name, lease=lease, grace=grace)
+
+    def barrier(self, name: str, parties: int) -> Barrier:
+        """Create a cluster-wide barrier.
+
+        Args:
+            name: The name of the barrier.
+            parties: The number of callers that must be waiting before all of them proceed.
+
+        Returns:
+            The barrier. Call its `wait` method to wait for the other parties.
+        """
+        from unisono.replicated._aio.locks import Barrier
+
+        return Barrier(self._lock_client, name, parties)
+
+    async def _close_each_object(self) -> None:
+        if objects := sorted(self._objects, key=lambda each: each.name):
+            await asyncio.gather(*(each.close() for each in objects))
+
+    @abstractmethod
+    async def _shared_session(self) -> Session:
+        """Return the session of the shared log, which is running but not necessarily in sync."""
+
+    @abstractmethod
+    async def _mergeable_session(
+        self, name: bytes, cls: type[Replicated], *, verify_replay: bool
+    ) -> Session:
+        """Start the session of a `writes="always"` object. The caller must close it."""
+
+    @abstractmethod
+    async def _lock_client(self) -> LockClient:
+        """Return this process's access to the lock table."""

@@ -1,0 +1,1 @@
+"""The member's end of the connections of remote clients."""

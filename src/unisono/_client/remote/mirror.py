@@ -1,0 +1,53 @@
+"""A remote client's copies of the objects that it follows."""
+
+from unisono._base.errors import WireError
+from unisono._client.remote.wire import Applied, SnapshotChunk
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._protocol.executor import SnapshotReceiver
+from unisono.replicated._protocol.log import ViewRecord
+from unisono.replicated._protocol.snapshot import RecordAssembler
+
+
+class Mirror:
+    """Applies a member's feed to a catalog."""
+
+    def __init__(self) -> None:
+        self.catalog = Catalog()
+        self.followed: dict[bytes, bool] = {}
+        """Whether each object's snapshot has arrived over the current connection."""
+        self._incoming: tuple[SnapshotReceiver, RecordAssembler] | None = None
+
+    def restart(self) -> None:
+        """Wait for new snapshots. Until then, the objects keep their contents."""
+        self.followed = dict.fromkeys(self.followed, False)
+        self._incoming = None
+
+    def discard(self, name: bytes) -> None:
+        """Stop following an object."""
+        self.followed.pop(name, None)
+        self.catalog.objects.pop(name, None)
+
+    def on_applied(self, message: Applied) -> None:
+        """Execute an entry, unless it belongs to a subscription that has ended."""
+        if self.followed.get(message.name):
+            self.catalog.apply(message.entry)
+
+    def on_view(self, index: int, view: ViewRecord) -> None:
+        """Execute a view record in the objects that are up to date."""
+        self.catalog.start_view(index, view, [key for key, ok in self.followed.items() if ok])
+
+    def on_chunk(self, chunk: SnapshotChunk) -> None:
+        """Load part of a snapshot, and install it after the last one. Raises WireError."""
+        if self._incoming is None:
+            self._incoming = self.catalog.begin_restore(chunk.name), RecordAssembler()
+        receiver, assembler = self._incoming
+        for record in assembler.feed(chunk.data):
+            receiver.add(record)
+        if chunk.data:
+            return
+        self._incoming = None
+        if not assembler.is_complete:
+            raise WireError("a snapshot ends in the middle of a record")
+        if chunk.name in self.followed:
+            self.followed[chunk.name] = True
+            receiver.finish()

@@ -1,0 +1,316 @@
+"""The session of a remote client: reconnection, failover and exactly-once requests."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import cycle
+from typing import Final, TypeAlias
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._client.aio.watched_socket import Socket
+from unisono._client.remote import wire
+from unisono._client.remote.link import Link
+from unisono._client.remote.mirror import Mirror
+from unisono._os import forks
+from unisono._os.entropy import random_bytes
+from unisono.replicated._aio.events import Synced
+from unisono.replicated._aio.session import LOG, Session
+from unisono.replicated._core.remote_clients import derive_client_id
+from unisono.replicated._protocol import snapshot
+from unisono.replicated._protocol.client import Client, CommitCallback
+
+TICK_SECONDS: Final = 0.25
+"""The unit of the timeouts below. Ticks do not pass while this process is blocked or paused."""
+IDLE_TICKS: Final = 8
+"""The interval between pings while no request is outstanding."""
+FAILOVER_TICKS: Final = 4
+"""How long a member may be silent or unable to commit, if there is another one to try."""
+SILENT_TICKS_MAX: Final = 40
+"""How long the only member may be silent before the connection is replaced."""
+DIAL_SECONDS_MAX: Final = 2.0
+RETRY_SECONDS_MIN: Final = 0.02
+RETRY_SECONDS_MAX: Final = 1.0
+GOODBYE_SECONDS_MAX: Final = 1.0
+_PERMANENT: Final = frozenset({CsError.ACCESS, CsError.SECURITY, CsError.VERSION})
+
+Dial: TypeAlias = Callable[[str], Awaitable[Socket]]
+"""Connects to an address. Raises OSError, or ClusterError if authentication fails."""
+
+
+class RemoteSession(Session):
+    """Stays connected to one of the members, in a background task."""
+
+    def __init__(self, addresses: Sequence[str], dial: Dial) -> None:
+        self._secret = random_bytes(wire.SECRET_BYTES)
+        self._requests = Client(derive_client_id(self._secret), wire.OPERATION_BYTES_MAX)
+        self._mirror = Mirror()
+        super().__init__(self._mirror.catalog, self._requests.id, self._submit)
+        self.status = wire.Status(0, 0.0, "", lacks_majority=False)
+        """The latest status of any member."""
+        self.address = ""
+        """The address that is being used or tried."""
+        self._label = "a member"
+        self._addresses = addresses
+        self._dial = dial
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        self._link: Link | None = None
+        self._answered: asyncio.Future[None] = self._loop.create_future()
+        """Completes when any member has answered, or has turned the client away for good."""
+        self._wake = asyncio.Event()
+        self._problems: dict[str, str] = {}
+        """By address: why each member that was tried since the last success was of no use."""
+        self._welcome: wire.Welcome | None = None
+        self._is_attached = False
+        """Whether the session has been resumed, and all objects have been brought up to date."""
+        self._is_idle = False
+        self._is_stopping = False
+
+    # -- the Session interface ---------------------------------------------------------------------
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the client is attached to a member that can commit operations."""
+        return self._is_attached and not self.status.problem
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether all members have been tried in vain, or the only one has no majority."""
+        if self._is_attached and not self.status.lacks_majority:
+            return False
+        is_blocked = self._link is not None and self.status.lacks_majority
+        return len({*self._problems, *[self.address] * is_blocked}) == len(self._addresses)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the caller should hold back further operations."""
+        return self._requests.is_full
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the session is being closed."""
+        return self._is_stopping
+
+    @property
+    def node_id(self) -> int:
+        """The ID of the member's node."""
+        return self.status.node_id
+
+    def explain_unavailability(self) -> str:
+        """Return what is wrong with each member, or an empty string if the client is in sync."""
+        if self.is_synced:
+            return ""
+        problems = dict(self._problems)
+        if self._link is not None and self.status.problem:
+            problems[self.address] = self.status.problem
+        text = "; ".join(f"{address}: {problem}" for address, problem in sorted(problems.items()))
+        return text or f"{self.address}: no answer yet"
+
+    def follow(self, name: bytes) -> None:
+        """Subscribe to an object. Raises UsageError if its name is too long."""
+        if len(name) > wire.NAME_BYTES_MAX:
+            raise UsageError(f"name too long: {len(name)} bytes (maximum {wire.NAME_BYTES_MAX})")
+        self._mirror.followed[name] = False
+        if self._welcome is not None:
+            self._send(wire.Subscribe(name))
+
+    def unfollow(self, name: bytes) -> None:
+        """Unsubscribe from an object, and discard its copy."""
+        if self._welcome is not None and name in self._mirror.followed:
+            self._send(wire.Unsubscribe(name))
+        self._mirror.discard(name)
+
+    def _submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
+        if self._is_stopping:
+            raise UsageError("cannot submit operations: the client has been closed")
+        self._requests.submit(operations, callback)
+        self._send_requests()
+        if self._is_idle:
+            self._is_idle = False
+            self._wake.set()
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    async def start(self, timeout: float) -> None:
+        """Wait until a member answers. It need not have a majority."""
+        self._task = asyncio.create_task(self._run())
+        forks.watch(self)
+        try:
+            await asyncio.wait([self._answered], timeout=timeout)
+            if not self._answered.done():
+                reason = self.explain_unavailability()
+                raise ConnectionLost(f"no member answered within {timeout:g} s ({reason})")
+            self._answered.result()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        """Say goodbye, so that the members release what this client holds without delay."""
+        task = self._task
+        if task is None:
+            return
+        try:
+            if not self._is_stopping and self._is_attached:
+                self._is_stopping = True
+                self._send(wire.Goodbye())
+                await asyncio.wait([task], timeout=GOODBYE_SECONDS_MAX)
+        finally:
+            self._is_stopping = True
+            task.cancel()
+        await asyncio.wait([task])
+        self._end(self._closed)
+
+    def disown(self) -> None:
+        """Leave the session to the parent in a forked child."""
+        self._task, self._is_stopping = None, True
+
+    async def _run(self) -> None:
+        """Try the members in turn, starting with the first, and pause after each failed round."""
+        delay, failures = RETRY_SECONDS_MIN, 0
+        try:
+            for attempt, address in enumerate(cycle(self._addresses), 1):
+                self.address = address
+                if await self._use_member(attempt):
+                    delay, failures = RETRY_SECONDS_MIN, 0
+                if self._is_stopping:
+                    return
+                failures += 1
+                if not failures % len(self._addresses):
+                    await asyncio.sleep(delay * (1 + random_bytes(1)[0] / 256) / 2)
+                    delay = min(2 * delay, RETRY_SECONDS_MAX)
+        except Exception as error:  # noqa: BLE001  # re-raised in the callers of the objects
+            LOG.error("The client has stopped: %s", error)
+            self._end(error)
+        finally:
+            self._is_stopping = True
+            self._end(self._closed)
+            self._requests.abandon()
+
+    async def _use_member(self, attempt: int) -> bool:
+        """Use one connection until it ends. Return True if it was of any use."""
+        try:
+            async with asyncio.timeout(DIAL_SECONDS_MAX):
+                stream = await self._dial(self.address)
+        except OSError as error:
+            self._problems[self.address] = error.strerror or str(error) or "no answer"
+            return False
+        except ClusterError as error:
+            self._on_refusal(error.code, str(error))
+            return False
+        was_synced = self._progress
+        self._link = link = Link(stream, self._on_input, self._on_closed)
+        try:
+            self._send(wire.Hello(wire.VERSION, self._secret, attempt, os.getpid()))
+            await self._supervise(link)
+        finally:
+            link.close("the client was closed")
+        if self._end_reason is not None:
+            raise self._end_reason
+        return self._progress is not was_synced
+
+    async def _supervise(self, link: Link) -> None:
+        """Ping the member while it is quiet, and close the link if it stays so or cannot commit."""
+        has_alternative = len(self._addresses) > 1
+        silent_ticks = unavailable_ticks = 0
+        while link.is_open:
+            version = link.core.version
+            self._is_idle = self.is_synced and not (self._requests.pending or silent_ticks)
+            self._wake.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)):
+                    await self._wake.wait()
+                continue
+            silent_ticks = silent_ticks + 1 if version == link.core.version else 0
+            unavailable_ticks = unavailable_ticks + 1 if self.status.problem else 0
+            if silent_ticks > (FAILOVER_TICKS if has_alternative else SILENT_TICKS_MAX):
+                link.close("no answer")
+            elif has_alternative and unavailable_ticks > FAILOVER_TICKS:
+                link.close(self.status.problem)
+            elif silent_ticks <= 1:  # the member needs heartbeats even while it is sending
+                self._send(wire.Ping())
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def _send(self, message: wire.FromClient) -> None:
+        if (link := self._link) is not None:
+            link.core.queue(wire.encode_frame(message))
+            link.flush()
+
+    def _send_requests(self) -> None:
+        if self._is_attached and (link := self._link) is not None:
+            for request in self._requests.take_requests(b""):
+                link.core.queue(wire.encode_frame(wire.Submit(request.number, request.data)))
+            link.flush()
+
+    def _on_input(self) -> None:
+        link = self._link
+        if link is None:
+            return
+        try:
+            while link.is_open and (frame := link.core.decoder.next()) is not None:
+                self._handle(wire.decode_from_member(frame))
+        except WireError as error:
+            link.close(f"the member violated the protocol: {error}")
+        except Exception as error:  # noqa: BLE001  # the mirror can no longer be trusted
+            self._is_stopping = True
+            self._end(error)
+            link.close(str(error))
+
+    def _handle(self, message: wire.FromMember) -> None:
+        match message:
+            case wire.Applied():
+                self._mirror.on_applied(message)
+            case wire.Ack(number):
+                if self._welcome is None:
+                    raise WireError("an acknowledgement precedes the welcome")
+                self._requests.acknowledge(snapshot.Session(number, self._welcome.registered))
+            case wire.Status():
+                self._on_member_status(message)
+            case wire.SnapshotChunk():
+                self._mirror.on_chunk(message)
+            case wire.ViewStarted(index, view):
+                self._mirror.on_view(index, view)
+            case wire.Welcome():
+                self._welcome = message
+                for name in [*self._mirror.followed]:
+                    self._send(wire.Subscribe(name))
+            case wire.Refusal(code, reason):
+                self._on_refusal(code, reason)
+                if self._link is not None:
+                    self._link.close(reason)
+        if not self._is_attached and self._welcome and all(self._mirror.followed.values()):
+            self._resume(self._welcome)
+
+    def _resume(self, welcome: wire.Welcome) -> None:
+        """Settle the requests of earlier connections, whose results came with the snapshots."""
+        self._requests.start_view(snapshot.Session(welcome.number, welcome.registered))
+        self._is_attached = self._link is not None
+        self._problems.clear()
+        self._send_requests()
+        self._on_event(Synced((), 0))
+        self._on_status()
+
+    def _on_member_status(self, status: wire.Status) -> None:
+        was_synced, self.status = self.is_synced, status
+        if not self._answered.done():
+            self._answered.set_result(None)
+        if self.is_synced != was_synced:
+            self._wake.set()
+            self._on_status()
+
+    def _on_refusal(self, code: CsError, reason: str) -> None:
+        self._problems[self.address] = reason
+        if code in _PERMANENT and not self._answered.done():
+            self._answered.set_exception(ClusterError(code, f"{self.address}: {reason}"))
+
+    def _on_closed(self, reason: str) -> None:
+        self._link = self._welcome = None
+        self._is_attached = False
+        self._problems[self.address] = reason
+        self._mirror.restart()
+        self._wake.set()
+        self._on_status()

@@ -1,0 +1,100 @@
+"""Remote clients of real members."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.client.remote.lab import members
+from unisono import blocking
+from unisono.replicated import Counter, Dict, Queue, Replicated, command
+
+
+class Seats(Replicated):
+    def __init__(self) -> None:
+        self.free = 10
+
+    @command
+    def book(self, count: int) -> int:
+        if count > self.free:
+            raise ValueError("sold out")
+        self.free -= count
+        return self.free
+
+
+async def test_clients_and_members_share_objects(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        own = await cluster.nodes[0].replicated("stock", Dict)
+        await own.set("apples", 3)
+        stock = await client.replicated("stock", Dict)
+        assert stock["apples"] == 3
+        assert await stock.replace("apples", 3, 2)
+        assert own["apples"] == 2
+        await own.set("pears", 1)
+        await stock.until(lambda: "pears" in stock)
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+async def test_clients_share_a_user_class(tmp_path: Path, is_hosted: bool) -> None:
+    async with members(tmp_path) as cluster:
+        if is_hosted:
+            await cluster.nodes[0].replicated("seats", Seats)
+        async with unisono.client(*cluster.addresses) as first:
+            seats = await first.replicated("seats", Seats)
+            assert await seats.book(4) == 6
+            async with unisono.client(*cluster.addresses) as second:
+                other = await second.replicated("seats", Seats)
+                with pytest.raises(ValueError, match="sold out"):
+                    await other.book(7)
+                await other.book(1)
+            assert (await seats.latest()).free == 5
+        async with unisono.client(*cluster.addresses) as third:
+            assert (await third.replicated("seats", Seats)).free == 5
+
+
+async def test_commands_take_effect_once_across_reconnections(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        visits = await client.replicated("visits", Counter)
+        for number in range(12):
+            result = visits.add()
+            for _ in range(number):  # cut the connection at each stage of the request
+                await asyncio.sleep(0)
+            cluster.disconnect_clients()
+            assert await result == number + 1
+
+
+@pytest.mark.long
+async def test_client_moves_to_another_member(tmp_path: Path) -> None:
+    async with members(tmp_path, 3) as cluster, unisono.client(*cluster.addresses) as client:
+        visits = await client.replicated("visits", Counter)
+        async with client.lock("report") as lock:
+            stopping = asyncio.create_task(cluster.stop(0))
+            assert [await visits.add() for _ in range(200)] == [*range(1, 201)]
+            await stopping
+            await lock.check()
+            assert not await cluster.nodes[1].lock("report").acquire(wait=False)
+
+
+async def test_reservation_ends_with_its_client(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster:
+        own = await cluster.nodes[0].replicated("jobs", Queue)
+        await own.put("resize")
+        async with unisono.client(*cluster.addresses) as client:
+            await (await client.replicated("jobs", Queue)).reserve()
+            assert not len(own)
+        assert await own.get() == "resize"
+
+
+async def test_blocking_client(tmp_path: Path) -> None:
+    def use(address: str) -> int:
+        with blocking.client(address) as client, client.lock("report"):
+            return int(client.replicated("visits", Counter).add(2))
+
+    async with members(tmp_path) as cluster:
+        assert await asyncio.to_thread(use, cluster.addresses[0]) == 2
+
+
+async def test_opening_names_the_address_that_does_not_answer(tmp_path: Path) -> None:
+    with pytest.raises(unisono.ConnectionLost, match=r"missing\.sock: No such file"):
+        await unisono.client(f"unix:{tmp_path}/missing.sock", timeout=0.05).open()
