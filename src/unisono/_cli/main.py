@@ -29,6 +29,7 @@ COMMANDS: Final[dict[str, Command]] = {
         module=".demo.command",
     ),
     "run": Command("start a local cluster for experiments and tests", module=".run"),
+    "member": Command("store objects and locks, and serve clients", module=".member.command"),
     "send": Command("send messages to a group", module=".send"),
     "listen": Command("print the messages and membership changes of a group", module=".listen"),
     "lock": Command("run a command on one node at a time", module=".lock.command"),

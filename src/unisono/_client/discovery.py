@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint, default_endpoint, instance_endpoint
 
@@ -22,6 +23,8 @@ FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
 """The runtime directory of the system-wide unisono-fenced."""
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
+MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
+"""The runtime directory of the members that run on top of the system-wide daemon."""
 AIS_STATUS_SOCKET: Final = "ais-status.sock"
 """The name of the socket, next to the client socket, on which unisono-aisd serves its status."""
 
@@ -88,6 +91,16 @@ def ais_endpoint(directory: Path | None) -> Endpoint:
 def ais_status_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd serves its status."""
     return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
+
+
+def member_socket(directory: Path | None, namespace: str) -> Path:
+    """Return the socket on which `unisono member --daemon` serves a namespace."""
+    suffix = ""
+    if namespace != DEFAULT_NAMESPACE:  # the name itself may be too long for a socket's path
+        from hashlib import blake2b
+
+        suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
+    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:

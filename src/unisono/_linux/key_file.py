@@ -17,6 +17,13 @@ from unisono._linux.atomic_file import sync_directory, write_atomically
 KEY_FILE_MODE: Final = 0o400
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _OTHERS_READ: Final = stat.S_IRGRP | stat.S_IROTH
+_MOUNT_ADVICE: Final = (
+    "it is mounted read-only, so use chmod 0400 on the original; for a Kubernetes Secret, set "
+    "`defaultMode: 0400`, and `fsGroup` unless the container runs as root"
+)
+_MOUNT_OWNER_ADVICE: Final = (
+    "it is mounted read-only, so use chown on the original, or run the container as its owner"
+)
 
 
 class MissingKeyFile(ConfigError):
@@ -98,7 +105,8 @@ def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> 
         raise ConfigError(f"cannot read the key file {path}: {error.strerror}") from error
     try:
         if checks_access:
-            _check(os.fstat(descriptor), path)
+            is_read_only = bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
+            _check(os.fstat(descriptor), path, is_read_only=is_read_only)
         with os.fdopen(descriptor, "rb", closefd=False) as file:
             return file.read(bytes_max + 1)
     finally:
@@ -118,21 +126,24 @@ def check_config_file(path: Path) -> None:
         )
 
 
-def _check(status: os.stat_result, path: Path) -> None:
+def _check(status: os.stat_result, path: Path, *, is_read_only: bool = False) -> None:
     if not stat.S_ISREG(status.st_mode):
         raise ConfigError(f"the key file {path} is not a regular file")
     others = _OTHERS
-    # Allow root to share the key with a group, which is how Kubernetes mounts secrets.
-    if status.st_uid == 0 != os.geteuid():
+    # Allow root to share the key with a group, which is how Kubernetes mounts secrets. A root
+    # process needs no such group, so it accepts only what fsGroup gives it.
+    is_fs_group = is_read_only and status.st_gid in os.getgroups()
+    if status.st_uid == 0 and (os.geteuid() != 0 or is_fs_group):
         others &= ~stat.S_IRGRP
     if status.st_mode & others:
         mode = stat.S_IMODE(status.st_mode)
+        advice = _MOUNT_ADVICE if is_read_only else f"run chmod 0400 {path}"
         raise ConfigError(
-            f"the key file {path} is accessible to other users (mode {mode:04o}): run chmod 0400 "
-            f"{path}"
+            f"the key file {path} is accessible to other users (mode {mode:04o}): {advice}"
         )
     if status.st_uid not in (0, os.geteuid()):
+        advice = _MOUNT_OWNER_ADVICE if is_read_only else f"run chown root {path}"
         raise ConfigError(
             f"the key file {path} is owned by uid {status.st_uid}, expected root or the current "
-            f"user: run chown root {path}"
+            f"user: {advice}"
         )

@@ -33,8 +33,10 @@ class Listener:
 
     __slots__ = ("_identity", "_path", "socket", "display_address")
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, *, is_public: bool = False) -> None:
         """Listen on `unix:PATH`, `127.0.0.1:PORT` or `[::1]:PORT`.
+
+        With `is_public`, any numeric address is allowed.
 
         Raises:
             UsageError: If the address is malformed or not a loopback address.
@@ -49,8 +51,8 @@ class Listener:
             self.socket, self._identity = _listen_at_path(self._path)
             self.display_address = address
             return
-        host, port = parse_loopback(address)
-        self.socket = _listen_on_loopback(address, host, port)
+        host, port = parse_numeric(address) if is_public else parse_loopback(address)
+        self.socket = _listen_on_port(address, host, port)
         port = self.socket.getsockname()[1]
         self.display_address = f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
         """The address to show to users. It contains the actual port if port 0 was requested."""
@@ -64,8 +66,8 @@ class Listener:
                     os.unlink(self._path)
 
 
-def parse_loopback(address: str) -> tuple[str, int]:
-    """Parse `HOST:PORT`. Raise UsageError unless the host is a numeric loopback address."""
+def parse_numeric(address: str) -> tuple[str, int]:
+    """Parse `HOST:PORT`. Raise UsageError unless the host is a numeric address."""
     host, colon, digits = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -74,22 +76,28 @@ def parse_loopback(address: str) -> tuple[str, int]:
             f"invalid address {address!r}: use unix:PATH, 127.0.0.1:PORT or [::1]:PORT"
         )
     try:
-        number = ipaddress.ip_address(host)
+        ipaddress.ip_address(host)
     except ValueError:
         text = (
             f"invalid address {address!r}: {host!r} is not a numeric address; use 127.0.0.1 "
             "or [::1]"
         )
         raise UsageError(text) from None
-    if not any(number in network for network in _LOOPBACK):
+    return host, int(digits)
+
+
+def parse_loopback(address: str) -> tuple[str, int]:
+    """Parse `HOST:PORT`. Raise UsageError unless the host is a numeric loopback address."""
+    host, port = parse_numeric(address)
+    if not any(ipaddress.ip_address(host) in network for network in _LOOPBACK):
         raise UsageError(
             f"cannot listen on {address}: only loopback addresses are allowed, because this "
             "server has no encryption or authentication; use a reverse proxy for remote access"
         )
-    return host, int(digits)
+    return host, port
 
 
-def _listen_on_loopback(address: str, host: str, port: int) -> socket.socket:
+def _listen_on_port(address: str, host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:

@@ -76,7 +76,7 @@ def report_error(name: str, reason: object, *, as_json: bool = False) -> int:
     return EXIT_FAILED
 
 
-def add_instance(parser: argparse.ArgumentParser) -> None:
+def add_instance(parser: argparse._ActionsContainer) -> None:
     """Add the `--instance` option, which selects one of the local daemons."""
     parser.add_argument(
         "--instance",

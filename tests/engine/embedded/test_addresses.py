@@ -52,7 +52,7 @@ def test_invalid_port_and_wildcard_address_are_refused() -> None:
     with pytest.raises(UsageError, match="1 to 65535"):
         Peer.parse("10.0.0.1:65536", "peers")
     with pytest.raises(UsageError, match="wildcard address"):
-        Peer.parse("0.0.0.0:7000", "listen")
+        Peer.parse("0.0.0.0:7000", "advertise")
 
 
 def test_integer_address_is_refused() -> None:
@@ -99,7 +99,7 @@ def test_missing_or_invalid_arguments_are_named() -> None:
     with pytest.raises(UsageError, match=r"key_file='shop\.key'"):
         unisono.embedded("shop", peers=["127.0.0.1:7000", "127.0.0.1:7001"])
     with pytest.raises(UsageError, match="no address given"):
-        unisono.embedded("shop")
+        unisono.embedded("shop", size=3)
     with pytest.raises(UsageError, match=r"size must be between 1 and .*, got 0"):
         unisono.embedded("shop", peers=["127.0.0.1:7000"], size=0)
 

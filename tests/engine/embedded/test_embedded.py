@@ -196,7 +196,7 @@ async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
 async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:
     first, second = unique_addresses(2)
     node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
-    with pytest.raises(UsageError, match=f"listen: {second} is not one of the peers .{first}"):
+    with pytest.raises(UsageError, match=f"address {second} is not one of the peers .{first}"):
         await node.__aenter__()
 
 

@@ -107,6 +107,8 @@ class NodeSettings:
     """The node's 32-byte X25519 public key, or empty if only the cluster key is used."""
     port: int = 0
     """The UDP port of an embedded member on all links, or 0 to use each link's port."""
+    bind: tuple[str, int] | None = None
+    """The address and port that an embedded member binds, if it is reached at another one."""
 
     @property
     def links(self) -> list[int]:
@@ -167,6 +169,8 @@ class SecureSettings(LinkedSettings):
     """The path of this node's private key, or "" if only the cluster key is used."""
     accepts_unlisted: bool = False
     """Whether unlisted nodes that have the cluster key may join. Used by embedded members."""
+    secret: bytes = field(default=b"", repr=False)
+    """The cluster key of an embedded member that has no key file."""
 
 
 @dataclass(frozen=True, slots=True)

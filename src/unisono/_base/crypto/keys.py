@@ -4,6 +4,7 @@ The authkey is a file written by corosync-keygen(8); libknet requires it to be 1
 long. HKDF (RFC 5869) derives a separate key for each purpose and binds it to the cluster name.
 """
 
+import re
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +19,7 @@ AUTHKEY_BYTES_MAX: Final = 4096
 KEY_BYTES: Final = 32
 KID_BYTES: Final = 4
 _SALT: Final = b"unisono/ust1/psk"
+_HEX_KEY: Final = re.compile(rb"[0-9a-f]{64,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,18 @@ class ClusterKeys:
     def fingerprint(self) -> str:
         """The key ID as 8 hexadecimal digits, for display."""
         return self.kid.hex()
+
+
+def expand_hex_key(raw: bytes) -> bytes:
+    """Turn a text of 64 or more hexadecimal digits into an authkey, if it is too short to be one.
+
+    Case and surrounding white space are ignored. Any other input is returned unchanged.
+    """
+    digits = raw.strip().lower()
+    if len(raw) >= AUTHKEY_BYTES_MIN or not _HEX_KEY.fullmatch(digits):
+        return raw
+    root = hmac_sha256(_SALT, digits)
+    return HKDFExpand(SHA256(), AUTHKEY_BYTES_MIN, b"ust1 hex authkey").derive(root)
 
 
 def derive(authkey: bytes, cluster: str) -> ClusterKeys:

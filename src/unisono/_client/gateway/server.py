@@ -34,6 +34,7 @@ class Gateway(Feed):
         self._session = member.session
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
+        self._last_closed_at = self._loop.time()
         self._attached: dict[bytes, Connection] = {}
         self._followers: dict[bytes, dict[Connection, None]] = {}
         self._urgent: dict[Connection, None] = {}
@@ -63,6 +64,11 @@ class Gateway(Feed):
         if self._fan_out is not None:
             self._fan_out.cancel()
         self._disconnect_all("the member is shutting down")
+
+    @property
+    def idle_seconds(self) -> float:
+        """For how long no client has been connected."""
+        return 0.0 if self.connections else self._loop.time() - self._last_closed_at
 
     def status(self) -> wire.Status:
         """Return the member's current status."""
@@ -98,6 +104,7 @@ class Gateway(Feed):
     def on_closed(self, connection: Connection) -> None:
         """Discard a connection."""
         del self.connections[connection]
+        self._last_closed_at = self._loop.time()
         if self._attached.get(connection.client) is connection:
             del self._attached[connection.client]
         for name in connection.names:

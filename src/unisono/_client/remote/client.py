@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from unisono._base.errors import UsageError
 from unisono._client.aio.object_api import ObjectApi
+from unisono._client.remote.default_address import default_members
 from unisono._client.remote.dial import check_address, dial
 from unisono._client.remote.session import Dial, RemoteSession
 from unisono.replicated._aio.lock_client import LockClient
@@ -32,8 +33,7 @@ def client(*members: str, timeout: float = TIMEOUT_SECONDS) -> Client:
     Raises:
         UsageError: If there is no address, or one is invalid.
     """
-    if not members:
-        raise UsageError("no address given: pass those of one or more members")
+    members = members or default_members()
     for address in members:
         check_address(address)
     return Client([*dict.fromkeys(members)], dial, timeout)

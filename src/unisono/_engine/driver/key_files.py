@@ -21,7 +21,12 @@ from unisono._base.config.settings import (
     SecureSettings,
     Settings,
 )
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, KID_BYTES
+from unisono._base.crypto.keys import (
+    AUTHKEY_BYTES_MAX,
+    AUTHKEY_BYTES_MIN,
+    KID_BYTES,
+    expand_hex_key,
+)
 from unisono._base.crypto.noise import KEY_BYTES, StaticKeys
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
@@ -68,6 +73,8 @@ def load_authkeys(
     secure: SecureSettings, cluster: str, config_file: Path, *, single_node: bool
 ) -> Authkeys:
     """Load the same keys as `load_keyring`, but keep the raw secrets that rotation needs."""
+    if secure.secret:
+        return Authkeys(Authkey.from_bytes(secure.secret, cluster))
     if single_node and not secure.key and not Path(secure.key_file).exists():
         return Authkeys(Authkey.from_bytes(os.urandom(AUTHKEY_BYTES_MIN), cluster))
     active = Authkey.from_bytes(active_authkey(secure, config_file), cluster)
@@ -142,7 +149,7 @@ def read_authkey(path: Path) -> bytes | None:
         raw = read_key_file(path, AUTHKEY_BYTES_MAX)
     except MissingKeyFile:
         return None
-    return _check_size(raw, f"the key file {path}")
+    return _check_size(expand_hex_key(raw), f"the key file {path}")
 
 
 def load_static_keys(

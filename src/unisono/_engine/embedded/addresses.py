@@ -4,6 +4,7 @@ Each error message tells the user what to pass instead.
 """
 
 import ipaddress
+import socket
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self, TypeAlias
 
@@ -13,6 +14,11 @@ from unisono._linux.interfaces import interface_of
 from unisono._linux.sockets import family_of
 
 PORT_MAX: Final = 65_535
+WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
+
+
+class NotResolved(UsageError):
+    """The addresses do not identify this member, which may change when names resolve again."""
 
 
 class Peer(NamedTuple):
@@ -41,7 +47,7 @@ class Peer(NamedTuple):
             )
         if not 0 < int(port) <= PORT_MAX:
             raise UsageError(f"{argument}: invalid port in {text!r}: expected 1 to {PORT_MAX}")
-        if address is not None and address.is_unspecified:
+        if address is not None and address.is_unspecified and argument != "listen":
             raise UsageError(
                 f"{argument}: {text!r} is a wildcard address; use the address at which peers can "
                 "reach this member"
@@ -52,6 +58,11 @@ class Peer(NamedTuple):
     def is_name(self) -> bool:
         """Whether the host is a name that must be resolved."""
         return parse_address(self.host) is None
+
+    @property
+    def is_wildcard(self) -> bool:
+        """Whether the host stands for all interfaces."""
+        return self.host in WILDCARDS.values()
 
     @property
     def packed(self) -> bytes:
@@ -104,7 +115,7 @@ def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Ad
     if listen is not None:
         candidates = addresses.get(listen, ())
         if not candidates:
-            raise UsageError(f"listen: cannot resolve {listen.host}")
+            raise NotResolved(f"cannot resolve this member's address {listen.host}")
         return Peer(next(filter(is_local, candidates), candidates[0]), listen.port)
     local: list[Peer] = []
     for peer in peers:
@@ -116,9 +127,10 @@ def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Ad
         is_dual_stack = len(resolved) == len({family_of(candidate.host) for candidate in resolved})
         local += resolved[:1] if is_dual_stack else resolved  # a dual-stack name counts once
     if not local:
-        raise UsageError(
+        raise NotResolved(
             f"none of the peers ({format_peers(peers)}) is an address of this host: set `listen` "
-            "to the address and port at which they can reach this member"
+            "to the address and port at which they can reach this member, or `advertise` if that "
+            "address is translated"
         )
     if len(local) > 1:
         raise UsageError(

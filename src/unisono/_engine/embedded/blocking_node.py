@@ -25,9 +25,11 @@ def embedded(
     name: str,
     *,
     listen: str | None = None,
+    advertise: str | None = None,
     peers: Iterable[str] = (),
     size: int | None = None,
     key_file: str | os.PathLike[str] | None = None,
+    key: bytes | str | None = None,
     data_dir: str | os.PathLike[str] | None = None,
     namespace: str = DEFAULT_NAMESPACE,
     failover_timeout: float | None = None,
@@ -44,13 +46,19 @@ def embedded(
     Args:
         name: The cluster name, which must be the same on all members.
         listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
-            is an address of this host.
+            is an address of this host. With no address at all, the member is a cluster of its own
+            and does not use the network.
+        advertise: The address at which the other members reach this one, if that is a published
+            port or a translated address. It stands for this member in `peers`. `listen` is then
+            only bound, and defaults to the same port on all interfaces.
         peers: The addresses of all members, including this one, as `"HOST:PORT"`. All members must
             use the same list, unless `size` is given.
         size: The maximum number of simultaneous members, for a cluster whose members change.
             `peers` then only needs to name some of them.
         key_file: The file that holds the cluster's shared key. It is created if it does not exist,
             and is required if the cluster has more than one member.
+        key: The key itself, in place of `key_file`: 64 hexadecimal digits, or 128 to 4096 bytes.
+            If neither is given, the environment variable `UNISONO_KEY` is used.
         data_dir: The directory in which this process stores all replicated objects and locks. It
             is created if necessary. With None, the cluster keeps them in memory only.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
@@ -78,9 +86,11 @@ def embedded(
     async_node = node.embedded(
         name,
         listen=listen,
+        advertise=advertise,
         peers=peers,
         size=size,
         key_file=key_file,
+        key=key,
         data_dir=data_dir,
         namespace=namespace,
         failover_timeout=failover_timeout,

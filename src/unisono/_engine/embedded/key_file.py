@@ -1,4 +1,4 @@
-"""Creation of an embedded cluster's key file on first use.
+"""The key of an embedded cluster, and the creation of its file on first use.
 
 If several processes start concurrently, one of them creates the key and all of them use it. Only
 the owner can read the file.
@@ -9,10 +9,36 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import ConfigError
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
+from unisono._base.errors import ConfigError, UsageError
 from unisono._linux.key_file import write_key_file
 
 KEY_BYTES: Final = 256
+KEY_VARIABLE: Final = "UNISONO_KEY"
+
+
+def choose_key(key: bytes | str | None, key_file: object) -> bytes:
+    """Return the key from the argument or the environment, or b"" if there is a file or no key.
+
+    Raises:
+        UsageError: If the key is invalid, or is given together with a file.
+    """
+    if key_file is not None:
+        if key is not None:
+            raise UsageError("pass either `key` or `key_file`, not both")
+        return b""
+    source = "key"
+    if key is None:
+        source, key = KEY_VARIABLE, os.environ.get(KEY_VARIABLE)
+        if not key:
+            return b""
+    secret = expand_hex_key(os.fsencode(key))
+    if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
+        raise UsageError(
+            f"{source} must be 64 hexadecimal digits, or {AUTHKEY_BYTES_MIN} to "
+            f"{AUTHKEY_BYTES_MAX} bytes, got {len(secret)} bytes: use `openssl rand -hex 32`"
+        )
+    return secret
 
 
 def ensure_key_file(path: Path) -> bool:

@@ -12,9 +12,10 @@ import sysconfig
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
-from typing import Final
+from typing import Final, TypeAlias
 
 from unisono._engine.embedded.member_log import LOGGER
 
@@ -32,13 +33,15 @@ LIBRARY_PATHS: Final = (
     "<frozen",
 )
 """Path prefixes of code that is not part of the application."""
+HasPeers: TypeAlias = Callable[[], bool]
+"""Returns whether a member knows of any others. A lone member may block for as long as it likes."""
 
 
 class LoopMonitor:
     """A stall detector for one event loop, shared by all members on that loop."""
 
     __slots__ = (
-        "_heartbeat_at", "_heartbeat_seconds", "_loop", "_references", "_stop_event", "_thread",
+        "_heartbeat_at", "_heartbeat_seconds", "_loop", "_members", "_stop_event", "_thread",
         "_thread_id", "_timeout_seconds", "_timer",
     )  # fmt: skip
 
@@ -53,24 +56,24 @@ class LoopMonitor:
             timeout_seconds / HEARTBEATS_PER_TIMEOUT, HEARTBEAT_SECONDS_MAX
         )
         self._heartbeat_at = time.monotonic()
-        self._references = 0
+        self._members: list[HasPeers] = []
         self._stop_event = threading.Event()
         self._thread_id = threading.get_ident()
         self._timer: asyncio.TimerHandle | None = None
         # A daemon thread, so that it does not delay a process that exits without cleaning up.
         self._thread = threading.Thread(target=self._run, name="unisono-loop-watch", daemon=True)
 
-    def acquire(self) -> None:
+    def acquire(self, has_peers: HasPeers) -> None:
         """Add a reference, starting the monitor if it is the first."""
-        self._references += 1
-        if self._references == 1:
+        self._members.append(has_peers)
+        if len(self._members) == 1:
             self._heartbeat()
             self._thread.start()
 
-    def release(self) -> bool:
+    def release(self, has_peers: HasPeers) -> bool:
         """Drop a reference. If it was the last, stop the monitor and return True."""
-        self._references -= 1
-        if self._references:
+        self._members.remove(has_peers)
+        if self._members:
             return False
         if self._timer is not None:
             self._timer.cancel()
@@ -89,7 +92,7 @@ class LoopMonitor:
             heartbeat_at = self._heartbeat_at
             stall_seconds = time.monotonic() - heartbeat_at - self._heartbeat_seconds
             is_late = stall_seconds > LATE_HEARTBEATS * self._heartbeat_seconds
-            if is_late and heartbeat_at != warned_at:
+            if is_late and heartbeat_at != warned_at and any(each() for each in [*self._members]):
                 warned_at = heartbeat_at
                 self._warn(stall_seconds)
 
@@ -122,16 +125,16 @@ def describe_frame(frame: FrameType) -> str:
 _monitors: Final[dict[asyncio.AbstractEventLoop, LoopMonitor]] = {}
 
 
-def watch_loop(timeout_seconds: float) -> None:
+def watch_loop(timeout_seconds: float, has_peers: HasPeers) -> None:
     """Monitor the running loop on behalf of a member, until it calls `unwatch_loop`."""
     loop = asyncio.get_running_loop()
     if loop not in _monitors:
         _monitors[loop] = LoopMonitor(loop, timeout_seconds)
-    _monitors[loop].acquire()
+    _monitors[loop].acquire(has_peers)
 
 
-def unwatch_loop() -> None:
+def unwatch_loop(has_peers: HasPeers) -> None:
     """Release a member's reference to the running loop's monitor."""
     loop = asyncio.get_running_loop()
-    if _monitors[loop].release():
+    if _monitors[loop].release(has_peers):
         del _monitors[loop]

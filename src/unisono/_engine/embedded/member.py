@@ -119,7 +119,7 @@ class Member:
             raise
         self._observer.start()
         forks.watch(self)
-        watch_loop(self.hang_seconds_max)
+        watch_loop(self.hang_seconds_max, self._has_peers)
         BACKGROUND_LOG.acquire()
         self._is_watched = True
         self._driver.submit(Start())
@@ -141,7 +141,7 @@ class Member:
             self._leave_timer.cancel()
         if self._is_watched:
             self._is_watched = False
-            unwatch_loop()
+            unwatch_loop(self._has_peers)
             BACKGROUND_LOG.release()
         self._driver.stop()
         self._observer.close()
@@ -198,6 +198,9 @@ class Member:
         assert isinstance(transport, LinkedTransport)
         return transport
 
+    def _has_peers(self) -> bool:
+        return len(self._settings.nodes) > 1
+
     def _status_report(self) -> "DaemonStatus":
         """Return the member's section of the status report, with the same keys as a daemon's."""
         return {
@@ -249,7 +252,8 @@ class Member:
     def _write_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(None)
-        self._log.on_log(entry)
+        if entry.event is not LogEvent.PAUSE_DETECTED or self._has_peers():
+            self._log.on_log(entry)
 
     def _on_failure(self, error: Exception) -> None:
         """Log an unexpected exception and stop this member."""

@@ -11,7 +11,6 @@ from pathlib import Path
 from types import TracebackType
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
-from unisono._base.limits import NODES_MAX
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import handshake
@@ -20,7 +19,7 @@ from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
     parse_member_options,
 )
-from unisono._engine.embedded.addresses import Peer, parse_peers
+from unisono._engine.embedded.key_file import choose_key
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.preload import (
     MEMBER_MODULES,
@@ -43,9 +42,11 @@ def embedded(
     name: str,
     *,
     listen: str | None = None,
+    advertise: str | None = None,
     peers: Iterable[str] = (),
     size: int | None = None,
     key_file: str | os.PathLike[str] | None = None,
+    key: bytes | str | None = None,
     data_dir: str | os.PathLike[str] | None = None,
     namespace: str = DEFAULT_NAMESPACE,
     failover_timeout: float | None = None,
@@ -67,7 +68,11 @@ def embedded(
     Args:
         name: The cluster name, which must be the same on all members.
         listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
-            is an address of this host.
+            is an address of this host. With no address at all, the member is a cluster of its own
+            and does not use the network.
+        advertise: The address at which the other members reach this one, if that is a published
+            port or a translated address. It stands for this member in `peers`. `listen` is then
+            only bound, and defaults to the same port on all interfaces.
         peers: The addresses of all members, including this one, as `"HOST:PORT"`. If it is empty,
             `listen` is the only peer. The members' lists may differ during a rolling update.
         size: The number of members, if they have no stable addresses or names. `peers` then only
@@ -75,6 +80,8 @@ def embedded(
         key_file: The file that holds the cluster's shared key. It is created if it does not exist;
             copy it to the other hosts, because members with a different key are rejected. Required
             if the cluster has more than one member.
+        key: The key itself, in place of `key_file`: 64 hexadecimal digits, or 128 to 4096 bytes.
+            If neither is given, the environment variable `UNISONO_KEY` is used.
         data_dir: The directory in which this process stores all replicated objects and locks. It
             is created if necessary. With None, the cluster keeps them in memory only.
         namespace: Separates applications that share a cluster. Each has its own objects and locks.
@@ -101,25 +108,15 @@ def embedded(
         3
     """
     del reconnect
-    parsed_peers = parse_peers(peers)
-    local = None if listen is None else Peer.parse(listen, "listen")
-    if size is not None and not 0 < size <= NODES_MAX:
-        raise UsageError(f"size must be between 1 and {NODES_MAX}, got {size}")
-    if not parsed_peers:
-        if local is None:
-            raise UsageError(
-                "no address given: pass `peers`, or `listen` for a single-member cluster"
-            )
-        parsed_peers = (local,)
-    if key_file is None and (size or len(parsed_peers)) > 1:
+    members = PeerTable.parse(peers, listen, advertise, size)
+    secret = choose_key(key, key_file)
+    if key_file is None and not secret and members.count > 1:
         raise UsageError(
             f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
             "file is created if it does not exist)"
         )
-    members = PeerTable(parsed_peers, local, size)
-    hosts = frozenset((*parsed_peers, local) if local else parsed_peers)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
-    spec = MemberSpec(name, members, hosts, file, parse_failover(failover_timeout, members.count))
+    spec = MemberSpec(name, members, file, secret, parse_failover(failover_timeout, members.count))
     node = EmbeddedNode(spec, timeout=timeout)
     options = parse_member_options(data_dir, namespace, None)
     node._member_options = options._replace(joins_on_open=True)

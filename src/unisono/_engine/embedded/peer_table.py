@@ -11,20 +11,24 @@ The ring's quorum does not depend on the known peers: it is a majority of the co
 expected_votes in votequorum(5).
 """
 
+import socket
 from collections.abc import Iterable, Set
 from hashlib import sha256
-from typing import Final
+from typing import Final, Self
 
 from unisono._base.config.settings import NodeSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._base.limits import NODES_MAX
 from unisono._engine.embedded.addresses import (
+    WILDCARDS,
     Addresses,
+    NotResolved,
     Peer,
     expand_addresses,
     find_local_address,
     format_peers,
+    parse_peers,
 )
 from unisono._linux.sockets import family_of
 
@@ -32,6 +36,7 @@ EXPIRY_SECONDS: Final = 30.0
 """Time after which an unreachable member that is not among the configured peers may expire."""
 MISSING_MAX: Final = NODES_MAX // 2
 """Maximum number of unreachable members to retain, which leaves room for new ones."""
+LONE_MEMBER_NAME: Final = "local"
 
 
 def node_id_of(peer: Peer) -> NodeId:
@@ -43,12 +48,26 @@ def node_id_of(peer: Peer) -> NodeId:
 class PeerTable:
     """The members that this one knows about."""
 
-    def __init__(self, peers: tuple[Peer, ...], listen: Peer | None, size: int | None) -> None:
-        """Create the table. Without a `size`, each of `peers` must stand for exactly one member."""
+    def __init__(
+        self,
+        peers: tuple[Peer, ...],
+        listen: Peer | None,
+        size: int | None,
+        bind: Peer | None = None,
+    ) -> None:
+        """Create the table. Without a `size`, each of `peers` must stand for exactly one member.
+
+        `listen` is the address at which the peers reach this member, and `bind` the one that it
+        binds instead, if any. A member without peers uses no network.
+        """
+        self.hosts = frozenset(filter(None, (*peers, listen, bind)))
+        """All hosts that must be resolved."""
+        self._bind = bind
+        self._bound: Peer | None = None
         self._peers = peers
         self._listen = listen
         self._is_complete_list = size is None
-        self.count = size or len(peers)
+        self.count = size or len(peers) or 1
         """The size of the complete cluster."""
         self.local_name = str(listen or "")
         """The name under which this member is listed, which `locate` sets."""
@@ -63,18 +82,52 @@ class PeerTable:
         self._unresponsive_since: dict[NodeId, float] = {}
         """For each connected member that has stopped responding, the time at which it stopped."""
 
+    @classmethod
+    def parse(
+        cls, peers: Iterable[str], listen: str | None, advertise: str | None, size: int | None
+    ) -> Self:
+        """Create the table from the arguments of `embedded`. Raises UsageError."""
+        parsed = parse_peers(peers)
+        local = bind = None if listen is None else Peer.parse(listen, "listen")
+        if advertise is not None:
+            local = Peer.parse(advertise, "advertise")
+            bind = bind or Peer(WILDCARDS[socket.AF_INET], local.port)
+        elif bind is None or not bind.is_wildcard:
+            bind = None
+        elif any(peer.port == bind.port for peer in parsed):
+            local = None
+        else:
+            raise UsageError(
+                f"listen: {listen!r} is a wildcard address, and no peer has that port: set "
+                "`advertise` to the address at which peers can reach this member"
+            )
+        if size is not None and not 0 < size <= NODES_MAX:
+            raise UsageError(f"size must be between 1 and {NODES_MAX}, got {size}")
+        if not (parsed or local) and size not in (None, 1):
+            raise UsageError(f"no address given: a cluster of {size} members needs `peers`")
+        return cls(parsed or ((local,) if local else ()), local, size, bind)
+
     def locate(self, addresses: Addresses) -> None:
         """Determine the local address, name and node ID. Raises UsageError if that fails."""
-        local = self._local = find_local_address(self._peers, self._listen, addresses)
+        if not self._peers:
+            self.node_id, self.local_name = NodeId(1), LONE_MEMBER_NAME
+            return
+        bind = self._bind
+        candidates = [peer for peer in self._peers if bind is None or peer.port == bind.port]
+        local = self._local = find_local_address(candidates, self._listen, addresses)
         self.node_id = node_id_of(local)
+        if bind is not None and bind.is_wildcard:
+            self._bound = Peer(WILDCARDS[family_of(local.host)], bind.port)
+        elif bind is not None:
+            self._bound = find_local_address((), bind, addresses)
         if not self._is_complete_list:
             self.local_name = str(self._find_unique_name(addresses) or local)
             return
         listed = [peer for peer in self._peers if local in self._resolve(peer, addresses)]
         if not listed:
-            raise UsageError(
-                f"listen: {local} is not one of the peers ({format_peers(self._peers)}): use one "
-                "of them, or add it to the list"
+            raise NotResolved(
+                f"this member's address {local} is not one of the peers "
+                f"({format_peers(self._peers)}): use one of them, or add it to the list"
             )
         self.local_name = str(listed[0])
         for peer in self._peers:
@@ -99,6 +152,8 @@ class PeerTable:
 
     def nodes(self, addresses: Addresses | None = None) -> tuple[NodeSettings, ...]:
         """Return all known members, first adding any that appear in newly resolved `addresses`."""
+        if not self._peers:
+            return (NodeSettings(self.node_id, self.local_name, ()),)
         if addresses is not None:
             found = {each: peer for peer in self._peers for each in self._resolve(peer, addresses)}
             self._seeds = {node_id_of(address): peer for address, peer in found.items()}
@@ -106,7 +161,13 @@ class PeerTable:
         names = self._seeds if self._is_complete_list else {}
         all_members = {**self._addresses, self.node_id: self._local}
         return tuple(
-            NodeSettings(node, str(names.get(node, peer)), (peer.host,), port=peer.port)
+            NodeSettings(
+                node,
+                str(names.get(node, peer)),
+                (peer.host,),
+                port=peer.port,
+                bind=self._bound if node == self.node_id else None,
+            )
             for node, peer in sorted(all_members.items())
         )
 

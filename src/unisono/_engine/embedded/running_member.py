@@ -5,17 +5,18 @@ cleanly. The simulator replaces `start_member` through the `starter` context var
 """
 
 import asyncio
+import errno
 import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import Failover, Settings
-from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.errors import AddressUnavailable, UnisonoError
 from unisono._client.aio.watched_socket import Socket
-from unisono._engine.embedded.addresses import Addresses, Peer
+from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
 from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
@@ -26,8 +27,12 @@ from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.settings import make_settings
 
 NO_KEY_FILE: Final = Path("/nonexistent")
-"""Placeholder for a single-member cluster, which uses an ephemeral key."""
+"""Placeholder if the key is passed directly, or if a single member uses an ephemeral one."""
 RESOLVE_RETRY_SECONDS: Final = 0.5
+SHARING_ADVICE: Final = (
+    "If that is another worker of this application, call unisono.shared() in place of embedded(), "
+    "so that the workers of a host share one member"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +41,9 @@ class MemberSpec:
 
     name: str
     members: PeerTable
-    hosts: frozenset[Peer]
-    """All hosts that must be resolved: the peers and the listen address."""
     key_file: Path
+    key: bytes = field(repr=False)
+    """The key, or b"" if it is in `key_file`."""
     failover: Failover
 
 
@@ -82,7 +87,7 @@ class _MemberHandle:
         self._spec = spec
         self._deadline = deadline
         self._log = MemberLog(spec.name)
-        self._resolver = NameResolver(spec.hosts)
+        self._resolver = NameResolver(spec.members.hosts)
         self._member: Member | None = None
         self._tracker: PeerTracker | None = None
 
@@ -90,7 +95,12 @@ class _MemberHandle:
         """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._resolve_local_address())
         member = self._member = Member(settings, log=self._log)
-        member.start()
+        try:
+            member.start()
+        except AddressUnavailable as error:
+            if getattr(error.__cause__, "errno", 0) != errno.EADDRINUSE:
+                raise
+            raise AddressUnavailable(f"{error}. {SHARING_ADVICE}") from error.__cause__
         self._tracker = PeerTracker(member, self._spec.members, self._resolver, settings)
         await self._await_ring(member)
         return self
@@ -111,14 +121,17 @@ class _MemberHandle:
 
     async def _resolve_local_address(self) -> Addresses:
         """Resolve all hosts, retrying until the local address is known. May raise UsageError."""
-        now = asyncio.get_running_loop().time
+        now, reported = asyncio.get_running_loop().time, ""
         while True:
             addresses = await self._resolver.resolve_all()
             try:
                 self._spec.members.locate(addresses)
-            except UsageError:  # a new container's own name may take a moment to resolve
-                if all(addresses.values()) or now() + RESOLVE_RETRY_SECONDS > self._deadline:
+            except NotResolved as error:  # DNS may take a while to list a new container
+                if not self._resolver.has_names or now() + RESOLVE_RETRY_SECONDS > self._deadline:
                     raise
+                if str(error) != reported:
+                    reported = str(error)
+                    self._log.write(logging.INFO, f"Waiting for name resolution: {reported}")
                 await asyncio.sleep(RESOLVE_RETRY_SECONDS)
             else:
                 return addresses
@@ -128,7 +141,7 @@ class _MemberHandle:
         if spec.key_file != NO_KEY_FILE and ensure_key_file(spec.key_file):
             text = f"created a new key in {spec.key_file}: copy it to the members on other hosts"
             self._log.write(logging.INFO, text)
-        settings = make_settings(spec.name, str(spec.key_file), spec.members, addresses)
+        settings = make_settings(spec.name, str(spec.key_file), spec.members, addresses, spec.key)
         return replace(settings, failover=spec.failover)
 
     async def _await_ring(self, member: Member) -> None:

@@ -65,13 +65,15 @@ def parse_failover(seconds: float | None, member_count: int) -> Failover:
     return Failover(round(seconds * 1_000) * MS, "failover_timeout is set", is_explicit=True)
 
 
-def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:
+def make_settings(
+    name: str, key_file: str, members: PeerTable, addresses: Addresses, secret: bytes = b""
+) -> Settings:
     """Build the engine settings for an embedded member."""
     host = _StubHost()
     defaults = load(_DEFAULTS, "embedded", (), host, host).settings
     secure = defaults.transport.secure
     assert secure is not None
-    secure = replace(secure, key_file=key_file, accepts_unlisted=True)
+    secure = replace(secure, key_file=key_file, secret=secret, accepts_unlisted=True)
     return replace(
         defaults,
         node_id=members.node_id,

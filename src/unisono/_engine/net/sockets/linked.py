@@ -325,7 +325,8 @@ class LinkedTransport:
             self._retry_timer = self._loop.call_later(RETRY_INTERVAL_SECONDS, retry)
 
     def _open(self, config: LinkSettings) -> Link:
-        own = _endpoint(self._nodes[self._me], config.number)
+        me = self._nodes[self._me]
+        own = Endpoint(*me.bind) if me.bind else _endpoint(me, config.number)
         return Link(
             config.number,
             own.address,

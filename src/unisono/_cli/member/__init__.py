@@ -1,0 +1,1 @@
+"""`unisono member`, a process that votes, stores data and serves clients."""

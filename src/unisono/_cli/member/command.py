@@ -1,0 +1,194 @@
+"""The arguments of `unisono member`."""
+
+import argparse
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from unisono._base.limits import NODES_MAX
+from unisono._client.member_options import DEFAULT_NAMESPACE
+from unisono._linux.command import between
+from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser, add_instance
+
+VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
+SECONDS_MAX: Final = 86_400.0
+DEFAULTS: Final = {"name": "default", "namespace": DEFAULT_NAMESPACE, "timeout": 60.0}
+"""Applied last, so that an option that is None can be taken from the environment."""
+_RING_OPTIONS: Final = ("name", "listen", "advertise", "peers", "failover_timeout")
+_BOOLEANS: Final = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
+DESCRIPTION: Final = (
+    "Run a member that stores replicated objects and locks, and serves them to clients. Without "
+    "options, it is a single node for development: it keeps its data in memory, and listens on a "
+    "private Unix socket that unisono.client() finds by itself. Every option can also be set in "
+    f"the environment, as in {VARIABLE_PREFIX}DATA_DIR for --data-dir; separate the items of a "
+    "list with commas or spaces. UNISONO_KEY may hold the key in place of --key-file."
+)
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = CommandParser(
+        "member",
+        DESCRIPTION,
+        {
+            0: "stopped by SIGTERM, SIGINT or --exit-when-idle",
+            EXIT_FAILED: "the member could not start, or its replica or a hosted object has failed",
+            EXIT_USAGE: "invalid arguments",
+        },
+    )
+    _add_cluster(parser.add_argument_group("cluster"))
+    daemon = parser.add_argument_group("on top of a daemon")
+    daemon.add_argument(
+        "--daemon",
+        action="store_true",
+        default=None,
+        help="use the ring of the local daemon, and serve the programs that connect to that daemon",
+    )
+    add_instance(daemon)
+    _add_data(parser.add_argument_group("data"))
+    _add_clients(parser.add_argument_group("clients"))
+    parser.add_argument(
+        "--json", action="store_true", default=None, help="print and log one JSON object per line"
+    )
+    return parser
+
+
+def _add_cluster(group: argparse._ArgumentGroup) -> None:
+    group.add_argument("--name", metavar="NAME", help="name of the cluster (default: default)")
+    group.add_argument(
+        "--peers", nargs="+", action="extend", metavar="HOST:PORT", help="addresses of all members"
+    )
+    group.add_argument(
+        "--listen",
+        metavar="HOST:PORT",
+        help="address to bind for the other members (default: this host's entry in --peers)",
+    )
+    group.add_argument(
+        "--advertise",
+        metavar="HOST:PORT",
+        help="address at which the other members reach this one, if it differs from --listen",
+    )
+    group.add_argument(
+        "--size",
+        type=between(1, NODES_MAX, int),
+        metavar="N",
+        help="number of members (default: that of --peers, or of the daemon's nodes)",
+    )
+    group.add_argument(
+        "--key-file", type=Path, metavar="FILE", help="the cluster's key; created if missing"
+    )
+    group.add_argument(
+        "--failover-timeout",
+        type=between(0.0, SECONDS_MAX, float),
+        metavar="SECONDS",
+        help="how long a member may be silent before the others continue without it (default: 0.4)",
+    )
+    group.add_argument(
+        "--timeout",
+        type=between(0.1, SECONDS_MAX, float),
+        metavar="SECONDS",
+        help="how long to wait for name resolution and for the ring at start-up (default: 60)",
+    )
+
+
+def _add_data(group: argparse._ArgumentGroup) -> None:
+    group.add_argument(
+        "--data-dir", type=Path, metavar="DIR", help="store the data here (default: in memory)"
+    )
+    group.add_argument(
+        "--namespace",
+        metavar="NAME",
+        help=f"separates applications that share a cluster (default: {DEFAULT_NAMESPACE})",
+    )
+    group.add_argument(
+        "--class",
+        dest="classes",
+        nargs="+",
+        action="extend",
+        type=_parse_class,
+        metavar="NAME=MODULE:CLASS",
+        help="host the object NAME, whose class is imported from MODULE; the built-in types are "
+        "always hosted",
+    )
+
+
+def _add_clients(group: argparse._ArgumentGroup) -> None:
+    group.add_argument(
+        "--serve",
+        nargs="+",
+        action="extend",
+        metavar="ADDRESS",
+        help="accept clients on unix:PATH, or on HOST:PORT with TLS (default: the current user's "
+        "private socket)",
+    )
+    group.add_argument(
+        "--probe",
+        metavar="ADDRESS:PORT",
+        help="answer the HTTP probes /readyz and /livez on this numeric address",
+    )
+    group.add_argument(
+        "--exit-when-idle",
+        type=between(0.0, SECONDS_MAX, float),
+        metavar="SECONDS",
+        help="exit once no client has been connected for this long",
+    )
+
+
+def _parse_class(text: str) -> tuple[str, str]:
+    name, _, location = text.rpartition("=")
+    module, _, attribute = location.partition(":")
+    if not (name and module and attribute):
+        raise argparse.ArgumentTypeError(
+            f"expected NAME=MODULE:CLASS, such as stock=shop.models:Stock, got {text!r}"
+        )
+    return name, location
+
+
+def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:
+    """Return the options. Those on the command line take precedence over the environment."""
+    command_parser = parser()
+    given = command_parser.parse_args(arguments)
+    inherited: list[str] = []
+    for action in command_parser._actions:
+        if getattr(given, action.dest, False) is None:
+            inherited += _read_variable(command_parser, action, environment)
+    options = command_parser.parse_args([*inherited, *arguments])
+    options.peers = [peer for each in options.peers or () for peer in each.split(",")]
+    if options.daemon:
+        for name in _RING_OPTIONS:
+            if getattr(options, name) not in (None, []):
+                command_parser.error(f"--{name.replace('_', '-')} cannot be used with --daemon")
+    elif options.instance:
+        command_parser.error("--instance needs --daemon")
+    elif (options.size or len(options.peers)) > 1:
+        if not (options.key_file or environment.get("UNISONO_KEY")):
+            command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
+    for name, value in DEFAULTS.items():
+        if getattr(options, name) is None:
+            setattr(options, name, value)
+    return options
+
+
+def _read_variable(
+    command_parser: CommandParser, action: argparse.Action, environment: Mapping[str, str]
+) -> list[str]:
+    """Return the arguments that correspond to an option's environment variable."""
+    option = action.option_strings[-1]
+    variable = VARIABLE_PREFIX + option.removeprefix("--").replace("-", "_").upper()
+    if not (text := environment.get(variable)):
+        return []
+    if action.nargs == 0:
+        if text.lower() not in _BOOLEANS:
+            command_parser.error(f"{variable}: expected true or false, got {text!r}")
+        return [option] if _BOOLEANS[text.lower()] else []
+    values = text.replace(",", " ").split() if action.nargs else [text]
+    return [f"{option}={value}" for value in values]
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run the member until it is stopped, and return the exit status."""
+    options = parse(arguments, os.environ)
+    from unisono._cli.member.service import serve  # --help should not wait for these imports
+
+    return serve(options)

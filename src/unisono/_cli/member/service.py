@@ -1,0 +1,198 @@
+"""The life of a `unisono member` process."""
+
+import argparse
+import asyncio
+import os
+import pkgutil
+import signal
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import unisono
+from unisono._base.errors import UnisonoError, UsageError
+from unisono._cli.http_server import Server
+from unisono._cli.member.health import Health
+from unisono._cli.member.output import announce, start_logging
+from unisono._client.aio.node import Node
+from unisono._client.discovery import find_instance, member_socket
+from unisono._client.gateway.server import Gateway
+from unisono._client.remote.default_address import private_socket
+from unisono._linux.listen_socket import UNIX, Listener
+from unisono._linux.notify import Notifier
+from unisono._linux.process import raise_descriptor_limit
+from unisono._linux.qb.endpoint import check_instance_directory, make_instance_directory
+from unisono._runtime.cli_arguments import EXIT_FAILED, EXIT_USAGE
+from unisono.replicated._admin.requests import execute_request
+from unisono.replicated._admin.socket_server import AdminServer
+from unisono.replicated._aio.session import LOG
+from unisono.replicated._core.replicated_object import Replicated
+
+POLL_SECONDS: Final = 0.25
+
+
+def serve(options: argparse.Namespace) -> int:
+    """Run the member until it is stopped, and return the exit status."""
+    raise_descriptor_limit()
+    start_logging(as_json=options.json)
+    try:
+        asyncio.run(_Service(options, import_classes(options.classes or ())).run())
+    except (UnisonoError, OSError) as error:
+        LOG.error("%s", error)
+        return EXIT_USAGE if isinstance(error, UsageError) else EXIT_FAILED
+    return 0
+
+
+def import_classes(locations: Sequence[tuple[str, str]]) -> dict[str, type[Replicated]]:
+    """Import the class of each named object. Raises UsageError if one cannot be used."""
+    classes: dict[str, type[Replicated]] = {}
+    if locations and "" not in sys.path:
+        sys.path.append("")  # last, so that the working directory cannot shadow a library
+    for name, location in locations:
+        try:
+            found = pkgutil.resolve_name(location)
+        except Exception as error:  # the module may raise anything
+            raise UsageError(f"--class: cannot import {location}: {error!r}") from error
+        if not (isinstance(found, type) and issubclass(found, Replicated)):
+            raise UsageError(f"--class: {location} is not a subclass of Replicated")
+        if classes.setdefault(name, found) is not found:
+            raise UsageError(f"--class: the object {name!r} is given two classes")
+    return classes
+
+
+class _Service:
+    def __init__(
+        self, options: argparse.Namespace, classes: Mapping[str, type[Replicated]]
+    ) -> None:
+        self._options = options
+        self._classes = classes
+        self._notifier = Notifier(os.environ)
+        self._addresses, self._python_call = _choose_addresses(options)
+        self._is_stopping = False
+
+    async def run(self) -> None:
+        task = asyncio.create_task(self._serve())
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, self._on_signal, task)
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.result()
+
+    def _on_signal(self, task: asyncio.Task[None]) -> None:
+        if not self._is_stopping:  # a second signal must not interrupt the final checkpoint
+            self._is_stopping = True
+            task.cancel()
+
+    def _create_node(self) -> Node:
+        options = self._options
+        common = {name: getattr(options, name) for name in ("data_dir", "namespace", "timeout")}
+        if options.daemon:
+            return unisono.connect(options.instance, reconnect=True, voters=options.size, **common)
+        return unisono.embedded(
+            options.name,
+            listen=options.listen,
+            advertise=options.advertise,
+            peers=options.peers,
+            size=options.size,
+            key_file=options.key_file,
+            failover_timeout=options.failover_timeout,
+            **common,
+        )
+
+    async def _serve(self) -> None:
+        options = self._options
+        async with AsyncExitStack() as stack:
+            probe = None
+            if options.probe:
+                probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
+            node = await stack.enter_async_context(self._create_node())
+            gateway = await stack.enter_async_context(node.serve(*self._addresses))
+            store = options.data_dir
+            if store is None and self._addresses[0].startswith(UNIX):
+                store = Path(self._addresses[0].removeprefix(UNIX) + ".store")
+                stack.enter_context(_private_directory(store))
+                admin = AdminServer(store, partial(execute_request, gateway.member))
+                await stack.enter_async_context(admin.run())
+            url = probe.display_address if probe else ""
+            announce(self._addresses, self._python_call, store, url, as_json=options.json)
+            try:
+                await self._work(node, gateway, probe)
+            except* UnisonoError as errors:
+                failure = errors.exceptions[0]
+            else:
+                return
+            finally:
+                self._is_stopping = True
+                self._notifier.stopping()
+        raise failure
+
+    async def _work(self, node: Node, gateway: Gateway, probe: Listener | None) -> None:
+        health = Health(gateway.member.session)
+        health.unopened.update(self._classes)
+        async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+            hosts = [_host(node, name, cls, health) for name, cls in self._classes.items()]
+            for job in (health.run(), *hosts):
+                stack.callback(tasks.create_task(job).cancel)
+            if probe is not None:
+                stack.callback(Server(probe.socket, health.respond, tasks).close)
+            await self._supervise(gateway, health)
+
+    async def _supervise(self, gateway: Gateway, health: Health) -> None:
+        """Keep the service manager informed. Return when idle, or raise if the replica fails."""
+        session, notifier = gateway.member.session, self._notifier
+        idle_seconds_max, status = self._options.exit_when_idle, "starting"
+        # Waiting for a majority would block `systemctl start` on the first node.
+        notifier.ready(status)
+        while not session.has_ended:
+            if (current := health.known_problem or "ready") != status:
+                notifier.status(status := current)
+            if notifier.watchdog_seconds is not None:
+                notifier.alive()
+            await asyncio.sleep(POLL_SECONDS)
+            if idle_seconds_max is not None and gateway.idle_seconds > idle_seconds_max:
+                LOG.info("Exiting: no client has been connected for %g s", idle_seconds_max)
+                return
+        raise UnisonoError(f"the replica has failed: {session.error}")
+
+
+async def _host(node: Node, name: str, cls: type[Replicated], health: Health) -> None:
+    """Keep an object open until the node is closed. Raises UnisonoError if the object fails."""
+    opening, ended = node.replicated(name, cls), asyncio.Event()
+    opening.on_end = ended.set
+    await opening
+    health.unopened.remove(name)
+    await ended.wait()
+    raise UnisonoError(f"the hosted object {name!r} has failed")
+
+
+def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
+    """Return where to serve clients, and the Python expression that connects to the member."""
+    addresses: list[str] = options.serve or []
+    if options.daemon:
+        instance = find_instance(options.instance)
+        path = member_socket(instance, options.namespace)
+        if instance is None:
+            make_instance_directory(path.parent)
+        return [f"{UNIX}{path}", *addresses], "unisono.connect()"
+    if addresses:
+        credentials = "" if addresses[0].startswith(UNIX) else ", credentials=FILE"
+        return addresses, f"unisono.client({addresses[0]!r}{credentials})"
+    path = private_socket()
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    check_instance_directory(path.parent)
+    return [f"{UNIX}{path}"], "unisono.client()"
+
+
+@contextmanager
+def _private_directory(directory: Path) -> Iterator[None]:
+    """Provide the directory in which `unisono store` finds a member that has no data directory."""
+    directory.mkdir(mode=0o700, exist_ok=True)
+    check_instance_directory(directory)
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            directory.rmdir()
