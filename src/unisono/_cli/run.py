@@ -7,8 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, redirect_stdout, suppress
-from functools import partial
+from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +18,7 @@ from unisono._cli.child_process import ChildProcess, private_directory, stop_all
 from unisono._cli.local_cluster import (
     AisDaemon,
     Daemon,
+    MembersOnDemand,
     await_members,
     await_service,
     make_ais_daemons,
@@ -32,6 +32,7 @@ from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 NODES_DEFAULT: Final = 3
 NODES_MAX: Final = 16
 POLL_INTERVAL_SECONDS: Final = 0.5
+EXIT_CHECKS_PER_POLL: Final = 10
 RESTART_SECONDS: Final = 5.0
 SIGNAL_EXIT_OFFSET: Final = 128
 """The offset that shells add to a signal number to form an exit status."""
@@ -42,7 +43,8 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "run",
         "Start a cluster on this host, for experiments and tests. Each node runs unisonod and "
-        "unisono-aisd. It needs neither root nor a configuration file. The cluster runs until "
+        "unisono-aisd, and `unisono member` from the first use of an object or a lock. It needs "
+        "neither root nor a configuration file. The cluster runs until "
         "Ctrl-C or until COMMAND exits, "
         "and then removes all of its files. A daemon that exits or is killed is restarted after "
         f"{RESTART_SECONDS:g} s.",
@@ -92,6 +94,8 @@ def run(arguments: Sequence[str]) -> int:
             ais_daemons = make_ais_daemons(directory, daemons)
             stack.callback(stop_all, daemons)
             stack.callback(stop_all, ais_daemons)
+            members = MembersOnDemand(daemons)
+            stack.callback(members.stop)
             for daemon in daemons:
                 daemon.start()
             await_members(daemons)
@@ -99,9 +103,9 @@ def run(arguments: Sequence[str]) -> int:
                 ais_daemon.start()
             await_service(ais_daemons)
             if options.command:
-                return _run_command(options.command, daemons, ais_daemons)
+                return _run_command(options.command, daemons, ais_daemons, members)
             print("\n".join(usage_hints(daemons)), flush=True)
-            _supervise(daemons, ais_daemons, partial(time.sleep, POLL_INTERVAL_SECONDS))
+            _supervise(daemons, ais_daemons, members, lambda: False)
     except UnisonoError as error:
         print(f"unisono run: {error}", file=sys.stderr)
         return EXIT_FAILED
@@ -109,19 +113,17 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _run_command(
-    command: Sequence[str], daemons: Sequence[Daemon], ais_daemons: Sequence[AisDaemon]
+    command: Sequence[str],
+    daemons: Sequence[Daemon],
+    ais_daemons: Sequence[AisDaemon],
+    members: MembersOnDemand,
 ) -> int:
     """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
 
-    def has_exited() -> bool:
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(POLL_INTERVAL_SECONDS)
-        return process.returncode is not None
-
     with subprocess.Popen(command, env=environment) as process:
         try:
-            _supervise(daemons, ais_daemons, has_exited)
+            _supervise(daemons, ais_daemons, members, lambda: process.poll() is not None)
         finally:
             process.kill()
     status = process.returncode
@@ -140,6 +142,7 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield "  unisono view                       (opens in a browser)"
     yield "  unisono listen chat"
     yield '  unisono send chat "hello"          (from a third terminal)'
+    yield "  unisono lock backup -- date"
     yield "  unisono ais list                   (in Python: unisono.ais.connect())"
     yield "  unisono doctor"
     yield ""
@@ -159,13 +162,16 @@ def _is_on_default_path() -> bool:
 
 
 def _supervise(
-    daemons: Sequence[Daemon], ais_daemons: Sequence[AisDaemon], pause: Callable[[], object]
+    daemons: Sequence[Daemon],
+    ais_daemons: Sequence[AisDaemon],
+    members: MembersOnDemand,
+    is_done: Callable[[], bool],
 ) -> None:
-    """Log membership changes and restart exited daemons until `pause` returns a true value."""
+    """Log membership changes and restart exited daemons until `is_done` returns True."""
     last_line = ""
     restart_at: dict[ChildProcess, float] = {}
-    while not pause():
-        for daemon in (*daemons, *ais_daemons):
+    while not _pause(members, is_done):
+        for daemon in (*daemons, *ais_daemons, *members.started):
             if daemon.pid:
                 continue
             if daemon not in restart_at:
@@ -183,6 +189,15 @@ def _supervise(
             if line != last_line:
                 _log(line)
             last_line = line
+
+
+def _pause(members: MembersOnDemand, is_done: Callable[[], bool]) -> bool:
+    """Wait for one polling interval. Return True as soon as `is_done` does."""
+    for _ in range(EXIT_CHECKS_PER_POLL):
+        members.poll(POLL_INTERVAL_SECONDS / EXIT_CHECKS_PER_POLL)
+        if is_done():
+            return True
+    return False
 
 
 def _log(text: str) -> None:

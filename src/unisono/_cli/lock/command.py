@@ -20,7 +20,8 @@ DESCRIPTION: Final = (
     "UNISONO_LOCK_NAME and UNISONO_LOCK_TOKEN hold the name and a fencing token that increases "
     "with each holder. If the lock is lost, COMMAND receives SIGTERM, and its process tree is "
     "killed before another holder starts. SIGTERM, SIGHUP, SIGINT and SIGQUIT stop COMMAND in the "
-    "same way; SIGUSR1 and SIGUSR2 are forwarded. The processes that use a namespace store its "
+    "same way; SIGUSR1 and SIGUSR2 are forwarded. The command is a client of `unisono member "
+    "--daemon` if that runs on this host. Otherwise, the processes that use a namespace store its "
     "locks themselves: one is needed on every node to begin with, and on a majority after that."
 )
 

@@ -31,8 +31,8 @@ _HINT_SECONDS: Final = 3.0
 _CUT_OFF_SECONDS: Final = 2.0
 """The timeout for each step of leaving a cluster that has just failed to respond."""
 _MAJORITY_HINT: Final = (
-    "locks are stored by the processes that use them, not by the daemons, so run this on the other "
-    "nodes too, or keep `unisono lock member --restart always -- sleep infinity` running on each"
+    "locks are stored by members, not by the daemons, so keep `unisono member --daemon` running on "
+    "each node, or run this command on the other nodes too"
 )
 
 
@@ -193,7 +193,7 @@ class _Holder:
                     return True
         finally:
             hint.cancel()
-        if not lock._was_refused and (reason := self._explain(await node._member())):
+        if not lock._was_refused and (reason := await self._explain(node)):
             self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
             self._status, self._is_cut_off = statuses.UNAVAILABLE, True
         else:
@@ -204,15 +204,20 @@ class _Holder:
     def _hint_at_missing_members(self, node: Node) -> None:
         member = node._cluster_member
         if member is not None and self._needs_hint(member):
-            self._report("warning", f"still waiting: {self._explain(member)}")
+            self._report("warning", f"still waiting: {self._explain_member(member)}")
 
     def _needs_hint(self, member: Member) -> bool:
         """Return True if members are missing, which healthy daemons may seem to contradict."""
         blocked = member.driver.core.blocked
         return blocked is not None and bool(blocked.missing) and not self._options.peers
 
-    def _explain(self, member: Member) -> str:
+    async def _explain(self, node: Node) -> str:
         """Return why no lock can be granted at the moment, or an empty string."""
+        if client := await node._find_client():
+            return (await client._shared_session()).explain_unavailability()
+        return self._explain_member(await node._member())
+
+    def _explain_member(self, member: Member) -> str:
         reason = member.driver.explain_unavailability()
         return f"{reason} ({_MAJORITY_HINT})" if reason and self._needs_hint(member) else reason
 

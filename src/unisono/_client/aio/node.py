@@ -26,9 +26,11 @@ from unisono._client.member_options import (
     MemberOptions,
     parse_member_options,
 )
+from unisono._client.sharing.access import ReplicaAccess  # only with an event loop
 
 if TYPE_CHECKING:
     from unisono._client.gateway.server import Gateway
+    from unisono._client.remote.client import Client
     from unisono.replicated._admin.live import StoreAdmin
     from unisono.replicated._aio.lock_client import LockClient
     from unisono.replicated._aio.member import Member as ClusterMember
@@ -53,6 +55,10 @@ def connect(
     voters: int | None = None,
 ) -> Node:
     """Create a node that connects to the local daemon when it is opened with `async with`.
+
+    If `unisono member --daemon` serves the namespace on this host, and neither `data_dir` nor
+    `voters` is given, the node uses objects and locks as a client of that member. Otherwise the
+    process runs a replica itself, which all its nodes share.
 
     Args:
         instance: The daemon's instance directory. Defaults to the environment variable
@@ -105,6 +111,7 @@ class Node(ObjectApi):
     """
 
     __slots__ = (
+        "_access",  # only with an event loop
         "_cluster_member",  # only with an event loop
         "_connection",
         "_directory",
@@ -136,6 +143,7 @@ class Node(ObjectApi):
         self._member_options = MemberOptions()  # only with an event loop
         self._member_lock = Mutex()  # only with an event loop
         self._cluster_member: ClusterMember | None = None  # only with an event loop
+        self._access = ReplicaAccess(self)  # only with an event loop
         super().__init__()  # only with an event loop
 
     async def __aenter__(self) -> Self:
@@ -169,6 +177,7 @@ class Node(ObjectApi):
 
     def close(self) -> None:
         """Close the connection and every group that is still joined. This is idempotent."""
+        self._access.abort()  # only with an event loop
         # Sort the set, so that simulations are deterministic.
         for group in sorted(self._groups, key=lambda group: group.name):
             group.close()
@@ -228,7 +237,14 @@ class Node(ObjectApi):
         return StoreAdmin(self._member)
 
     async def _member(self) -> ClusterMember:
-        """Return this node's member, starting it if it is not running. It may be out of sync."""
+        """Return this process's member, starting it if necessary. It may be out of sync."""
+        return await (await self._access.find_owner())._start_member()
+
+    async def _find_client(self) -> Client | None:
+        """Return the client through which this node uses another's replica, if it does."""
+        return await self._access.find_client()
+
+    async def _start_member(self) -> ClusterMember:
         from unisono.replicated._aio.member import Member as ClusterMember
 
         async with self._member_lock:
@@ -242,20 +258,50 @@ class Node(ObjectApi):
             return member
 
     async def _shared_session(self) -> Session:
+        if client := await self._find_client():
+            return await client._shared_session()
         return (await self._member()).session
 
     async def _mergeable_session(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
     ) -> Session:
-        return await (await self._member()).open_mergeable(name, cls, verify_replay=verify_replay)
+        from unisono.replicated._aio.member import Member as ClusterMember
+
+        options = self._member_options
+        if options.data_dir is None and await self._find_client():
+            member = ClusterMember(self, None, options.namespace)
+        else:
+            member = await self._member()
+        return await member.open_mergeable(name, cls, verify_replay=verify_replay)
 
     async def _lock_client(self) -> LockClient:
+        if client := await self._find_client():
+            return await client._lock_client()
         return (await self._member()).locks
+
+    def _create_successor(self) -> Node:
+        """Move the connection and the member to a new node, which outlives this one."""
+        node = Node(
+            self._directory,
+            protocol=self.protocol,
+            reconnect=self._reconnect,
+            timeout=self._timeout,
+        )
+        node._member_options = self._member_options
+        node._connection, self._connection = self._connection, None
+        node._cluster_member, self._cluster_member = self._cluster_member, None
+        for group in [group for group in self._groups if group._is_replica]:
+            self._groups.remove(group)
+            node._groups.add(group)
+            group._node = node
+        if node._cluster_member is not None:
+            node._cluster_member.change_host(node)
+        return node
 
     async def _join_if_configured(self) -> None:
         if self._member_options.joins_on_open:
             try:
-                await self._member()
+                await self._shared_session()
             except BaseException:
                 self.close()
                 raise
@@ -293,9 +339,13 @@ class Node(ObjectApi):
     async def _close_objects(self) -> None:
         """Release all locks, close all replicated objects, and then close the member."""
         try:
-            if self._cluster_member is not None:  # holders may need objects while they clean up
+            if self._access.client is not None:  # holders may need objects while they clean up
+                await (await self._access.client._lock_client()).close()
+            if self._cluster_member is not None:
                 await self._cluster_member.locks.close()
             await self._close_each_object()
+            await self._access.close_client()
+            await self._access.leave()
         finally:
             member, self._cluster_member = self._cluster_member, None
             if member is not None:

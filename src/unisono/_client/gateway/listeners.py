@@ -28,8 +28,10 @@ async def serve(
         check_address(address)
     member = await get_member()
     seconds = await member.failure_detection_seconds()
-    if isinstance(member.catalog.feed, Gateway):
-        raise UsageError("this node already serves clients: pass all addresses in one call")
+    if isinstance(previous := member.catalog.feed, Gateway):
+        if not previous.is_internal:
+            raise UsageError("this node already serves clients: pass all addresses in one call")
+        previous.close()
     with ExitStack() as stack:
         gateway = Gateway(member, seconds)
         stack.callback(gateway.close)

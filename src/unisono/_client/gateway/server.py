@@ -31,6 +31,8 @@ class Gateway(Feed):
         self.counters: Counter[str] = Counter()
         """How many clients were turned away or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
+        self.is_internal = False
+        """Whether it only serves other nodes of this process, so that `serve` may replace it."""
         self._session = member.session
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
@@ -59,7 +61,8 @@ class Gateway(Feed):
     def close(self) -> None:
         """Disconnect all clients, which then move to other members."""
         self._session.unsubscribe(self)
-        self._session.catalog.feed = Feed()
+        if self._session.catalog.feed is self:
+            self._session.catalog.feed = Feed()
         self._liveness.cancel()
         if self._fan_out is not None:
             self._fan_out.cancel()

@@ -37,6 +37,10 @@ def connect(
 ) -> Node:
     """Create a node that connects to the local daemon when it is opened with `with`.
 
+    If `unisono member --daemon` serves the namespace on this host, and neither `data_dir` nor
+    `voters` is given, the node uses objects and locks as a client of that member. Otherwise the
+    process runs a replica itself, which all its nodes share.
+
     Args:
         instance: The daemon's instance directory. Defaults to the environment variable
             `UNISONO_INSTANCE`, or else to the system-wide daemon.
@@ -129,7 +133,8 @@ class Node(node.Node, ObjectApi):
             except ConnectionLost:  # in a forked child there is nothing to close
                 return
             finally:
-                loop.close()
+                if not node._access.defer(loop.close):  # other nodes may still use its replica
+                    loop.close()
 
     # -- the store ---------------------------------------------------------------------------------
 

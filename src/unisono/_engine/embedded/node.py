@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
+from typing import TYPE_CHECKING
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._client.aio.backend import Connection, now
@@ -36,6 +37,9 @@ from unisono._engine.embedded.running_member import (
 )
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.embedded.thread_socket import open_thread_socket
+
+if TYPE_CHECKING:
+    from unisono.replicated._aio.member import Member as ClusterMember
 
 
 def embedded(
@@ -195,6 +199,13 @@ class EmbeddedNode(Node):
         # After a fork, the member belongs to the parent, and the child has no event loop.
         if member is not None and self._owner_pid == os.getpid():
             self._stop_task = asyncio.ensure_future(member.stop())
+
+    async def _member(self) -> ClusterMember:
+        """Return the node's own member, since no other node uses its ring."""
+        return await self._start_member()
+
+    async def _find_client(self) -> None:
+        return None
 
     async def _member_name(self) -> str:
         """Return this member's entry in the peer list, which outlasts changes of its address."""

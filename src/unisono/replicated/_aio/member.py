@@ -83,6 +83,12 @@ class Member:
         await self.session.start(self._node, log, self._create_admin_socket())
         self.locks.on_started()
 
+    def change_host(self, node: MemberHost) -> None:
+        """Continue on another node, after the previous one has closed `locks`."""
+        self._node = node
+        self.locks = LockClient(self.session, node._failure_detection_seconds)
+        self.locks.watch_leases()
+
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets
             return None
@@ -94,7 +100,11 @@ class Member:
     async def open_mergeable(
         self, name: bytes, cls: type[Replicated], *, verify_replay: bool
     ) -> MemberSession:
-        """Start the replica of a `writes="always"` object. The caller must close it."""
+        """Start the replica of a `writes="always"` object. The caller must close it.
+
+        This also works on a member that has not been started.
+        """
+        self._name = self._name or await self._node._member_name()
         log = log_name(self.namespace, name)
         session = self._create_session(log, 1, cls)
         if not verify_replay:

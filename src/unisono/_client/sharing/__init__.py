@@ -1,0 +1,1 @@
+"""How a node from `connect` uses a replica that it does not run itself."""
