@@ -41,13 +41,17 @@ class Programs:
         self.directory = directory
         if not (directory / "usr/bin/etcd").exists():
             directory.mkdir(parents=True, exist_ok=True)
-            print(f"fetching {', '.join(PACKAGES)} and pysyncobj into {directory}", flush=True)
-            fetch = ["apt-get", "download", *PACKAGES]
-            subprocess.run(fetch, cwd=directory, check=True, capture_output=True)
-            for package in directory.glob("*.deb"):
-                subprocess.run(["dpkg", "-x", package, directory], check=True)
+            self.unpack(PACKAGES)
             install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target"]
             subprocess.run([*install, directory / "python", "pysyncobj"], check=True)
+
+    def unpack(self, packages: tuple[str, ...]) -> None:
+        """Download Debian packages and unpack them into the directory."""
+        print(f"fetching {', '.join(packages)} into {self.directory}", file=sys.stderr)
+        fetch = ["apt-get", "download", *packages]
+        subprocess.run(fetch, cwd=self.directory, check=True, capture_output=True)
+        for package in self.directory.glob("*.deb"):
+            subprocess.run(["dpkg", "-x", package, self.directory], check=True)
 
 
 def run_members(

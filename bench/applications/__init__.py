@@ -1,0 +1,1 @@
+"""Replicated objects under the workloads of an application. See bench/README.md."""

@@ -1,0 +1,128 @@
+"""Measure replicated objects under the workloads of an application.
+
+The table "members" compares embedded members with those of an earlier commit. The table "clients"
+compares remote clients with those of etcd and Redis. The systems of a table run side by side and
+are measured alternately. The exit status is 1 if a target is missed.
+"""
+
+import argparse
+import json
+import re
+import statistics
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+from bench.applications import report
+from bench.applications.systems import BASELINE, ROOT, Lab, Measurement, System
+from bench.applications.workloads import HAND_OVER, MEMORY, ROWS, Row
+from bench.objects import Programs
+from bench.ring import RESULTS, run_metadata
+
+TABLES: Final = {
+    "members": (report.judge_members, report.members_table),
+    "clients": (report.judge_clients, report.clients_table),
+}
+PAGES: Final = ("README.md", "docs/explanation/performance.md")
+"""The files in which `--write-docs` replaces the text between a table's markers."""
+
+
+def start_systems(table: str, lab: Lab, programs_directory: Path) -> dict[str, System]:
+    """Start the systems of a table."""
+    if table == "members":
+        return {BASELINE: lab.baseline(), report.CURRENT: lab.embedded()}
+    programs = Programs(programs_directory.resolve())
+    systems = {report.UNIX: lab.client(tls=False), report.TLS: lab.client(tls=True)}
+    return systems | {"etcd": lab.etcd(programs), "Redis": lab.redis(programs)}
+
+
+def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: int) -> Any:
+    """Measure the systems alternately, and return their median figures and CPU times."""
+    names = [name for name in systems if not (row.relative_to and name == BASELINE)]
+    runs: dict[str, list[Measurement]] = {name: [] for name in names}
+    for _ in range(1 if row is MEMORY or row.relative_to else repeats):
+        for name in names:
+            runs[name].append(systems[name].measure(row, seconds))
+        names.reverse()
+    figures, cpu_us = {}, {}
+    for name, samples in runs.items():
+        figures[name] = round(statistics.median(each.figure for each in samples), 1)
+        cpu_us[name] = round(statistics.median(each.cpu_us for each in samples), 1)
+        figure = report.format_figure(figures[name], row.unit)
+        print(f"{row.name:34} {name:21} {figure:>12} {cpu_us[name]:9} µs CPU", file=sys.stderr)
+    return {"unit": row.unit, "figures": figures, "cpu_us": cpu_us}
+
+
+def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> report.Results:
+    """Start the systems of a table and measure `rows`."""
+    with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
+        lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
+        systems = start_systems(table, lab, options.programs)
+        if any("lock" in row.name for row in rows):
+            for system in systems.values():
+                system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
+        seconds = options.seconds or (1.5 if table == "members" else 0.6)
+        return {row.name: measure_row(row, systems, seconds, options.repeats) for row in rows}
+
+
+def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
+    """Replace a table in the pages that show it."""
+    caption = (
+        f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
+        f"share {metadata['processors']} cores of one machine, and the data is in memory."
+    )
+    start, end = f"<!-- bench.applications: {table} -->\n", "<!-- end -->"
+    for page in map(ROOT.joinpath, PAGES):
+        new = f"{start}\n{text}\n{caption}\n\n{end}"
+        page.write_text(re.sub(f"{start}.*?{end}", new, page.read_text(), flags=re.DOTALL))
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(prog="python -m bench.applications", description=__doc__)
+    add = parser.add_argument
+    add("--table", choices=[*TABLES], help="measure only this table")
+    add("--only", default="", help="run only rows that match this regular expression; do not save")
+    add("--seconds", type=float, help="duration of each measurement")
+    add("--repeats", type=int, default=3)
+    add("--storage", choices=["memory", "disk"], default="memory")
+    add("--data", type=Path, help="parent of the data directories")
+    add("--programs", type=Path, default=ROOT / ".venv/others", help="download directory")
+    add("--json", action="store_true", help="print JSON instead of Markdown")
+    add("--write-docs", action="store_true", help="update the tables in the README and the manual")
+    add("--note", default="", help="note to save with the results")
+    add("--no-save", action="store_true", help="do not append to results.jsonl")
+    options = parser.parse_args()
+    options.rows = [row for row in ROWS if re.search(options.only, row.name)]
+    if not options.rows:
+        parser.error(f"no row matches {options.only!r}")
+    if options.write_docs and (options.only or options.storage != "memory"):
+        parser.error("--write-docs needs all rows, with --storage memory")
+    return options
+
+
+def main() -> int:
+    """Run the benchmark, print the results and append them to results.jsonl."""
+    options, metadata = parse_arguments(), run_metadata()
+    tables = {}
+    for table in [options.table] if options.table else TABLES:
+        judge, render = TABLES[table]
+        results = tables[table] = measure_table(table, options.rows, options)
+        judge(results)
+        if not options.json:
+            print(render(results), flush=True)
+        if options.write_docs:
+            write_docs(table, render(results), metadata)
+    record = metadata | {"note": options.note, "storage": options.storage, "applications": tables}
+    if options.json:
+        print(json.dumps(record, indent=1))
+    if not options.only and not options.no_save:
+        with RESULTS.open("a") as file:
+            file.write(json.dumps(record) + "\n")
+    return int(any(row.get("verdict") == "missed" for row in tables.get("members", {}).values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,84 @@
+"""Ratios, verdicts and Markdown tables."""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, TypeAlias
+
+from bench.applications.systems import BASELINE
+from bench.applications.workloads import ROWS, Row
+
+CURRENT: Final = "Unisono"
+UNIX: Final = "Unisono, Unix socket"
+TLS: Final = "Unisono, TLS"
+OTHERS: Final = ("etcd", "Redis")
+
+Results: TypeAlias = dict[str, dict[str, Any]]
+"""For each row: `unit`, and `figures` and `cpu_us` by system. `judge` adds to it."""
+
+
+def _is_at_least_as_good(row: Row, figure: float, reference: float) -> bool:
+    return figure >= reference if row.unit == "/s" else figure <= reference
+
+
+def judge_members(results: Results) -> None:
+    """Add `ratio`, `target` and `verdict` to each row that has something to be compared with."""
+    for row in ROWS:
+        if row.name not in results or (row.relative_to and row.relative_to not in results):
+            continue
+        result = results[row.name]
+        reference = results[row.relative_to or row.name]["figures"]
+        ratio = result["figures"][CURRENT] / reference[CURRENT if row.relative_to else BASELINE]
+        result["ratio"] = round(ratio, 3)
+        if row.target is not None:
+            is_met = _is_at_least_as_good(row, ratio, row.target)
+            result |= {"target": row.target, "verdict": "met" if is_met else "missed"}
+
+
+def judge_clients(results: Results) -> None:
+    """Add `loses_to`: the products that beat the client that uses TLS."""
+    for row in ROWS:
+        if result := results.get(row.name):
+            figures = result["figures"]
+            result["loses_to"] = [
+                name for name in OTHERS if not _is_at_least_as_good(row, figures[TLS], figures[name])
+            ]
+
+
+def format_figure(figure: float | None, unit: str) -> str:
+    """Return a figure with three significant digits and its unit."""
+    if figure is None:
+        return "not run"
+    return f"{float(f'{figure:.3g}'):,.0f}{'' if unit == '/s' else ' '}{unit}"
+
+
+def _figures(result: dict[str, Any], systems: Iterable[str]) -> list[str]:
+    return [format_figure(result["figures"].get(name), result["unit"]) for name in systems]
+
+
+def members_table(results: Results) -> str:
+    """Return the comparison with the baseline."""
+    lines = []
+    for row in ROWS:
+        if result := results.get(row.name):
+            ratio = f"{result['ratio']:.2f}" if "ratio" in result else ""
+            bound = "at least" if row.unit == "/s" else "at most"
+            target = f"{bound} {row.target:g}" if row.target else ""
+            target += " of 10 waiters" if row.relative_to else ""
+            figures = _figures(result, (BASELINE, CURRENT))
+            lines.append([row.name, *figures, ratio, target, result.get("verdict", "")])
+    return _table(["Workload", f"Commit {BASELINE}", "Now", "Ratio", "Target", "Verdict"], lines)
+
+
+def clients_table(results: Results) -> str:
+    """Return the comparison with other products."""
+    systems = (UNIX, TLS, *OTHERS)
+    lines = [
+        [name, *_figures(result, systems), ", ".join(result["loses_to"])]
+        for name, result in results.items()
+    ]
+    return _table(["Workload", *systems, "With TLS, loses to"], lines)
+
+
+def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+    rows = [f"| {' | '.join(cells)} |" for cells in (header, *lines)]
+    rows.insert(1, "|---" * len(header) + "|")
+    return "\n".join(rows) + "\n"

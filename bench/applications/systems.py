@@ -1,0 +1,174 @@
+"""Starts the clusters under test on loopback, each with a worker that runs the workloads."""
+
+import json
+import os
+import secrets
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from bench.applications.workloads import MEMORY, Row
+from bench.objects import LIBRARIES, SECONDS_MAX, Etcd, Programs, process, read_line
+from bench.processes import cpu_seconds, resident_mb
+
+ROOT: Final = Path(__file__).parents[2]
+BASELINE: Final = "807397e9"
+REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
+CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
+
+Process: TypeAlias = "subprocess.Popen[bytes]"
+
+
+class Measurement(NamedTuple):
+    """One run of one row."""
+
+    figure: float
+    cpu_us: float
+    """The CPU time per operation, summed over all processes of the system."""
+
+
+class System(NamedTuple):
+    """Three servers, and the worker that uses them. An embedded member is both."""
+
+    worker: Process
+    servers: list[Process]
+
+    def measure(self, row: Row, seconds: float) -> Measurement:
+        """Run one row."""
+        pids = {each.pid for each in (self.worker, *self.servers)}
+        cpu, memory = sum(map(cpu_seconds, pids)), resident_mb(self.servers[0].pid)
+        assert self.worker.stdin is not None
+        self.worker.stdin.write(json.dumps([row.name, seconds]).encode() + b"\n")
+        self.worker.stdin.flush()
+        figure, operations = json.loads(read_line(self.worker))
+        if row is MEMORY:
+            figure = (resident_mb(self.servers[0].pid) - memory) * 1e6 / operations
+        return Measurement(figure, (sum(map(cpu_seconds, pids)) - cpu) * 1e6 / operations)
+
+
+class Lab:
+    """Starts systems that run until `stack` is closed."""
+
+    def __init__(self, stack: ExitStack, directory: Path, *, is_durable: bool) -> None:
+        self._stack = stack
+        self._directory = directory
+        self._is_durable = is_durable
+        self._key = directory / "key"
+        self._key.touch(0o600)
+        self._key.write_bytes(secrets.token_bytes(256))
+
+    def _start(self, command: list[Any], *paths: Path, **variables: str) -> Process:
+        search_path = os.pathsep.join(map(str, (*paths, ROOT)))
+        environment = {**os.environ, "PYTHONPATH": search_path, **variables}
+        return self._stack.enter_context(process(command, environment))
+
+    def _start_worker(self, module: str, function: str, path: Path, **options: Any) -> Process:
+        arguments = [module, function, json.dumps(options, default=str)]
+        return self._start([sys.executable, "-m", "bench.applications.worker", *arguments], path)
+
+    def _connect(self, module: str, path: Path, servers: list[Process], **options: Any) -> System:
+        worker = self._start_worker(module, "client", path, **options)
+        read_line(worker)
+        return System(worker, servers)
+
+    # -- Unisono -----------------------------------------------------------------------------------
+
+    def baseline(self) -> System:
+        """Start three embedded members of the commit `BASELINE`."""
+        archive = subprocess.check_output(["git", "archive", BASELINE, "src"], cwd=ROOT)
+        subprocess.run(["tar", "-x", "-C", self._directory], input=archive, check=True)
+        return self._embedded(self._directory / "src", "file_prefix")
+
+    def embedded(self) -> System:
+        """Start three embedded members of the working tree."""
+        return self._embedded(ROOT / "src", "data_dir")
+
+    def _embedded(self, source: Path, storage_option: str) -> System:
+        peers, members = _free_addresses(), []
+        for peer in peers:
+            options: dict[str, Any] = {"listen": peer, "peers": peers, "key_file": self._key}
+            if self._is_durable:
+                options[storage_option] = self._directory / peer
+            members.append(self._start_worker("unisono_store", "member", source, **options))
+        for member in members:
+            read_line(member)
+        return System(members[0], members)
+
+    def client(self, *, tls: bool) -> System:
+        """Start three standalone members and a client of the first one."""
+        peers, members = _free_addresses(), []
+        served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
+        unisono = [sys.executable, "-m", "unisono"]
+        cluster = ["--name", "applications", "--key-file", self._key]
+        for peer, address in zip(peers, served, strict=True):
+            command = [*unisono, "member", *cluster, "--listen", peer, "--peers", ",".join(peers)]
+            command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
+            command += ["--data-dir", self._directory / peer] if self._is_durable else []
+            members.append(self._start(command, ROOT / "src"))
+        options: dict[str, Any] = {"members": served[:1], "timeout": SECONDS_MAX}
+        if tls:
+            options["credentials"] = file = self._directory / "credentials"
+            command = [*unisono, "credentials", "bench", "--key-file", self._key, "--output", file]
+            subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
+        return self._connect("unisono_store", ROOT / "src", members, **options)
+
+    # -- other products ----------------------------------------------------------------------------
+
+    def etcd(self, programs: Programs) -> System:
+        """Start three etcd members and a client of the leader."""
+        etcd = Etcd(programs, self._directory, self._stack, fsync=self._is_durable)
+        port = _port(etcd.leader)
+        return self._connect("etcd_store", _client_libraries(programs), etcd.members, port=port)
+
+    def redis(self, programs: Programs) -> System:
+        """Start a Redis primary with two replicas, and a client of the primary."""
+        ports, servers = [*map(_port, _free_addresses())], []
+        for port in ports:
+            directory = self._directory / f"redis-{port}"
+            directory.mkdir()
+            command = [_redis_server(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
+            command += ["--dir", directory, "--logfile", "log", "--repl-diskless-sync-delay", 0]
+            command += ["--appendonly", "yes", "--appendfsync", "always"] * self._is_durable
+            command += ["--replicaof", "127.0.0.1", ports[0]] * (port != ports[0])
+            libraries = str(programs.directory / LIBRARIES)
+            servers.append(self._start(command, LD_LIBRARY_PATH=libraries))
+            _wait_for_port(port)
+        return self._connect("redis_store", _client_libraries(programs), servers, port=ports[0])
+
+
+def _redis_server(programs: Programs) -> Path:
+    server = programs.directory / "usr/bin/redis-server"
+    if not server.exists():
+        programs.unpack(REDIS_PACKAGES)
+    return server
+
+
+def _client_libraries(programs: Programs) -> Path:
+    directory = programs.directory / "-".join(CLIENT_LIBRARIES)
+    if not directory.exists():
+        install = [sys.executable, "-m", "pip", "install", "-q", "--target", str(directory)]
+        subprocess.run([*install, *CLIENT_LIBRARIES], check=True)
+    return directory
+
+
+def _free_addresses() -> list[str]:
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+
+
+def _port(address: str) -> int:
+    return int(address.rpartition(":")[2])
+
+
+def _wait_for_port(port: int) -> None:
+    end = time.monotonic() + SECONDS_MAX
+    while time.monotonic() < end:
+        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+            return
+        time.sleep(0.05)
+    raise SystemExit(f"bench: nothing listens on port {port} after {SECONDS_MAX} s")
