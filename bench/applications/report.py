@@ -39,7 +39,9 @@ def judge_clients(results: Results) -> None:
         if result := results.get(row.name):
             figures = result["figures"]
             result["loses_to"] = [
-                name for name in OTHERS if not _is_at_least_as_good(row, figures[TLS], figures[name])
+                name
+                for name in OTHERS
+                if not _is_at_least_as_good(row, figures[TLS], figures[name])
             ]
 
 

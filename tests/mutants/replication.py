@@ -7,6 +7,7 @@ from unisono.replicated._protocol import (
     bootstrap,
     configuration,
     planning,
+    read_index,
     reconfiguration,
     refill,
     view_change,
@@ -17,6 +18,7 @@ from unisono.replicated._protocol.client import Client
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor
 from unisono.replicated._protocol.local_state import LocalState
+from unisono.replicated._protocol.read_index import ReadIndex
 from unisono.replicated._protocol.replica import ReplicaCore
 from unisono.replicated._protocol.transfer import Donation, Fetch
 from unisono.replicated._protocol.view_change import ViewChange
@@ -37,6 +39,30 @@ REPLICATION: Final = (
         "has_majority",
         "sum(voter.id in members for voter in self.voters)",
         "len(members)",
+    ),
+    Mutant(
+        "read-without-a-quorum",
+        "A read that bypasses the log asks one voter too few.",
+        read_index,
+        "choose_peers",
+        "(member in voters)",
+        "(member in voters) - 1",
+    ),
+    Mutant(
+        "read-before-execution",
+        "A read bypasses the log although entries are outstanding.",
+        ReadIndex,
+        "try_read",
+        "state.log.head.index",
+        "state.commit",
+    ),
+    Mutant(
+        "any-view-is-confirmed",
+        "A replica confirms a view other than its own.",
+        ReadIndex,
+        "receive",
+        " or message.view_id != core.view.id",
+        "",
     ),
     Mutant(
         "one-disk-commits",

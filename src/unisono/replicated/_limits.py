@@ -7,6 +7,8 @@ from unisono._base.limits import KIB, MIB
 # -- replicated state ------------------------------------------------------------------------------
 OPERATIONS_BYTES_MAX: Final = 4 * MIB
 """Maximum total size of one replica's pending operations. Further writers wait."""
+READ_ROUNDS_MAX: Final = 1_024
+"""Maximum number of one replica's reads that await confirmation. Further ones use the log."""
 BARRIERS_REMEMBERED_MAX: Final = 10_000
 """Number of barriers whose generation is remembered. The least recently opened is discarded."""
 WRITERS_REMEMBERED_MAX: Final = 1_024

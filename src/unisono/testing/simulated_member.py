@@ -17,6 +17,8 @@ POLL_INTERVAL_SECONDS: Final = 0.001
 class SimulatedMember:
     """A `RunningMember` that is backed by a simulated node."""
 
+    direct: None = None
+
     def __init__(self, process: ProcessState) -> None:
         self._process = process
 

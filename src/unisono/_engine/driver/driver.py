@@ -39,6 +39,8 @@ to be sent, and then for any local daemons that they wake.
 """
 BATCHING_IDLE_NS: Final = 100_000
 """Idle time after which requests are sent immediately instead of being batched."""
+DIRECT_PREFIX: Final = b"UD"
+"""The start of a datagram that is not for the ring, in place of Totem's magic number."""
 
 
 class NodeDriver:
@@ -47,7 +49,7 @@ class NodeDriver:
     __slots__ = (
         "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
         "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop", "_notify",
-        "_on_failure", "_on_log", "_sent_ns", "_timer", "transport",
+        "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct", "transport",
     )  # fmt: skip
 
     transport: Transport
@@ -75,6 +77,8 @@ class NodeDriver:
             clock: Returns the monotonic time in nanoseconds.
             loop: The event loop.
         """
+        self.on_direct: Callable[[memoryview, NodeId], None] | None = None
+        """If set, it receives the contents of the datagrams that start with `DIRECT_PREFIX`."""
         self._core = core
         self._notify = ipc.clients.notify
         self._flush = ipc.clients.flush
@@ -122,10 +126,15 @@ class NodeDriver:
             now = Nanos(self._clock())
             if self._is_scheduled:  # earlier client requests go first
                 self._execute_effects(now)
-            receive = self._core.receive
+            receive, on_direct, has_ring_input = self._core.receive, self.on_direct, False
             for datagram in datagrams:
-                receive(datagram, source, now)
-            self._execute_effects(now)
+                if on_direct and datagram[:2] == DIRECT_PREFIX and source is not None:
+                    on_direct(memoryview(datagram)[2:], source)
+                else:
+                    receive(datagram, source, now)
+                    has_ring_input = True
+            if has_ring_input:
+                self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 

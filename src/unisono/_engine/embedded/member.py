@@ -28,6 +28,7 @@ from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
 from unisono._engine.driver.observer_driver import ObserverDriver
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
+from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
@@ -90,6 +91,7 @@ class Member:
             clock=clock,
             has_external_clients=False,
         )
+        self.direct = DirectChannel(components, self.clients)
         self._totem = components.totem
         self._services = components.services
         self._driver = components.driver

@@ -20,6 +20,7 @@ from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
     parse_member_options,
 )
+from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.key_file import choose_key
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.preload import (
@@ -210,6 +211,10 @@ class EmbeddedNode(Node):
     async def _member_name(self) -> str:
         """Return this member's entry in the peer list, which outlasts changes of its address."""
         return self._spec.members.local_name or await super()._member_name()
+
+    def _direct_channel(self) -> DirectChannel | None:
+        """Return the channel through which replicas confirm their reads."""
+        return self._running.direct
 
     async def _count_nodes(self) -> int:
         """Return the configured size of the cluster."""

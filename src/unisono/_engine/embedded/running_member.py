@@ -18,6 +18,7 @@ from unisono._base.errors import AddressUnavailable, UnisonoError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, NotResolved
 from unisono._engine.embedded.background_log import BACKGROUND_LOG
+from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.member_log import MemberLog
@@ -49,6 +50,11 @@ class MemberSpec:
 
 class RunningMember(Protocol):
     """The interface that an embedded node requires of its member."""
+
+    @property
+    def direct(self) -> DirectChannel | None:
+        """The channel to the other members that bypasses the ring, if there is one."""
+        ...
 
     def connect(self) -> Socket:
         """Open a connection to the member. Raises ConnectionLost if it has stopped."""
@@ -104,6 +110,11 @@ class _MemberHandle:
         self._tracker = PeerTracker(member, self._spec.members, self._resolver, settings)
         await self._await_ring(member)
         return self
+
+    @property
+    def direct(self) -> DirectChannel:
+        assert self._member is not None
+        return self._member.direct
 
     def connect(self) -> Socket:
         assert self._member is not None

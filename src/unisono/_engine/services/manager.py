@@ -210,10 +210,12 @@ class ServiceManager:
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` should next be called, or None."""
-        if not self._timed:
-            return None
-        due = [service.deadline() for service in self._timed]
-        return min((time for time in due if time is not None), default=None)
+        earliest = None
+        for service in self._timed:  # runs after every datagram, and `min` takes thrice as long
+            due = service.deadline()
+            if due is not None and (earliest is None or due < earliest):
+                earliest = due
+        return earliest
 
     def drain(self) -> list[Effect]:
         """Return and clear the pending effects, oldest first."""

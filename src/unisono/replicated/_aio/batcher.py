@@ -59,6 +59,8 @@ class Batcher:
         self._in_flight: dict[int, tuple[Futures, Futures]] = {}
         """The commands and barriers that have been sent, by batch number."""
         self._received = 0
+        self._expects_crowd = False
+        """Whether the last batch had several callers, whose next commands should stay together."""
         self._is_flush_scheduled = False
 
     @property
@@ -100,7 +102,7 @@ class Batcher:
         if is_full:
             self._close_batch()
         if not self._is_flush_scheduled:
-            if len(self._batches) == 1 and not self._in_flight:
+            if len(self._batches) == 1 and not (self._in_flight or self._expects_crowd):
                 self._flush()  # send now; later commands in this iteration are batched
             else:
                 self._schedule_flush()
@@ -172,21 +174,24 @@ class Batcher:
                 fail_all([future], error)
 
     def _send(self, runs: list[Run], commands: Futures, barriers: Futures) -> None:
-        operation, number = b"", next(self._session.batch_numbers)
+        number = next(self._session.batch_numbers)
+        on_done = partial(self._on_done, number)
         if runs:
             version, seed = self._machine.cls._version, int.from_bytes(random_bytes(SEED_BYTES))
-            operation = encode_operation(
-                Batch(self._name, version, number, self._received, wall_time(), seed, encode(runs))
+            batch = Batch(
+                self._name, version, number, self._received, wall_time(), seed, encode(runs)
             )
-        self._session.submit((operation,), partial(self._on_done, number))
+            self._session.submit((encode_operation(batch),), on_done)
         self._in_flight[number] = commands, barriers
+        if not runs:
+            self._session.read(on_done)
 
     def _on_done(self, number: int, unknown: CommitUnknown | None) -> None:
         """Resolve the futures of a batch that has been executed or whose outcome is unknown."""
         if self._session.is_stopping or number not in self._in_flight:
             return  # `reject` reports the reason
         commands, barriers = self._in_flight.pop(number)
-        results = None
+        results, self._expects_crowd = None, len(commands) > 1
         if commands and unknown is None:
             self._received = number
             try:
@@ -200,18 +205,22 @@ class Batcher:
             for future in barriers if results is not None else (*barriers, *commands):
                 if not future.done():
                     future.set_result(None)
-            for future, result in zip(commands, results or (), strict=False):
-                _finish(future, result)
+            if results is not None:
+                _finish_all(commands, results)
         if self._batches or self._barriers:
             self._schedule_flush()
 
 
-def _finish(future: asyncio.Future[Any], result: Any) -> None:
-    if not future.done():
-        if type(result) is Failure:
+def _finish_all(futures: Futures, results: list[Any]) -> None:
+    for future, result in zip(futures, results, strict=False):
+        if future.done():
+            continue
+        if type(result) in ATOMS:
+            future.set_result(result)
+        elif type(result) is Failure:
             raise_in(future, result.error)
         else:  # copy it: the state machine keeps the original for state transfers
-            future.set_result(result if type(result) in ATOMS else copy_plain(result))
+            future.set_result(copy_plain(result))
 
 
 def raise_in(future: asyncio.Future[Any], error: Exception) -> None:

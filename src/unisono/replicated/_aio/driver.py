@@ -4,18 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import Final
 
-from unisono._base.errors import StorageError, UsageError
+from unisono._base.errors import CommitUnknown, StorageError, UsageError
 from unisono._base.limits import MIB
 from unisono._base.values import Batch, BatchEvent, Gap, Ring, View
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
+from unisono.replicated._aio.direct_reads import DirectReads
 from unisono.replicated._aio.envelope import unwrap, wrap
 from unisono.replicated._aio.events import Synced, Waiting, Watch
-from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replicated._aio.interfaces import (
+    DirectProvider,
+    DrainedGroup,
+    GroupProvider,
+    OrderedGroup,
+    Store,
+)
 from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.configuration import ProcessId
@@ -77,6 +84,7 @@ class ReplicaDriver:
         self._may_send = asyncio.Event()
         self._may_write = asyncio.Event()
         self._has_space = asyncio.Event()
+        self._direct_reads: DirectReads | None = None
         self._tick_due = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -116,6 +124,14 @@ class ReplicaDriver:
         self.core.client.submit(operations, callback)
         self._may_send.set()
 
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback`, perhaps immediately, once all earlier operations have run here.
+
+        Those are the operations that any replica has committed, and those submitted to this one.
+        """
+        if self._direct_reads is None or not self._direct_reads.try_read(callback):
+            self.submit((b"",), callback)
+
     async def wait_for_space(self) -> None:
         """Wait until the buffer of pending operations has room, or the replica has stopped."""
         while self.core.client.is_full:
@@ -139,7 +155,8 @@ class ReplicaDriver:
         if self.is_synced != self._was_synced:
             self._was_synced = self.is_synced
             self.on_status()
-        self._may_send.set()
+        if not core.is_quiet or (self._timer is None and core.needs_tick):
+            self._may_send.set()
         self._has_space.set()
         if core.state.writes.is_dirty:
             self._may_write.set()
@@ -192,7 +209,8 @@ class ReplicaDriver:
                         tasks.create_task(self._send(group)),
                     ]
                     try:
-                        yield
+                        with self._confirm_reads(node, group):
+                            yield
                     finally:
                         for task in running:
                             task.cancel()
@@ -208,6 +226,26 @@ class ReplicaDriver:
             self._stop()
             if self._store is not None:
                 await self._close(self._store, deadline or self._loop.time() + CLOSE_SECONDS_MAX)
+
+    @contextmanager
+    def _confirm_reads(self, node: GroupProvider, group: OrderedGroup) -> Iterator[None]:
+        """Let reads bypass the log during the block, if the node has a direct channel."""
+        channel = node._direct_channel() if isinstance(node, DirectProvider) else None
+        if channel is None or not isinstance(group, DrainedGroup):
+            yield
+            return
+        self._direct_reads = DirectReads(self.core, channel, group, self._read_through_log)
+        with self._direct_reads.run():
+            try:
+                yield
+            finally:
+                self._direct_reads = None
+
+    def _read_through_log(self, callback: CommitCallback) -> None:
+        if self.stopped.is_set():
+            callback(CommitUnknown("the replica stopped before the read was confirmed"))
+        else:
+            self.submit((b"",), callback)
 
     async def _close(self, store: Store, deadline: float) -> None:
         try:

@@ -5,8 +5,8 @@ and `OrderedGroup` with a group that authenticates its members.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Protocol, runtime_checkable
 
 from unisono._base.values import BatchEvent, Member
 from unisono.replicated._protocol.storage import Contents, Transaction
@@ -29,6 +29,41 @@ class OrderedGroup(Protocol):
 
     def batches(self) -> AsyncIterator[BatchEvent]:
         """Iterate over the group's events."""
+        ...
+
+
+@runtime_checkable
+class DrainedGroup(Protocol):
+    """A group that can tell whether its reader has caught up."""
+
+    def _is_drained(self) -> bool:
+        """Return True if the group is joined and every event that has arrived has been read."""
+        ...
+
+
+class DirectChannel(Protocol):
+    """Unreliable datagrams between nodes, which bypass the ring."""
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the node is on a ring, and has passed all that it has received to its groups."""
+        ...
+
+    def send(self, node: int, data: bytes) -> None:
+        """Send a datagram to all receivers on another node."""
+        ...
+
+    def listen(self, receiver: Callable[[memoryview, int], object]) -> AbstractContextManager[None]:
+        """Pass each datagram and the ID of its sender to `receiver` during the block."""
+        ...
+
+
+@runtime_checkable
+class DirectProvider(Protocol):
+    """A node that has its ring member in the same process."""
+
+    def _direct_channel(self) -> DirectChannel | None:
+        """Return the member's direct channel, if it has one."""
         ...
 
 

@@ -13,6 +13,7 @@ from unisono.replicated._aio.interfaces import GroupProvider, Store
 from unisono.replicated._aio.session import LOG, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.history import History
+from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.settings import ReplicaSettings
 
 Service: TypeAlias = AbstractAsyncContextManager[None]
@@ -64,6 +65,10 @@ class MemberSession(Session):
     def explain_unavailability(self) -> str:
         """Return why the replica cannot commit operations, or an empty string if it can."""
         return self.driver.explain_unavailability()
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback` once everything committed anywhere or submitted here has run here."""
+        self.driver.read(callback)
 
     def follow(self, name: bytes) -> None:
         """Do nothing, since a member has all objects."""

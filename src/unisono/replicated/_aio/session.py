@@ -122,6 +122,10 @@ class Session(ABC):
         """The reason why the session has stopped or is suspended."""
         return self._end_reason
 
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback` once everything committed anywhere or submitted here has run here."""
+        self.submit((b"",), callback)
+
     async def commit(self, operation: bytes) -> None:
         """Submit an operation and wait until it has been executed here. It may be empty."""
         unknown = None

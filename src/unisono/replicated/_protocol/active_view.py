@@ -80,12 +80,16 @@ class ActiveView:
         """Return True if a member has reported in this view that it has stored up to `index`."""
         return self._stored.get(member, 0) >= index
 
-    def take_acknowledgement(self, head: Position, stored: int) -> PrepareOk | None:
-        """Return an acknowledgement if the others need to hear of this replica's progress."""
+    def owes_acknowledgement(self, head: Position, stored: int) -> bool:
+        """Return True if the others need to hear of this replica's progress."""
         is_implied = self.uses_safe_delivery and self._reported_received > 0
         has_received = head.index > self._reported_received and not is_implied
         has_stored = self._is_durable and stored > self._reported_stored
-        if not (has_received or has_stored):
+        return has_received or has_stored
+
+    def take_acknowledgement(self, head: Position, stored: int) -> PrepareOk | None:
+        """Return an acknowledgement if one is owed."""
+        if not self.owes_acknowledgement(head, stored):
             return None
         self._reported_received, self._reported_stored = head.index, stored
         return PrepareOk(self.id, head, stored)

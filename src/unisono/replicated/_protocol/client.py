@@ -38,6 +38,11 @@ class Client:
         """Whether the caller should wait for commits before it submits more."""
         return self._pending_bytes > OPERATIONS_BYTES_MAX
 
+    @property
+    def has_unsent(self) -> bool:
+        """Whether any operation has not been sent in the current view."""
+        return self._sent < len(self.pending)
+
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Queue operations, with a callback for the last one.
 

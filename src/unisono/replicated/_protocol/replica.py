@@ -177,6 +177,17 @@ class ReplicaCore:
             case _:
                 pass
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether it is certain that there is nothing to send or to execute."""
+        view, state = self.view, self.state
+        return (
+            view is not None
+            and not (self._outbox or self._catch_up.fetch or self._donations or state.can_execute)
+            and not (self.client.has_unsent or self._view_change)
+            and not view.owes_acknowledgement(state.log.head, state.stored_index)
+        )
+
     def take_messages(self) -> list[bytes]:
         """Return the protocol messages to multicast next, with agreed delivery."""
         state, messages = self.state, self._outbox

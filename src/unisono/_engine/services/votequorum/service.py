@@ -274,8 +274,10 @@ class Votequorum(Service):
 
     def deadline(self) -> Nanos | None:
         """Return the earlier of the device timeout and the end of the last_man_standing window."""
-        due = (self.state.device.due, self.state.deadline())
-        return min((time for time in due if time is not None), default=None)
+        device, window = self.state.device.due, self.state.deadline()
+        if device is None or window is None:
+            return window if device is None else device
+        return min(device, window)
 
     def expire(self, now: Nanos) -> None:
         """Handle the device timeout and the end of the last_man_standing window, if due."""

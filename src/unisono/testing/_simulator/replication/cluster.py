@@ -34,6 +34,7 @@ from unisono.testing._simulator.scheduler import Scheduler
 
 RECONFIGURATION_ATTEMPTS_NS: Final = (0, SECOND // 20, SECOND)
 RECONFIGURATION_TIMEOUT_NS: Final = 2 * SECOND
+DIRECT_DELAYS_NS: Final = (0, SECOND // 10_000, SECOND // 500, SECOND // 10, 2 * SECOND)
 
 
 class ModelCluster:
@@ -52,6 +53,7 @@ class ModelCluster:
         self.random = Random(f"{plan.seed}/model")
         self.groups = Groups(scheduler, self.random)
         self.counters: Counter[str] = Counter()
+        self._direct_random = Random(f"{plan.seed}/direct")
         self._plan = plan
         self._is_tracing = log is not None
         self._hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
@@ -68,6 +70,16 @@ class ModelCluster:
         if self._is_tracing and message.data:
             self.log(f"{message.sender[0]}:   sends {describe_message(message.data)}")
         self.groups.send(message)
+
+    def send_direct(self, source: int, target: int, data: bytes) -> None:
+        """Deliver a datagram late, twice or not at all. It may even cross a partition."""
+        random = self._direct_random
+        for delay in random.choices(DIRECT_DELAYS_NS, k=random.choice((0, 1, 1, 1, 2))):
+            self.scheduler.after(delay, self._deliver_direct, source, target, data)
+
+    def _deliver_direct(self, source: int, target: int, data: bytes) -> None:
+        if member := self._hosts[target].member:
+            member.deliver_direct(data, source)
 
     def start(self, host: int, size: int) -> None:
         """Start a member, and its daemon if necessary."""

@@ -129,6 +129,10 @@ class Director:
         if remaining := self._streams.pop(request.number, 0):
             self._submit(host, Action.WRITE, remaining - 1)
 
+    def on_direct_read(self, request: Request, ledger: Sequence[int]) -> None:
+        """Check a read that has bypassed the log."""
+        self.history.check_freshness(request, ledger)
+
     def on_unknown(self, request: Request) -> None:
         """Keep a request pending on the member, so that the liveness checks see it recover."""
         self.counters["unknown_outcomes"] += 1

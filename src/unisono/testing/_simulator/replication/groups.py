@@ -69,6 +69,10 @@ class Groups:
         """Return True if a host's daemon is running."""
         return host in self._daemons
 
+    def is_on_ring(self, host: int) -> bool:
+        """Return True if a host's daemon is on a ring that is not breaking up."""
+        return host in self._daemons and self._daemons[host].ring is not None
+
     def start_daemon(self, host: int) -> None:
         """Start a host's daemon unless it is running."""
         if host not in self._daemons:

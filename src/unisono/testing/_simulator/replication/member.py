@@ -14,6 +14,7 @@ from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
 from unisono.replicated._protocol.configuration import ProcessId, Reconfiguration
+from unisono.replicated._protocol.read_index import ReadIndex
 from unisono.replicated._protocol.replica import Established, ReplicaCore
 from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
@@ -44,6 +45,9 @@ class Environment(Protocol):
     def send(self, message: Message) -> None:
         """Multicast a member's message."""
 
+    def send_direct(self, source: int, target: int, data: bytes) -> None:
+        """Send a datagram from one host to another."""
+
 
 @dataclass(slots=True)
 class Host:
@@ -72,6 +76,7 @@ class Member:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))
         self.core = ReplicaCore(settings, self.ledger, cluster.random.randbytes, host.wall_time_ns)
+        self._reads = ReadIndex(self.core, partial(cluster.send_direct, host.number))
         self._cluster = cluster
         self._host = host
         self._inbox: deque[Event | None] = deque()
@@ -91,6 +96,11 @@ class Member:
         self._inbox.append(event)
         if not self._is_scheduled:
             self.wake()
+
+    def deliver_direct(self, data: bytes, source: int) -> None:
+        """Handle a datagram, which overtakes the queued events, unless the process hangs."""
+        if self._host.process_delay != inf:
+            self._reads.receive(data, source)
 
     def disconnect(self) -> None:
         """Lose the connection to the daemon, and some events that have not been read."""
@@ -113,8 +123,17 @@ class Member:
             elif self._is_alive:
                 self._cluster.observer.on_unknown(request)
 
+        self._read_directly(request)
         self.core.client.submit((operation,), respond)
         self.wake()
+
+    def _read_directly(self, request: Request) -> None:
+        """Precede a request of any kind with a read that bypasses the log, if that is allowed."""
+        cluster = self._cluster
+        if not self._inbox and cluster.groups.is_on_ring(self._host.number):
+            self._reads.try_read(
+                lambda _: cluster.observer.on_direct_read(request, self.ledger.writes)
+            )
 
     def reconfigure(self, request: Reconfiguration | None) -> None:
         """Start or stop asking for a change of the voters."""

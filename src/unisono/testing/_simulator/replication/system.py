@@ -16,6 +16,9 @@ class Observer(Protocol):
     def on_response(self, request: Request, ledger: Sequence[int], token: int, view: int) -> None:
         """Handle a successful request. `token` matters only for a lock."""
 
+    def on_direct_read(self, request: Request, ledger: Sequence[int]) -> None:
+        """Handle a read that `ReadIndex` has confirmed. `on_response` may follow as well."""
+
     def on_unknown(self, request: Request) -> None:
         """Handle a request whose outcome a running member reports as unknown."""
 

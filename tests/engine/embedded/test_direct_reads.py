@@ -1,0 +1,65 @@
+"""Tests of linearizable reads through the direct channel between real embedded members."""
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import unisono
+from tests.engine.embedded.cluster import SECONDS_MAX, members
+from unisono._engine.embedded.direct import DirectChannel
+from unisono._engine.totem.acknowledgements import Acknowledgements
+from unisono.replicated import Counter
+
+
+async def open_counters(nodes: Sequence[unisono.Node]) -> list[Counter]:
+    return await asyncio.gather(*(node.replicated("count", Counter) for node in nodes))
+
+
+def confirmed_reads(counter: Any) -> int:
+    return int(counter._link.driver.session.driver.core.counters["confirmed_reads"])
+
+
+async def test_read_follows_a_write_elsewhere(tmp_path: Path) -> None:
+    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+        counters = await open_counters(nodes)
+        while not all(map(confirmed_reads, counters)):
+            for writer, reader in zip(counters, counters[1:] + counters[:1], strict=True):
+                written = await writer.add()
+                assert (await reader.latest()).value == written
+                assert (await reader.latest()).value == written
+
+
+async def test_lost_datagram_falls_back_to_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost: list[object] = []
+    monkeypatch.setattr(DirectChannel, "send", lambda *arguments: lost.append(arguments))
+    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+        counter, *_ = await open_counters(nodes)
+        while not lost:
+            await counter.latest()
+        assert not confirmed_reads(counter)
+
+
+async def test_read_waits_for_a_message_that_is_safe_only_elsewhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reader misses the acknowledgements, so its ring withholds the write for a while."""
+    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+        writer, reader, _ = await open_counters(nodes)
+        receive = Acknowledgements.receive
+        deaf, is_stale = nodes[1].node_id, False
+        while not is_stale:
+            await writer.add()
+            with monkeypatch.context() as patch:
+                patch.setattr(
+                    Acknowledgements,
+                    "receive",
+                    lambda self, *rest: self._context.me != deaf and receive(self, *rest),
+                )
+                written = await writer.add()
+                is_stale = reader.value < written
+                assert (await reader.latest()).value == written
