@@ -38,6 +38,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "doctor": Command("check this host's daemons and suggest fixes", module=".doctor.command"),
     "reload": Command("reload the configuration on all nodes", module=".reload"),
     "keygen": Command("create a cluster key", module=".keygen"),
+    "credentials": Command("create or revoke the credentials of a client", module=".credentials"),
     "keyring": Command("show or rotate the keys of a running cluster", module=".keyring"),
     "blackbox": Command("print a daemon's blackbox dump", module=".blackbox"),
     "store": Command("inspect, back up and repair replicated data", module=".store.command"),

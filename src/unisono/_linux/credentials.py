@@ -12,6 +12,9 @@ assert _UCRED.size == 12
 _ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_UCRED.size)
 """Room for exactly one SCM_CREDENTIALS message, so the kernel drops any descriptors passed to us.
 """
+_SO_PEERGROUPS: Final = 59
+_OPTION_BYTES_MAX: Final = 1_024
+"""The most that Python's `getsockopt` can return, which is room for 256 groups."""
 
 
 def pass_credentials(sock: socket.socket, on: bool) -> None:
@@ -24,6 +27,15 @@ def peer_credentials(sock: socket.socket) -> Credentials:
     raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     pid, uid, gid = _UCRED.unpack(raw)
     return Credentials(Pid(pid), uid, gid)
+
+
+def peer_groups(sock: socket.socket) -> list[int]:
+    """Return the peer's supplementary groups, or none if there are too many to read."""
+    try:
+        raw = sock.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _OPTION_BYTES_MAX)
+    except OSError:
+        return []
+    return memoryview(raw).cast("I").tolist()
 
 
 def receive_with_credentials(

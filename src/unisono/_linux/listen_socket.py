@@ -33,8 +33,8 @@ class Listener:
 
     __slots__ = ("_identity", "_path", "socket", "display_address")
 
-    def __init__(self, address: str, *, is_public: bool = False) -> None:
-        """Listen on `unix:PATH`, `127.0.0.1:PORT` or `[::1]:PORT`.
+    def __init__(self, address: str, *, is_public: bool = False, mode: int = SOCKET_MODE) -> None:
+        """Listen on `unix:PATH` with the permissions `mode`, `127.0.0.1:PORT` or `[::1]:PORT`.
 
         With `is_public`, any numeric address is allowed.
 
@@ -48,7 +48,7 @@ class Listener:
             self._path = address.removeprefix(UNIX)
             if not self._path:
                 raise UsageError(f"invalid address {address!r}: the path is missing")
-            self.socket, self._identity = _listen_at_path(self._path)
+            self.socket, self._identity = _listen_at_path(self._path, mode)
             self.display_address = address
             return
         host, port = parse_numeric(address) if is_public else parse_loopback(address)
@@ -110,13 +110,13 @@ def _listen_on_port(address: str, host: str, port: int) -> socket.socket:
     return listener
 
 
-def _listen_at_path(path: str) -> tuple[socket.socket, tuple[int, int]]:
+def _listen_at_path(path: str, mode: int) -> tuple[socket.socket, tuple[int, int]]:
     """Listen on a Unix socket, and return it with the device and inode number of its path."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         with _lock_directory(os.path.dirname(path) or "."):
             _check_unused(path)
-            return listener, _bind(listener, path)
+            return listener, _bind(listener, path, mode)
     except OSError as error:
         listener.close()
         raise ListenError(f"{UNIX}{path}: {error.strerror or error}") from error
@@ -153,12 +153,12 @@ def _check_unused(path: str) -> None:
     raise OSError(errno.EADDRINUSE, "another server is listening on this socket")
 
 
-def _bind(listener: socket.socket, path: str) -> tuple[int, int]:
+def _bind(listener: socket.socket, path: str, mode: int) -> tuple[int, int]:
     """Bind to a temporary name and rename it, so that clients never see an unfinished socket."""
     temporary = f"{path}.{os.urandom(4).hex()}"
     listener.bind(temporary)
     try:
-        os.chmod(temporary, SOCKET_MODE)
+        os.chmod(temporary, mode)
         listener.listen(BACKLOG)
         identity = _identity_of(temporary)
         os.rename(temporary, path)

@@ -33,4 +33,5 @@ def _disown_all() -> None:
         _connections.clear()
 
 
-os.register_at_fork(after_in_child=_disown_all)
+if hasattr(os, "register_at_fork"):  # Windows cannot fork
+    os.register_at_fork(after_in_child=_disown_all)

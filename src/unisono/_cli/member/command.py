@@ -122,6 +122,20 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
         help="accept clients on unix:PATH, or on HOST:PORT with TLS (default: the current user's "
         "private socket)",
     )
+    for kind in ("user", "group"):
+        group.add_argument(
+            f"--allow-{kind}",
+            nargs="+",
+            action="extend",
+            metavar=kind.upper(),
+            help=f"also admit this {kind} on Unix sockets",
+        )
+    group.add_argument(
+        "--revoked-file",
+        type=Path,
+        metavar="FILE",
+        help="names of revoked clients (default: the key file with .revoked appended)",
+    )
     group.add_argument(
         "--probe",
         metavar="ADDRESS:PORT",

@@ -109,7 +109,14 @@ class _Service:
             if options.probe:
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
             node = await stack.enter_async_context(self._create_node())
-            gateway = await stack.enter_async_context(node.serve(*self._addresses))
+            serving = node.serve(
+                *self._addresses,
+                users=options.allow_user or (),
+                groups=options.allow_group or (),
+                key_file=options.key_file,
+                revoked_file=options.revoked_file,
+            )
+            gateway = await stack.enter_async_context(serving)
             store = options.data_dir
             if store is None and self._addresses[0].startswith(UNIX):
                 store = Path(self._addresses[0].removeprefix(UNIX) + ".store")

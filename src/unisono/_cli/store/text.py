@@ -20,6 +20,9 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
     ]
     if status.removed:
         rows.append(("removed", ", ".join(status.removed)))
+    if status.clients:
+        counts = (f"{count} {name.replace('_', ' ')}" for name, count in status.clients.items())
+        rows.append(("clients", ", ".join(counts)))
     return [*_format_table(rows), "", *format_members(status)]
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncGenerator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from weakref import WeakSet
@@ -26,9 +26,12 @@ from unisono._client.member_options import (
     MemberOptions,
     parse_member_options,
 )
+from unisono._client.serve_options import ServeOptions
 from unisono._client.sharing.access import ReplicaAccess  # only with an event loop
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from unisono._client.gateway.server import Gateway
     from unisono._client.remote.client import Client
     from unisono.replicated._admin.live import StoreAdmin
@@ -209,25 +212,52 @@ class Node(ObjectApi):
 
     # -- only with an event loop -------------------------------------------------------------------
 
-    def serve(self, *addresses: str) -> AbstractAsyncContextManager[Gateway]:
+    def serve(
+        self,
+        *addresses: str,
+        users: Iterable[str | int] = (),
+        groups: Iterable[str | int] = (),
+        key_file: str | os.PathLike[str] | None = None,
+        revoked_file: str | os.PathLike[str] | None = None,
+        tls: SSLContext | None = None,
+    ) -> AbstractAsyncContextManager[Gateway]:
         """Accept remote clients for the duration of an `async with` block.
 
         Clients, which `unisono.client` creates, use this member's objects and locks without voting.
+        Each may read and write all data of the namespace.
 
         Args:
-            *addresses: Where to listen. A Unix socket is given as `"unix:PATH"`, and admits the
-                processes of this user and of root.
+            *addresses: Where to listen: `"unix:PATH"`, or `"HOST:PORT"` for TLS.
+            users: The names or IDs of the users that a Unix socket admits besides this one and
+                root.
+            groups: The names or IDs of the groups whose members it admits too.
+            key_file: The cluster key from which the TLS certificates are derived. An embedded
+                member defaults to its own key.
+            revoked_file: A file with one client name per line. Those clients are refused, and
+                changes apply within seconds. The default is the key file's name plus `.revoked`.
+            tls: A server context for your own PKI, in place of `key_file`. It must require client
+                certificates, whose common name identifies the client.
 
         Returns:
             An asynchronous context manager.
 
         Raises:
-            UsageError: On entering the block, if an address is invalid or the node is not open.
-            ConfigError: On entering the block, if an address cannot be used.
+            UsageError: On entering the block, if an argument is invalid, a TCP address has no key,
+                or the node is not open or already serves clients.
+            ConfigError: On entering the block, if an address or a file cannot be used.
         """
+        return self._serve(ServeOptions(addresses, users, groups, key_file, revoked_file, tls))
+
+    @asynccontextmanager
+    async def _serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
         from unisono._client.gateway.listeners import serve
 
-        return serve(self._member, addresses)
+        async with serve(await self._member(), await self._cluster_name(), options) as gateway:
+            yield gateway
+
+    async def _cluster_name(self) -> str:
+        """Return the name of the cluster, or an empty string if it is unknown."""
+        return "" if self.protocol == "qb" else str((await self.status()).get("cluster_name", ""))
 
     @property
     def store(self) -> StoreAdmin:

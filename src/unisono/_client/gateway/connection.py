@@ -2,71 +2,36 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
-
-from msgspec import DecodeError
-from msgspec.structs import replace
+from typing import TYPE_CHECKING
 
 from unisono._base.errors import CommitUnknown, CsError, WireError
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.gateway import limits
+from unisono._client.gateway.budget import Budget
+from unisono._client.gateway.outbox import Outbox
+from unisono._client.gateway.vetting import vet
 from unisono._client.remote import wire
 from unisono._client.remote.link import Link
-from unisono._os.wall_clock import wall_time
-from unisono.replicated._aio.member import Member
-from unisono.replicated._core.catalog import BUILTIN_TYPES
-from unisono.replicated._core.operations import (
-    Attach,
-    Batch,
-    Forward,
-    Open,
-    decode_operation,
-    encode_operation,
-)
-from unisono.replicated._core.program import describe_program
+from unisono.replicated._core.operations import Attach, Forward, encode_operation
 from unisono.replicated._core.remote_clients import derive_client_id
-from unisono.replicated._protocol.snapshot import cut_into_chunks
+from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 
-_BUILTIN_PROGRAMS: Final = frozenset(map(describe_program, BUILTIN_TYPES.values()))
-
-
-class Host(Protocol):
-    """The gateway, as its connections see it."""
-
-    member: Member
-    counters: Counter[str]
-
-    def status(self) -> wire.Status:
-        """Return the member's current status."""
-
-    def schedule(self, connection: Connection, *, is_urgent: bool) -> None:
-        """Arrange for `connection.flush` to be called."""
-
-    def on_attached(self, connection: Connection) -> None:
-        """Register a connection whose session has been committed."""
-
-    def add_follower(self, connection: Connection, name: bytes) -> None:
-        """Pass an object's entries to `connection` from now on."""
-
-    def remove_follower(self, connection: Connection, name: bytes) -> None:
-        """Undo `add_follower`."""
-
-    def on_closed(self, connection: Connection) -> None:
-        """Discard a connection."""
+if TYPE_CHECKING:
+    from unisono._client.gateway.identity import Identity
+    from unisono._client.gateway.server import Gateway
 
 
 class Connection:
     """Passes a client's requests to the log, and queues the client's share of the feed."""
 
-    def __init__(self, host: Host, stream: Socket, pid: int | None) -> None:
+    def __init__(self, host: Gateway, stream: Socket, identity: Identity, pid: int | None) -> None:
         """Start serving an authenticated client. `pid` is given if the kernel has reported it."""
         self.client = b""
         """The client's ID, once it has said hello."""
         self.attempt = 0
+        self.identity = identity
         self.names: set[bytes] = set()
         """The objects that the client follows."""
         self.is_attached = False
@@ -74,33 +39,46 @@ class Connection:
         self._session = host.member.session
         self._pid = pid
         self._is_attaching = False
-        self._outbox: deque[bytes | Iterator[bytes]] = deque()
-        """Frames, and snapshots that are encoded only when their turn comes."""
-        self._backlog_bytes = 0
-        self._is_sending_snapshot = False
+        self._budget = Budget(limits.CONNECTION_SHARE)
         self._in_flight = self._bytes_in_flight = 0
-        self._is_reading_scheduled = False
+        self._reads_after: Budget | None = None
+        """The budget for which reading is waiting."""
+        self._outbox = Outbox()
+        self._writes_after: Budget | None = None
+        self._is_status_due = False
+        self._has_written = False
         self._heard = -1, 0.0
         """The link's version at the last check, and the seconds since it changed."""
-        self._link = Link(stream, self._read, self._on_closed, self._on_drained)
+        self._link = Link(stream, self._read, self._on_closed, self._schedule_write, self._metered)
+
+    def charge(self, seconds: float) -> None:
+        """Record CPU time that this client has caused."""
+        self._budget.charge(seconds)
+        self.identity.budget.charge(seconds)
+
+    def _metered(self, work: Callable[[], object]) -> None:
+        started_at = self._host.cpu_time()
+        work()
+        self.charge(self._host.cpu_time() - started_at)
 
     # -- input -------------------------------------------------------------------------------------
 
     @property
-    def _is_ready(self) -> bool:
+    def _has_room(self) -> bool:
         return (
             self._link.is_open
-            and not self._is_sending_snapshot
+            and not self._outbox.has_snapshot
             and self._in_flight < limits.REQUESTS_IN_FLIGHT_MAX
             and self._bytes_in_flight < limits.REQUEST_BYTES_IN_FLIGHT_MAX
         )
 
-    def _read(self) -> None:
+    def _read(self, *, has_turn: bool = False) -> None:
         """Handle a bounded number of frames, and stop reading while any have to wait."""
-        self._is_reading_scheduled = False
+        shared = self.identity.budget
+        is_due = not (self._budget.is_exhausted or (shared.is_contended and not has_turn))
         try:
-            for _ in range(limits.FRAMES_PER_TURN_MAX):
-                if not self._is_ready:
+            for _ in range(limits.FRAMES_PER_TURN_MAX if is_due else 0):
+                if not self._has_room or shared.is_held:
                     break
                 if (frame := self._link.core.decoder.next()) is None:
                     self._link.set_reading(is_reading=True)
@@ -110,24 +88,29 @@ class Connection:
             self._host.counters["malformed_messages"] += 1
             self.refuse(CsError.MESSAGE_ERROR, str(error))
         self._link.set_reading(is_reading=False)
-        self._resume_reading()
+        self._schedule_read()
 
-    def _resume_reading(self) -> None:
-        if self._is_ready and not self._is_reading_scheduled:
-            self._is_reading_scheduled = True
-            asyncio.get_running_loop().call_soon(self._read)
+    def _schedule_read(self) -> None:
+        if self._reads_after is None and self._has_room and not self._link.is_reading:
+            self._reads_after = self._budget if self._budget.is_exhausted else self.identity.budget
+            if self._reads_after.is_exhausted:
+                self._host.counters["throttled_requests"] += 1
+            self._reads_after.wait(self._on_read_turn)
+
+    def _on_read_turn(self) -> None:
+        has_turn, self._reads_after = self._reads_after is self.identity.budget, None
+        self._metered(partial(self._read, has_turn=has_turn))
 
     def _handle(self, message: wire.FromClient) -> None:
         match message:
             case wire.Submit() if self.is_attached:
                 self._forward(message)
             case wire.Ping() if self.client:
-                self.send(wire.encode_frame(self._host.status()), is_urgent=True)
+                self._send_status()
             case wire.Subscribe(name) if self.is_attached:
                 self._subscribe(name)
             case wire.Unsubscribe(name) if self.is_attached:
                 self._host.remove_follower(self, name)
-                self.names.discard(name)
             case wire.Goodbye() if self.is_attached:
                 self._host.member.orphans.detach(self.client, self.attempt, is_final=True)
                 self.is_attached = False
@@ -144,100 +127,165 @@ class Connection:
             return
         self.client, self.attempt = derive_client_id(hello.secret), hello.attempt
         self._pid = self._pid or hello.pid
-        self.send(wire.encode_frame(self._host.status()), is_urgent=True)
+        self._send_status()
         self.attach()
 
     def attach(self) -> None:
         """Commit the client's session, unless the request would just wait in the member's queue."""
-        if self.client and not self._is_attaching and self._session.is_synced:
-            self._is_attaching = True
+        if self._is_attaching or not (self._link.is_open and self._session.is_synced):
+            return
+        self._is_attaching = True
+        table = self._session.catalog.remote_clients
+        is_greedy = self.identity.sessions > limits.SESSIONS_GUARANTEED
+        if is_greedy and self.client not in table.rows and table.attached > REMOTE_SESSIONS_MAX / 2:
+            self._refuse_session()
+        else:
+            self.identity.budget.charge(limits.SESSION_SECONDS)
             operation = Attach(self.client, self.attempt, self._pid or 0)
             self._session.submit((encode_operation(operation),), self._on_attached)
 
     def _on_attached(self, _unknown: CommitUnknown | None) -> None:
         row = self._session.catalog.remote_clients.find(self.client, self.attempt)
         if row is None or row.gateway != self._session.client:
-            self.refuse(CsError.TRY_AGAIN, "the cluster has no room for another client")
+            self._refuse_session()
         elif not self._link.is_open:
-            self._host.member.orphans.add(self.client, self.attempt)
+            self._abandon_session()
         else:
             self.is_attached = True
             self._host.on_attached(self)
-            self.send(wire.encode_frame(wire.Welcome(row.number, row.registered)), is_urgent=True)
+            self._respond(wire.Welcome(row.number, row.registered, self._host.cluster_id))
+
+    def _refuse_session(self) -> None:
+        self._host.counters["refused_sessions"] += 1
+        self.refuse(CsError.TRY_AGAIN, "the cluster has no room for another client")
 
     def _forward(self, request: wire.Submit) -> None:
         if self._session.is_stopping:
             self.close("the member has stopped")
             return
-        data = request.data and _vet(request.data)
+        data = request.data and vet(request.data)
         operation = encode_operation(Forward(self.client, self.attempt, request.number, data))
+        size = len(data) + limits.REQUEST_OVERHEAD_BYTES
+        self._session.submit((operation,), partial(self._on_executed, request.number, size))
         self._in_flight += 1
-        self._bytes_in_flight += len(data)
-        self._session.submit((operation,), partial(self._on_executed, request.number, len(data)))
+        self._bytes_in_flight += size
+        self.identity.add_in_flight(size)
 
     def _on_executed(self, number: int, size: int, _unknown: CommitUnknown | None) -> None:
-        was_ready = self._is_ready
+        self.charge(self._host.take_execution_time(self.client, number))
         self._in_flight -= 1
         self._bytes_in_flight -= size
+        self.identity.add_in_flight(-size)
         row = self._session.catalog.remote_clients.find(self.client, self.attempt)
         if row is None or row.number < number:
             self.close("the request was not executed")  # resuming the session sorts it out
             return
-        self.send(wire.encode_frame(wire.Ack(number)), is_urgent=True)
-        if not was_ready:
-            self._resume_reading()
+        self._respond(wire.Ack(number))
+        self._schedule_read()
 
     def _subscribe(self, name: bytes) -> None:
-        if len(self.names) >= limits.SUBSCRIPTIONS_MAX:
-            raise WireError(f"too many open objects (maximum {limits.SUBSCRIPTIONS_MAX})")
-        self.names.add(name)
+        if len(self.names) >= wire.SUBSCRIPTIONS_MAX:
+            raise WireError(f"too many open objects (maximum {wire.SUBSCRIPTIONS_MAX})")
+        if self.identity.subscriptions >= limits.IDENTITY_SUBSCRIPTIONS_MAX:
+            self._host.counters["excess_clients"] += 1
+            self.refuse(CsError.NO_RESOURCES, f"{self.identity.name} has too many open objects")
+            return
         self._host.add_follower(self, name)
-        self._is_sending_snapshot = True
-        self._outbox.append(_frame_snapshot(name, self._session.catalog.snapshot_of(name)))
-        self._host.schedule(self, is_urgent=False)
+        self._outbox.add_snapshot(name, self._session.catalog.snapshot_of(name))
+        self._cancel_write()
+        self._schedule_write()
 
     # -- output ------------------------------------------------------------------------------------
 
-    def send(self, frame: bytes, *, is_urgent: bool = False) -> None:
-        """Queue a frame. It is urgent if the client is waiting for it."""
-        self._outbox.append(frame)
-        self._backlog_bytes += len(frame)
-        self._host.schedule(self, is_urgent=is_urgent and not self._is_sending_snapshot)
+    def send(self, frame: bytes) -> None:
+        """Queue a frame that the client is not waiting for."""
+        outbox = self._outbox
+        outbox.items.append(frame)
+        outbox.size += len(frame) + limits.FRAME_OVERHEAD_BYTES
+        if self._writes_after is None or outbox.size > limits.BACKLOG_BYTES_MAX:
+            self._schedule_write()
+
+    def _respond(self, message: wire.FromMember) -> None:
+        self.send(wire.encode_frame(message))
+        if not self._outbox.has_snapshot:
+            self._host.expedite(self)
+
+    def on_status(self) -> None:
+        """Tell the client that the member's status has changed."""
+        if self.client:
+            self._is_status_due = True
+            self._schedule_write()
+            self.attach()
+
+    def _send_status(self) -> None:
+        """Send the status ahead of the outbox, unless the client has other data to read."""
+        if not self._link.core.unsent_bytes:
+            self._link.core.queue(self._host.status_frame)
+            self._has_written = True
+            self._link.flush()
+
+    def _schedule_write(self) -> None:
+        if self._outbox.size > limits.BACKLOG_BYTES_MAX:
+            self._outbox = Outbox()
+            self._link.close_soon("the client has fallen too far behind")
+            self._host.counters["slow_clients"] += 1
+        is_due = self._outbox.items or self._is_status_due
+        if is_due and self._writes_after is None and self._link.is_writable:
+            host = self._host
+            self._writes_after = host.snapshots if self._outbox.has_snapshot else host.fan_out
+            self._writes_after.wait(self._on_write_turn, self.identity)
+
+    def _cancel_write(self) -> None:
+        if self._writes_after is not None:
+            self._writes_after.cancel(self._on_write_turn, self.identity)
+            self._writes_after = None
+
+    def _on_write_turn(self) -> None:
+        budget, self._writes_after = self._writes_after, None
+        assert budget is not None
+        started_at = self._host.cpu_time()
+        self._write()
+        budget.charge(self._host.cpu_time() - started_at)
 
     def flush(self) -> None:
-        """Write the next part of the outbox, unless the previous one has not been taken yet."""
-        core, outbox = self._link.core, self._outbox
-        if self._backlog_bytes > limits.BACKLOG_BYTES_MAX:
-            self._host.counters["slow_clients"] += 1
-            self.close("the client has fallen too far behind")
-        if core.unsent_bytes or not self._link.is_open:
-            return
-        while outbox and core.unsent_bytes < limits.WRITE_BYTES:
-            if isinstance(item := outbox[0], bytes):
-                self._backlog_bytes -= len(item)
-                core.queue(item)
-                outbox.popleft()
-            elif frame := next(item, b""):
-                core.queue(frame)
-            else:
-                outbox.popleft()
-                self._is_sending_snapshot = False
-                self._resume_reading()
-        self._link.flush()
-        if not core.unsent_bytes:
-            self._on_drained()
+        """Write out of turn, because the client is waiting for a response."""
+        if not self._outbox.has_snapshot:
+            self._cancel_write()
+            self._metered(self._write)
 
-    def _on_drained(self) -> None:
-        if self._outbox:
-            self._host.schedule(self, is_urgent=False)
+    def _write(self) -> None:
+        link = self._link
+        if link.is_writable:
+            if self._is_status_due:
+                link.core.queue(self._host.status_frame)
+            self._is_status_due, self._has_written = False, True
+            self._outbox.move_to(link.core)
+            link.flush()
+            self._schedule_write()
+            self._schedule_read()
 
-    # -- closing -----------------------------------------------------------------------------------
+    # -- supervision -------------------------------------------------------------------------------
+
+    @property
+    def own_bytes(self) -> int:
+        """The approximate memory that the member holds for this client alone."""
+        core = self._link.core
+        is_pinning = self._outbox.has_snapshot and core.unsent_bytes > 0
+        return core.decoder.buffered_bytes + core.unsent_bytes + is_pinning * limits.SNAPSHOT_BYTES
+
+    @property
+    def stalled_bytes(self) -> int:
+        """The size of the backlog, if it is waiting for the client rather than for the member."""
+        return self._outbox.size if self._link.core.unsent_bytes else 0
 
     def check_liveness(self, seconds: float) -> None:
         """Close the connection if the client has been silent too long. Call it every `seconds`."""
-        version, silence = self._heard
-        current = self._link.core.version if self.client else -1
-        is_kept_waiting = self._in_flight and not self._is_ready
+        link, (version, silence) = self._link, self._heard
+        is_kept_waiting = not link.is_reading and not link.core.unsent_bytes
+        if is_kept_waiting and self.client and not self._has_written:
+            self._send_status()  # its pings are not being read
+        self._has_written = False
+        current = link.core.version if self.client else -1
         silence = silence + seconds if current == version and not is_kept_waiting else 0.0
         self._heard = current, silence
         if silence > (limits.SILENCE_SECONDS_MAX if self.client else limits.HELLO_SECONDS_MAX):
@@ -246,37 +294,24 @@ class Connection:
 
     def refuse(self, code: CsError, reason: str) -> None:
         """Tell the client why, if the socket has room for that, and close the connection."""
-        if self._link.is_open:
-            self._link.core.queue(wire.encode_frame(wire.Refusal(code, reason)))
-            self._link.flush()
-            self.close(reason)
+        self._link.core.queue(wire.encode_frame(wire.Refusal(code, reason)))
+        self._link.flush()
+        self.close(reason)
 
     def close(self, reason: str) -> None:
         """Close the connection. The client's session outlives it for a while."""
         self._link.close(reason)
 
     def _on_closed(self, _reason: str) -> None:
-        self._outbox.clear()
+        self._outbox = Outbox()
+        self._cancel_write()
+        if self._reads_after is not None:
+            self._reads_after.cancel(self._on_read_turn)
         self._host.on_closed(self)
         if self.is_attached:
+            self._abandon_session()
+
+    def _abandon_session(self) -> None:
+        if self._session.catalog.remote_clients.find(self.client, self.attempt):
+            self.identity.on_abandoned()
             self._host.member.orphans.add(self.client, self.attempt)
-
-
-def _vet(data: bytes) -> bytes:
-    """Return a client's operation as it is to be logged. Raises WireError if it is not allowed."""
-    try:
-        operation = decode_operation(data)
-    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise WireError(f"malformed operation: {error}") from error
-    if type(operation) is Batch:  # the cluster must not depend on the clocks of its clients
-        return encode_operation(replace(operation, time_ns=wall_time()))
-    if type(operation) is Open and operation.is_builtin:
-        if operation.program not in _BUILTIN_PROGRAMS:
-            raise WireError("the client's built-in types differ: use the same release of Unisono")
-    return data
-
-
-def _frame_snapshot(name: bytes, records: Iterator[bytes]) -> Iterator[bytes]:
-    for chunk in cut_into_chunks(records, limits.WRITE_BYTES):
-        yield wire.encode_frame(wire.SnapshotChunk(name, chunk))
-    yield wire.encode_frame(wire.SnapshotChunk(name, b""))

@@ -2,88 +2,137 @@
 
 Nothing here waits for a client. Responses go out first. Sending changes to the other followers of
 an object takes a bounded share of the loop, so with more clients they get fewer, larger writes.
+Requests are charged to the connection and to its identity, which are not read while in debt.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from time import thread_time
 from typing import Final
 
 from unisono._base.errors import CsError
+from unisono._base.inline_calls import run_inline
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.gateway import limits
+from unisono._client.gateway.budget import Budget
 from unisono._client.gateway.connection import Connection
+from unisono._client.gateway.identity import Identity, find_memory_hogs
 from unisono._client.remote import wire
+from unisono._client.remote.link import SEND_FLAGS
 from unisono.replicated._aio.member import Member
 from unisono.replicated._core.catalog import Feed
 from unisono.replicated._core.coordination import LOCK_TABLE
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
-LIVENESS_INTERVAL_SECONDS: Final = 1.0
+LIVENESS_INTERVAL_SECONDS: Final = 0.5
 
 
 class Gateway(Feed):
     """The connections of a member's clients."""
 
-    def __init__(self, member: Member, failure_detection_seconds: float) -> None:
+    def __init__(self, member: Member, cluster_name: str, failure_detection_seconds: float) -> None:
         self.member = member
+        self.cpu_time: Callable[[], float] = float if run_inline.get() else thread_time
+        """Unlike elapsed time, it does not blame a client for a pause of this process.
+
+        In a simulation, which must be deterministic, it is always zero.
+        """
         self.counters: Counter[str] = Counter()
-        """How many clients were turned away or disconnected, by reason."""
+        """How many clients were turned away, throttled or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
         self.is_internal = False
         """Whether it only serves other nodes of this process, so that `serve` may replace it."""
+        self.connections_max = limits.CONNECTIONS_MAX
+        self.fan_out = Budget(limits.FAN_OUT_SHARE)
+        self.snapshots = Budget(limits.SNAPSHOT_SHARE)
         self._session = member.session
+        self._cluster_name = cluster_name
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
         self._last_closed_at = self._loop.time()
+        self._identities: dict[str, Identity] = {}
         self._attached: dict[bytes, Connection] = {}
         self._followers: dict[bytes, dict[Connection, None]] = {}
         self._urgent: dict[Connection, None] = {}
-        self._behind: dict[Connection, None] = {}
-        """The connections that have other output, in the order in which they will be served."""
-        self._fan_out: asyncio.Handle | None = None
-        self._reported = self.status()
+        self._executing = b"", 0, 0.0
+        """The client and number of the last request, and the CPU time when it began to execute."""
+        self.status_frame = self._encode_status()
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
         self._session.catalog.feed = self
         self._session.subscribe(self)
-
-    def accept(self, stream: Socket, pid: int | None = None) -> Connection:
-        """Serve a client that has been authenticated. `pid` is its process ID, if it is local."""
-        connection = Connection(self, stream, pid)
-        self.connections[connection] = None
-        if len(self.connections) > limits.CONNECTIONS_MAX:
-            self.counters["excess_clients"] += 1
-            reason = f"too many clients on this member (maximum {limits.CONNECTIONS_MAX})"
-            connection.refuse(CsError.NO_RESOURCES, reason)
-        return connection
+        member.count_clients = self._count_clients
 
     def close(self) -> None:
         """Disconnect all clients, which then move to other members."""
         self._session.unsubscribe(self)
         if self._session.catalog.feed is self:
             self._session.catalog.feed = Feed()
+            self.member.count_clients = dict
         self._liveness.cancel()
-        if self._fan_out is not None:
-            self._fan_out.cancel()
-        self._disconnect_all("the member is shutting down")
+        for connection in [*self.connections]:
+            connection.refuse(CsError.TRY_AGAIN, "the member is shutting down")
 
     @property
     def idle_seconds(self) -> float:
         """For how long no client has been connected."""
         return 0.0 if self.connections else self._loop.time() - self._last_closed_at
 
-    def status(self) -> wire.Status:
-        """Return the member's current status."""
+    @property
+    def cluster_id(self) -> bytes:
+        """The random ID of the cluster. It is empty until the cluster has been created."""
+        configuration = self.member.driver.core.state.executor.configuration
+        return configuration.cluster if configuration else b""
+
+    def _encode_status(self) -> bytes:
         session = self._session
-        return wire.Status(
+        problem = session.explain_unavailability() or str(session.error or "")
+        lacks_majority = self.member.locks.lacks_majority or session.error is not None
+        status = wire.Status(
             session.node_id,
             self._failure_detection_seconds,
-            session.explain_unavailability(),
-            self.member.locks.lacks_majority or session.error is not None,
+            problem,
+            lacks_majority,
+            self._cluster_name,
+            self.member.namespace,
         )
+        return wire.encode_frame(status)
+
+    def _count_clients(self) -> dict[str, int]:
+        return {"connected": len(self.connections), **dict(sorted(self.counters.items()))}
 
     # -- connections -------------------------------------------------------------------------------
+
+    def accept(self, stream: Socket, name: str, pid: int | None = None) -> None:
+        """Serve a client that has authenticated as `name`. `pid` is given if it is local."""
+        identity = self._identities.get(name) or self._identities.setdefault(name, Identity(name))
+        if len(self.connections) >= self.connections_max:
+            self.counters["excess_clients"] += 1
+            reason = f"too many clients on this member (maximum {self.connections_max})"
+            if self.connections_max < limits.CONNECTIONS_MAX:
+                reason += ": raise its limit on open files"
+            largest = max(self._identities.values(), key=lambda each: len(each.connections))
+            if len(largest.connections) <= len(identity.connections) + 1:
+                _turn_away(stream, CsError.NO_RESOURCES, reason)
+                return
+            next(reversed(largest.connections)).refuse(CsError.NO_RESOURCES, reason)
+        connection = Connection(self, stream, identity, pid)
+        self.connections[connection] = identity.connections[connection] = None
+
+    def reject(self, stream: Socket, reason: str) -> None:
+        """Turn away a peer that may not use this member."""
+        self.counters["rejected_clients"] += 1
+        _turn_away(stream, CsError.ACCESS, reason)
+
+    def expel(self, name: str, reason: str) -> None:
+        """Disconnect the clients that have authenticated as `name`."""
+        identity = self._identities.get(name)
+        for connection in [*identity.connections] if identity else ():
+            self.counters["rejected_clients"] += 1
+            connection.refuse(CsError.ACCESS, reason)
 
     def on_attached(self, connection: Connection) -> None:
         """Register a connection whose session has been committed."""
@@ -93,12 +142,16 @@ class Gateway(Feed):
 
     def add_follower(self, connection: Connection, name: bytes) -> None:
         """Pass an object's entries to `connection` from now on."""
+        connection.identity.subscriptions += name not in connection.names
+        connection.names.add(name)
         self._followers.setdefault(name, {})[connection] = None
         if name == LOCK_TABLE:
             self.member.locks.watch_leases()
 
     def remove_follower(self, connection: Connection, name: bytes) -> None:
         """Undo `add_follower`."""
+        connection.identity.subscriptions -= name in connection.names
+        connection.names.discard(name)
         followers = self._followers.get(name, {})
         followers.pop(connection, None)
         if not followers:
@@ -106,21 +159,23 @@ class Gateway(Feed):
 
     def on_closed(self, connection: Connection) -> None:
         """Discard a connection."""
-        del self.connections[connection]
         self._last_closed_at = self._loop.time()
+        del self.connections[connection], connection.identity.connections[connection]
         if self._attached.get(connection.client) is connection:
             del self._attached[connection.client]
-        for name in connection.names:
+        for name in [*connection.names]:
             self.remove_follower(connection, name)
-
-    def _disconnect_all(self, reason: str) -> None:
-        for connection in [*self.connections]:
-            connection.refuse(CsError.TRY_AGAIN, reason)
 
     def _check_liveness(self) -> None:
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
         for connection in [*self.connections]:
             connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
+        for connection in find_memory_hogs(self._identities.values()):
+            self.counters["slow_clients"] += 1
+            connection.close("the member has run out of buffer space")
+        for name, identity in [*self._identities.items()]:
+            if not identity.sessions and identity.budget.is_unused:
+                del self._identities[name]
 
     # -- the member's session and feed -------------------------------------------------------------
 
@@ -130,13 +185,10 @@ class Gateway(Feed):
 
     def on_status(self) -> None:
         """Report a change of the member's status, and attach the clients that were waiting."""
-        status = self.status()
-        if status != self._reported:
-            self._reported, frame = status, wire.encode_frame(status)
+        if (frame := self._encode_status()) != self.status_frame:
+            self.status_frame = frame
             for connection in [*self.connections]:
-                if connection.client:
-                    connection.send(frame)
-                    connection.attach()
+                connection.on_status()
 
     def on_operation(self, name: bytes, entry: Entry) -> None:
         """Queue an entry for the followers of its object."""
@@ -144,6 +196,13 @@ class Gateway(Feed):
             frame = wire.encode_frame(wire.Applied(name, entry))
             for connection in followers:
                 connection.send(frame)
+        if self.connections:
+            self._executing = entry.client, entry.number, self.cpu_time()
+
+    def take_execution_time(self, client: bytes, number: int) -> float:
+        """Return the CPU time of a request that has just been executed."""
+        is_last = self._executing[:2] == (client, number)
+        return self.cpu_time() - self._executing[2] if is_last else 0.0
 
     def on_view(self, index: int, view: ViewRecord) -> None:
         """Queue a view record for all clients."""
@@ -163,33 +222,19 @@ class Gateway(Feed):
 
     # -- output ------------------------------------------------------------------------------------
 
-    def schedule(self, connection: Connection, *, is_urgent: bool) -> None:
-        """Arrange for `connection.flush` to be called."""
-        if is_urgent:
-            if not self._urgent:
-                self._loop.call_soon(self._flush_urgent)
-            self._urgent[connection] = None
-        else:
-            self._behind[connection] = None
-            if self._fan_out is None:
-                self._fan_out = self._loop.call_soon(self._flush_behind)
+    def expedite(self, connection: Connection) -> None:
+        """Flush a connection as soon as the current batch of entries has been executed."""
+        if not self._urgent:
+            self._loop.call_soon(self._flush_urgent)
+        self._urgent[connection] = None
 
     def _flush_urgent(self) -> None:
         urgent, self._urgent = self._urgent, {}
         for connection in urgent:
-            self._behind.pop(connection, None)
             connection.flush()
 
-    def _flush_behind(self) -> None:
-        now, behind = self._loop.time, self._behind
-        started_at = now()
-        if not behind:
-            self._fan_out = None
-            return
-        for connection in [*behind]:
-            del behind[connection]
-            connection.flush()
-            if now() - started_at > limits.FAN_OUT_SLICE_SECONDS:
-                break
-        pause = (now() - started_at) * (1 / limits.FAN_OUT_SHARE_MAX - 1)
-        self._fan_out = self._loop.call_later(pause, self._flush_behind)
+
+def _turn_away(stream: Socket, code: CsError, reason: str) -> None:
+    with suppress(OSError):
+        stream.sendmsg([wire.encode_frame(wire.Refusal(code, reason))], (), SEND_FLAGS)
+    stream.close()

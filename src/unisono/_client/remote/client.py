@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
@@ -9,8 +10,8 @@ from typing import TYPE_CHECKING, Final, Self
 from unisono._base.errors import UsageError
 from unisono._client.aio.object_api import ObjectApi
 from unisono._client.remote.default_address import default_members
-from unisono._client.remote.dial import check_address, dial
-from unisono._client.remote.session import Dial, RemoteSession
+from unisono._client.remote.dial import Credentials, Dial, Dialer
+from unisono._client.remote.session import RemoteSession
 from unisono.replicated._aio.lock_client import LockClient
 
 if TYPE_CHECKING:
@@ -18,25 +19,41 @@ if TYPE_CHECKING:
     from unisono.replicated._core.replicated_object import Replicated
 
 TIMEOUT_SECONDS: Final = 15.0
+CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 
 
-def client(*members: str, timeout: float = TIMEOUT_SECONDS) -> Client:
+def client(
+    *members: str,
+    credentials: Credentials | None = None,
+    namespace: str | None = None,
+    member_uid: int | None = None,
+    timeout: float = TIMEOUT_SECONDS,
+) -> Client:
     """Create a client that uses a cluster's objects and locks through one of its members.
 
     Args:
-        *members: The addresses of the members, in order of preference, as `"unix:PATH"`.
+        *members: The addresses of the members, in order of preference: `"unix:PATH"`, or
+            `"HOST:PORT"` for TLS. The default is the list in the environment variable
+            `UNISONO_MEMBERS`, or else the socket of the current user's `unisono member`.
+        credentials: For TLS, the file from `unisono credentials`, which is read again for each
+            connection, or an `ssl.SSLContext` for your own PKI. The default is the file that the
+            environment variable `UNISONO_CREDENTIALS` names.
+        namespace: The namespace that the members must serve. None accepts that of the first one.
+        member_uid: The user that must own a Unix socket. None accepts this user, root, and anyone
+            if the socket's directory is not world-writable.
         timeout: How long opening waits for a member to answer, in seconds.
 
     Returns:
         A client that is not yet open.
 
     Raises:
-        UsageError: If there is no address, or one is invalid.
+        UsageError: If an address is invalid, or needs credentials and there are none.
     """
     members = members or default_members()
+    dial = Dialer(credentials or os.environ.get(CREDENTIALS_VARIABLE) or None, member_uid)
     for address in members:
-        check_address(address)
-    return Client([*dict.fromkeys(members)], dial, timeout)
+        dial.check(address)
+    return Client([*dict.fromkeys(members)], dial, timeout, namespace)
 
 
 class Client(ObjectApi):
@@ -55,10 +72,13 @@ class Client(ObjectApi):
         1
     """
 
-    __slots__ = ("_addresses", "_dial", "_running", "_timeout")
+    __slots__ = ("_addresses", "_dial", "_namespace", "_running", "_timeout")
 
-    def __init__(self, addresses: Sequence[str], dial: Dial, timeout: float) -> None:
+    def __init__(
+        self, addresses: Sequence[str], dial: Dial, timeout: float, namespace: str | None = None
+    ) -> None:
         super().__init__()
+        self._namespace = namespace
         self._addresses = addresses
         self._dial = dial
         self._timeout = timeout
@@ -81,12 +101,13 @@ class Client(ObjectApi):
 
         Raises:
             ConnectionLost: If no member answers within the client's timeout.
-            ClusterError: With code ACCESS, SECURITY or VERSION, if a member refuses the client.
+            ClusterError: With code ACCESS, SECURITY or VERSION, if authentication fails.
+            ConfigError: If the credentials cannot be read, or the namespace is another one.
             UsageError: If the client is already open.
         """
         if self._running is not None:
             raise UsageError("the client is already open")
-        session = RemoteSession(self._addresses, self._dial)
+        session = RemoteSession(self._addresses, self._dial, self._namespace)
         self._running = session, LockClient(session, self._failure_detection_seconds)
         try:
             await session.start(self._timeout)

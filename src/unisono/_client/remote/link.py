@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Callable
 from typing import Final
@@ -14,6 +15,7 @@ from unisono._client.aio.watched_socket import Socket
 from unisono._client.remote.wire import FRAME_BYTES_MAX, LENGTH_BYTES
 
 READ_BYTES: Final = 64 * KIB
+SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class _ReadBuffer(threading.local):
@@ -72,9 +74,12 @@ class FrameCore:
 
 
 class Link(SocketDriver[FrameCore]):
-    """A stream of frames. The owner takes them from `core.decoder` when it is ready for them."""
+    """A stream of frames. The owner takes them from `core.decoder` when it is ready for them.
 
-    __slots__ = ("_is_reading", "_on_closed", "_on_drained", "_on_input")
+    Only `close` calls the owner back directly, so a failed write never re-enters its caller.
+    """
+
+    __slots__ = ("_meter", "_on_closed", "_on_drained", "_on_input", "is_open", "is_reading")
 
     def __init__(
         self,
@@ -82,16 +87,24 @@ class Link(SocketDriver[FrameCore]):
         on_input: Callable[[], object],
         on_closed: Callable[[str], object],
         on_drained: Callable[[], object] = lambda: None,
+        meter: Callable[[Callable[[], object]], object] = lambda work: work(),
     ) -> None:
-        """Start reading. `on_drained` is called when a write that had blocked is complete."""
+        """Start reading.
+
+        `on_drained` is called when a write that had blocked is complete. `meter` runs the work for
+        each event of the socket.
+        """
+        self.is_open = True
+        """True until `on_closed` is called."""
+        self.is_reading = True
         self._on_input, self._on_closed, self._on_drained = on_input, on_closed, on_drained
-        self._is_reading = True
+        self._meter = meter
         super().__init__(stream, FrameCore())
 
     @property
-    def is_open(self) -> bool:
-        """Whether the connection has not ended."""
-        return self._is_open
+    def is_writable(self) -> bool:
+        """Whether the socket is open and has taken all output."""
+        return self._is_open and not self.core.unsent_bytes
 
     def flush(self) -> None:
         """Start sending the queued frames."""
@@ -100,29 +113,48 @@ class Link(SocketDriver[FrameCore]):
 
     def set_reading(self, *, is_reading: bool) -> None:
         """Resume or pause reading, which makes the peer wait."""
-        if self._is_open and is_reading is not self._is_reading:
-            self._is_reading = is_reading
+        if self._is_open and is_reading is not self.is_reading:
+            self.is_reading = is_reading
             self._socket.watch_readable(self._read_callback if is_reading else None)
 
     def close(self, reason: str) -> None:
         """Close the socket and call `on_closed`, unless that has already happened."""
-        if self._is_open:
+        if self.is_open:
+            self.is_open = False
             self._close_socket()
             self._on_closed(reason)
+
+    def close_soon(self, reason: str) -> None:
+        """Close the socket now, and let the owner finish its current work before it is told."""
+        if self._is_open:
+            self._close_socket()
+            self._waiters.loop.call_soon(self._finish, reason)
+
+    def disown(self) -> None:
+        """Release the socket in a forked child."""
+        self.is_open = False
+        super().disown()
 
     def _describe_leak(self) -> str:
         return "a connection between a client and a member was never closed"
 
     def _on_readable(self) -> None:
-        if self._receive():
-            self._on_input()
+        self._meter(self._read)
+
+    def _read(self) -> None:
+        self._receive()
+        self._on_input()
 
     def _on_writable(self) -> None:
-        self._write()
+        self._meter(self._write)
         self.core.version += 1
-        if self._is_open and not self.core.unsent_bytes:
+        if self.is_writable:
             self._on_drained()
 
     def _end(self, reason: str) -> None:
-        self._on_input()  # the peer's last frames may say why
-        self.close(reason.replace("the daemon", "the peer"))
+        self.close_soon(reason.replace("the daemon", "the peer"))
+
+    def _finish(self, reason: str) -> None:
+        if self.is_open:
+            self._on_input()  # the peer's last frames may say why
+            self.close(reason)

@@ -1,9 +1,10 @@
 """A remote client's copies of the objects that it follows."""
 
-from unisono._base.errors import WireError
+from unisono._base.errors import StorageError, WireError
 from unisono._client.remote.wire import Applied, SnapshotChunk
-from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._protocol.executor import SnapshotReceiver
+from unisono.replicated._aio.session import LOG
+from unisono.replicated._core.catalog import Catalog, CatalogReceiver
+from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._protocol.log import ViewRecord
 from unisono.replicated._protocol.snapshot import RecordAssembler
 
@@ -15,7 +16,9 @@ class Mirror:
         self.catalog = Catalog()
         self.followed: dict[bytes, bool] = {}
         """Whether each object's snapshot has arrived over the current connection."""
-        self._incoming: tuple[SnapshotReceiver, RecordAssembler] | None = None
+        self._incoming: tuple[CatalogReceiver, RecordAssembler] | None = None
+        self._lost: dict[bytes, CatalogObject] = {}
+        """Open objects that the cluster no longer has, until their handles have created them."""
 
     def restart(self) -> None:
         """Wait for new snapshots. Until then, the objects keep their contents."""
@@ -26,11 +29,14 @@ class Mirror:
         """Stop following an object."""
         self.followed.pop(name, None)
         self.catalog.objects.pop(name, None)
+        self._lost.pop(name, None)
 
     def on_applied(self, message: Applied) -> None:
         """Execute an entry, unless it belongs to a subscription that has ended."""
         if self.followed.get(message.name):
             self.catalog.apply(message.entry)
+            if self._lost:
+                self._recover(message.name)
 
     def on_view(self, index: int, view: ViewRecord) -> None:
         """Execute a view record in the objects that are up to date."""
@@ -50,4 +56,28 @@ class Mirror:
             raise WireError("a snapshot ends in the middle of a record")
         if chunk.name in self.followed:
             self.followed[chunk.name] = True
+            if chunk.name not in receiver.objects:
+                self._set_aside(chunk.name)
             receiver.finish()
+            self._recover(chunk.name)
+
+    def _set_aside(self, name: bytes) -> None:
+        target = self.catalog.objects.pop(name, None)
+        if target is not None and target.observer is not None:
+            label = name.decode(errors="backslashreplace")
+            LOG.warning("The cluster has lost object %r: starting again with an empty one", label)
+            self._lost[name] = target
+
+    def _recover(self, name: bytes) -> None:
+        """Let the object that the application holds continue as its successor, if there is one."""
+        objects = self.catalog.objects
+        if name not in self._lost or name not in objects:
+            return
+        target, successor = self._lost.pop(name), objects[name]
+        if not target.has_class_of(successor):
+            target.fail(StorageError("the cluster lost the object, and its name has been reused"))
+            return
+        objects[name] = target
+        target.become(successor)
+        if target.observer is not None:
+            target.observer.on_applied()

@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import cycle
-from typing import Final, TypeAlias
+from typing import Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
-from unisono._client.aio.watched_socket import Socket
+from unisono._base.errors import (
+    ClusterError,
+    ConfigError,
+    ConnectionLost,
+    CsError,
+    UsageError,
+    WireError,
+)
 from unisono._client.remote import wire
+from unisono._client.remote.cluster_pin import ClusterPin
+from unisono._client.remote.dial import Dial
 from unisono._client.remote.link import Link
 from unisono._client.remote.mirror import Mirror
 from unisono._os import forks
@@ -30,42 +38,58 @@ FAILOVER_TICKS: Final = 4
 """How long a member may be silent or unable to commit, if there is another one to try."""
 SILENT_TICKS_MAX: Final = 40
 """How long the only member may be silent before the connection is replaced."""
+STALLED_TICKS_MAX: Final = 40
+"""How long a member that reports no problem may leave a request unanswered, if there is another."""
 DIAL_SECONDS_MAX: Final = 2.0
+TIMEOUT_FACTOR_MAX: Final = 8
+"""The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 1.0
 GOODBYE_SECONDS_MAX: Final = 1.0
 _PERMANENT: Final = frozenset({CsError.ACCESS, CsError.SECURITY, CsError.VERSION})
 
-Dial: TypeAlias = Callable[[str], Awaitable[Socket]]
-"""Connects to an address. Raises OSError, or ClusterError if authentication fails."""
+
+class _Refused(Exception):
+    """One end has turned down the connection."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
 
 
 class RemoteSession(Session):
     """Stays connected to one of the members, in a background task."""
 
-    def __init__(self, addresses: Sequence[str], dial: Dial) -> None:
+    def __init__(self, addresses: Sequence[str], dial: Dial, namespace: str | None = None) -> None:
         self._secret = random_bytes(wire.SECRET_BYTES)
         self._requests = Client(derive_client_id(self._secret), wire.OPERATION_BYTES_MAX)
         self._mirror = Mirror()
         super().__init__(self._mirror.catalog, self._requests.id, self._submit)
-        self.status = wire.Status(0, 0.0, "", lacks_majority=False)
+        self.status = wire.Status(0, 0.0, "", False, "", "")
         """The latest status of any member."""
         self.address = ""
         """The address that is being used or tried."""
         self._label = "a member"
         self._addresses = addresses
         self._dial = dial
+        self._pin = ClusterPin(namespace)
+        self._timeout_factor = 1
+        self._answers = 0
+        """Increases with each message that brings a request nearer to completion."""
+        self._refusal: Exception | None = None
+        """The last failure that trying again will not cure."""
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._link: Link | None = None
         self._answered: asyncio.Future[None] = self._loop.create_future()
-        """Completes when any member has answered, or has turned the client away for good."""
+        """Completes when any member has answered, or a round has met with a `_refusal`."""
         self._wake = asyncio.Event()
         self._problems: dict[str, str] = {}
         """By address: why each member that was tried since the last success was of no use."""
         self._welcome: wire.Welcome | None = None
         self._is_attached = False
         """Whether the session has been resumed, and all objects have been brought up to date."""
+        self._is_resuming = False
+        self._is_session_lost = False
         self._is_idle = False
         self._is_stopping = False
 
@@ -110,7 +134,9 @@ class RemoteSession(Session):
         return text or f"{self.address}: no answer yet"
 
     def follow(self, name: bytes) -> None:
-        """Subscribe to an object. Raises UsageError if its name is too long."""
+        """Subscribe to an object. Raises UsageError if it exceeds a limit."""
+        if len(self._mirror.followed) >= wire.SUBSCRIPTIONS_MAX:
+            raise UsageError(f"too many open objects (maximum {wire.SUBSCRIPTIONS_MAX})")
         if len(name) > wire.NAME_BYTES_MAX:
             raise UsageError(f"name too long: {len(name)} bytes (maximum {wire.NAME_BYTES_MAX})")
         self._mirror.followed[name] = False
@@ -175,13 +201,16 @@ class RemoteSession(Session):
             for attempt, address in enumerate(cycle(self._addresses), 1):
                 self.address = address
                 if await self._use_member(attempt):
-                    delay, failures = RETRY_SECONDS_MIN, 0
+                    delay, failures, self._timeout_factor = RETRY_SECONDS_MIN, 0, 1
                 if self._is_stopping:
                     return
                 failures += 1
                 if not failures % len(self._addresses):
+                    if self._refusal is not None and not self._answered.done():
+                        self._answered.set_exception(self._refusal)
                     await asyncio.sleep(delay * (1 + random_bytes(1)[0] / 256) / 2)
                     delay = min(2 * delay, RETRY_SECONDS_MAX)
+                    self._timeout_factor = min(2 * self._timeout_factor, TIMEOUT_FACTOR_MAX)
         except Exception as error:  # noqa: BLE001  # re-raised in the callers of the objects
             LOG.error("The client has stopped: %s", error)
             self._end(error)
@@ -193,13 +222,11 @@ class RemoteSession(Session):
     async def _use_member(self, attempt: int) -> bool:
         """Use one connection until it ends. Return True if it was of any use."""
         try:
-            async with asyncio.timeout(DIAL_SECONDS_MAX):
+            async with asyncio.timeout(DIAL_SECONDS_MAX * self._timeout_factor):
                 stream = await self._dial(self.address)
-        except OSError as error:
-            self._problems[self.address] = error.strerror or str(error) or "no answer"
-            return False
-        except ClusterError as error:
-            self._on_refusal(error.code, str(error))
+        except (OSError, ClusterError, ConfigError) as error:
+            self._on_failure(error)
+            self._on_status()
             return False
         was_synced = self._progress
         self._link = link = Link(stream, self._on_input, self._on_closed)
@@ -208,16 +235,14 @@ class RemoteSession(Session):
             await self._supervise(link)
         finally:
             link.close("the client was closed")
-        if self._end_reason is not None:
-            raise self._end_reason
         return self._progress is not was_synced
 
     async def _supervise(self, link: Link) -> None:
         """Ping the member while it is quiet, and close the link if it stays so or cannot commit."""
         has_alternative = len(self._addresses) > 1
-        silent_ticks = unavailable_ticks = 0
+        silent_ticks = unavailable_ticks = stalled_ticks = 0
         while link.is_open:
-            version = link.core.version
+            version, answers = link.core.version, self._answers
             self._is_idle = self.is_synced and not (self._requests.pending or silent_ticks)
             self._wake.clear()
             with suppress(TimeoutError):
@@ -226,10 +251,15 @@ class RemoteSession(Session):
                 continue
             silent_ticks = silent_ticks + 1 if version == link.core.version else 0
             unavailable_ticks = unavailable_ticks + 1 if self.status.problem else 0
-            if silent_ticks > (FAILOVER_TICKS if has_alternative else SILENT_TICKS_MAX):
+            is_stalled = answers == self._answers and (self._requests.pending or not self._welcome)
+            stalled_ticks = stalled_ticks + 1 if is_stalled else 0
+            failover_ticks = FAILOVER_TICKS * self._timeout_factor
+            if silent_ticks > (failover_ticks if has_alternative else SILENT_TICKS_MAX):
                 link.close("no answer")
             elif has_alternative and unavailable_ticks > FAILOVER_TICKS:
                 link.close(self.status.problem)
+            elif has_alternative and stalled_ticks > STALLED_TICKS_MAX * self._timeout_factor:
+                link.close("the member does not execute requests")
             elif silent_ticks <= 1:  # the member needs heartbeats even while it is sending
                 self._send(wire.Ping())
 
@@ -241,7 +271,7 @@ class RemoteSession(Session):
             link.flush()
 
     def _send_requests(self) -> None:
-        if self._is_attached and (link := self._link) is not None:
+        if self._is_attached and not self._is_resuming and (link := self._link) is not None:
             for request in self._requests.take_requests(b""):
                 link.core.queue(wire.encode_frame(wire.Submit(request.number, request.data)))
             link.flush()
@@ -255,7 +285,11 @@ class RemoteSession(Session):
                 self._handle(wire.decode_from_member(frame))
         except WireError as error:
             link.close(f"the member violated the protocol: {error}")
+        except _Refused as refused:
+            self._on_failure(refused.error)
+            link.close(str(refused.error))
         except Exception as error:  # noqa: BLE001  # the mirror can no longer be trusted
+            LOG.error("The client has stopped: %s", error)
             self._is_stopping = True
             self._end(error)
             link.close(str(error))
@@ -267,34 +301,56 @@ class RemoteSession(Session):
             case wire.Ack(number):
                 if self._welcome is None:
                     raise WireError("an acknowledgement precedes the welcome")
+                self._answers += 1
                 self._requests.acknowledge(snapshot.Session(number, self._welcome.registered))
             case wire.Status():
                 self._on_member_status(message)
             case wire.SnapshotChunk():
+                self._answers += 1
                 self._mirror.on_chunk(message)
             case wire.ViewStarted(index, view):
                 self._mirror.on_view(index, view)
             case wire.Welcome():
-                self._welcome = message
-                for name in [*self._mirror.followed]:
-                    self._send(wire.Subscribe(name))
+                self._on_welcome(message)
+            case wire.Refusal(CsError.MESSAGE_ERROR, reason):  # resending would be refused again
+                raise ClusterError(message.code, f"{self.address} has refused a request: {reason}")
             case wire.Refusal(code, reason):
-                self._on_refusal(code, reason)
-                if self._link is not None:
-                    self._link.close(reason)
+                raise _Refused(ClusterError(code, reason))
         if not self._is_attached and self._welcome and all(self._mirror.followed.values()):
             self._resume(self._welcome)
 
+    def _on_welcome(self, welcome: wire.Welcome) -> None:
+        if reason := self._pin.check_id(self.address, welcome.cluster):
+            raise _Refused(ConfigError(reason))
+        if self._pin.adopt(self.address, welcome.cluster):
+            LOG.warning(
+                "The cluster at %s has been created again, and data may be lost", self.address
+            )
+            self._is_session_lost = True
+        self._welcome = welcome
+        for name in [*self._mirror.followed]:
+            self._send(wire.Subscribe(name))
+
     def _resume(self, welcome: wire.Welcome) -> None:
         """Settle the requests of earlier connections, whose results came with the snapshots."""
-        self._requests.start_view(snapshot.Session(welcome.number, welcome.registered))
-        self._is_attached = self._link is not None
+        requests = self._requests
+        if self._is_session_lost:  # the new session may have been registered at the same index
+            requests.start_view(snapshot.Session(0, 0))
+        requests.start_view(snapshot.Session(welcome.number, welcome.registered))
+        self._is_session_lost, self._is_attached, self._is_resuming = False, True, True
         self._problems.clear()
-        self._send_requests()
+        waiting = len(requests.pending)
         self._on_event(Synced((), 0))
         self._on_status()
+        # The handles have just reopened whatever the cluster had closed or lost. That has to come
+        # before their commands, which may take new numbers since no earlier copy can be executed.
+        requests.pending.rotate(-waiting)
+        self._is_resuming = False
+        self._send_requests()
 
     def _on_member_status(self, status: wire.Status) -> None:
+        if reason := self._pin.check_names(status.cluster_name, status.namespace):
+            raise _Refused(ConfigError(reason))
         was_synced, self.status = self.is_synced, status
         if not self._answered.done():
             self._answered.set_result(None)
@@ -302,15 +358,18 @@ class RemoteSession(Session):
             self._wake.set()
             self._on_status()
 
-    def _on_refusal(self, code: CsError, reason: str) -> None:
-        self._problems[self.address] = reason
-        if code in _PERMANENT and not self._answered.done():
-            self._answered.set_exception(ClusterError(code, f"{self.address}: {reason}"))
+    def _on_failure(self, error: Exception) -> None:
+        self._problems[self.address] = getattr(error, "strerror", "") or str(error) or "no answer"
+        if isinstance(error, ConfigError):
+            self._refusal = ConfigError(f"{self.address}: {error}")
+        elif isinstance(error, ClusterError) and error.code in _PERMANENT:
+            self._refusal = ClusterError(error.code, f"{self.address}: {error}")
 
     def _on_closed(self, reason: str) -> None:
+        if not self.is_synced:  # otherwise the member deserves another attempt before it counts
+            self._problems[self.address] = reason
         self._link = self._welcome = None
         self._is_attached = False
-        self._problems[self.address] = reason
         self._mirror.restart()
         self._wake.set()
         self._on_status()

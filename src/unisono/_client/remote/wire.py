@@ -22,6 +22,8 @@ NAME_BYTES_MAX: Final = KIB
 OPERATION_BYTES_MAX: Final = client.OPERATION_BYTES_MAX - 128
 """The maximum size of a client's operation, which leaves room for the member to wrap it."""
 SECRET_BYTES: Final = 32
+SUBSCRIPTIONS_MAX: Final = 4_096
+"""Maximum number of objects that one client has open."""
 
 Name: TypeAlias = Annotated[bytes, Meta(max_length=NAME_BYTES_MAX)]
 Number: TypeAlias = Annotated[int, Meta(ge=1, lt=2**63 - 1)]
@@ -89,6 +91,8 @@ class Status(_Message, frozen=True, tag=12):
     problem: str
     """Why the member cannot commit operations, or empty if it can."""
     lacks_majority: bool
+    cluster_name: str
+    namespace: str
 
 
 class Welcome(_Message, frozen=True, tag=13):
@@ -96,6 +100,8 @@ class Welcome(_Message, frozen=True, tag=13):
 
     number: int
     registered: int
+    cluster: bytes
+    """The random ID of the cluster, which changes if that is created again."""
 
 
 class SnapshotChunk(_Message, frozen=True, tag=14):

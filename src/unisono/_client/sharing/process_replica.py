@@ -97,14 +97,15 @@ class ProcessReplica:
             if self._has_ended:
                 return
             member = await self.node._start_member()
+            name = await self.node._cluster_name()
             seconds = await member.failure_detection_seconds()
             if self._has_ended:
                 return
             if not isinstance(gateway := member.catalog.feed, Gateway):
                 self._close_gateway()
-                gateway = Gateway(member, seconds)
+                gateway = Gateway(member, name, seconds)
                 gateway.is_internal, self._close_gateway = True, gateway.close
-            gateway.accept(stream)
+            gateway.accept(stream, "this process")
             is_accepted = True
         except ConnectionLost:
             self.end()

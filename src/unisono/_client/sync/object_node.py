@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Generator, Iterable
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from unisono._base.errors import ConnectionLost
@@ -15,11 +17,14 @@ from unisono._client.member_options import (
     MemberOptions,
     parse_member_options,
 )
+from unisono._client.serve_options import ServeOptions
 from unisono._client.sync import node
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_api import ObjectApi
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from unisono._client.aio.node import Node as AsyncioNode
     from unisono._client.sync.loop_thread import LoopThread
     from unisono._client.sync.store import StoreAdmin
@@ -135,6 +140,53 @@ class Node(node.Node, ObjectApi):
             finally:
                 if not node._access.defer(loop.close):  # other nodes may still use its replica
                     loop.close()
+
+    def serve(
+        self,
+        *addresses: str,
+        users: Iterable[str | int] = (),
+        groups: Iterable[str | int] = (),
+        key_file: str | os.PathLike[str] | None = None,
+        revoked_file: str | os.PathLike[str] | None = None,
+        tls: SSLContext | None = None,
+    ) -> AbstractContextManager[None]:
+        """Accept remote clients for the duration of a `with` block.
+
+        Clients, which `unisono.client` creates, use this member's objects and locks without voting.
+        Each may read and write all data of the namespace.
+
+        Args:
+            *addresses: Where to listen: `"unix:PATH"`, or `"HOST:PORT"` for TLS.
+            users: The names or IDs of the users that a Unix socket admits besides this one and
+                root.
+            groups: The names or IDs of the groups whose members it admits too.
+            key_file: The cluster key from which the TLS certificates are derived. An embedded
+                member defaults to its own key.
+            revoked_file: A file with one client name per line. Those clients are refused, and
+                changes apply within seconds. The default is the key file's name plus `.revoked`.
+            tls: A server context for your own PKI, in place of `key_file`. It must require client
+                certificates, whose common name identifies the client.
+
+        Returns:
+            A context manager.
+
+        Raises:
+            UsageError: On entering the block, if an argument is invalid, a TCP address has no key,
+                or the node is not open or already serves clients.
+            ConfigError: On entering the block, if an address or a file cannot be used.
+        """
+        return self._serve(ServeOptions(addresses, users, groups, key_file, revoked_file, tls))
+
+    @contextmanager
+    def _serve(self, options: ServeOptions) -> Generator[None, None, None]:
+        loop, node = self._open_async_node()
+        serving = node._serve(options)
+        loop.run(serving.__aenter__)
+        try:
+            yield
+        finally:
+            with suppress(ConnectionLost):  # the node has been closed, or this is a forked child
+                loop.run(serving.__aexit__, None, None, None)
 
     # -- the store ---------------------------------------------------------------------------------
 

@@ -8,24 +8,47 @@ from typing import Self
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._client.remote import client as aio
+from unisono._client.remote.dial import Credentials
 from unisono._client.sync.loop_thread import LoopThread
 from unisono._client.sync.object_api import ObjectApi
 
 
-def client(*members: str, timeout: float = aio.TIMEOUT_SECONDS) -> Client:
+def client(
+    *members: str,
+    credentials: Credentials | None = None,
+    namespace: str | None = None,
+    member_uid: int | None = None,
+    timeout: float = aio.TIMEOUT_SECONDS,
+) -> Client:
     """Create a blocking client that uses a cluster's objects and locks through one of its members.
 
     Args:
-        *members: The addresses of the members, in order of preference, as `"unix:PATH"`.
+        *members: The addresses of the members, in order of preference: `"unix:PATH"`, or
+            `"HOST:PORT"` for TLS. The default is the list in the environment variable
+            `UNISONO_MEMBERS`, or else the socket of the current user's `unisono member`.
+        credentials: For TLS, the file from `unisono credentials`, which is read again for each
+            connection, or an `ssl.SSLContext` for your own PKI. The default is the file that the
+            environment variable `UNISONO_CREDENTIALS` names.
+        namespace: The namespace that the members must serve. None accepts that of the first one.
+        member_uid: The user that must own a Unix socket. None accepts this user, root, and anyone
+            if the socket's directory is not world-writable.
         timeout: How long opening waits for a member to answer, in seconds.
 
     Returns:
         A client that is not yet open.
 
     Raises:
-        UsageError: If there is no address, or one is invalid.
+        UsageError: If an address is invalid, or needs credentials and there are none.
     """
-    return Client(aio.client(*members, timeout=timeout))
+    return Client(
+        aio.client(
+            *members,
+            credentials=credentials,
+            namespace=namespace,
+            member_uid=member_uid,
+            timeout=timeout,
+        )
+    )
 
 
 class Client(ObjectApi):
@@ -52,7 +75,8 @@ class Client(ObjectApi):
 
         Raises:
             ConnectionLost: If no member answers within the client's timeout.
-            ClusterError: With code ACCESS, SECURITY or VERSION, if a member refuses the client.
+            ClusterError: With code ACCESS, SECURITY or VERSION, if authentication fails.
+            ConfigError: If the credentials cannot be read, or the namespace is another one.
             UsageError: If the client is already open.
         """
         if self._loop is not None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -20,10 +20,12 @@ from unisono._client.member_options import (
     DEFAULT_NAMESPACE,
     parse_member_options,
 )
+from unisono._client.serve_options import ServeOptions
 from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.embedded.key_file import choose_key
 from unisono._engine.embedded.peer_table import PeerTable
 from unisono._engine.embedded.preload import (
+    GATEWAY_MODULES,
     MEMBER_MODULES,
     METRICS_MODULES,
     STORAGE_MODULES,
@@ -40,6 +42,7 @@ from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.embedded.thread_socket import open_thread_socket
 
 if TYPE_CHECKING:
+    from unisono._client.gateway.server import Gateway
     from unisono.replicated._aio.member import Member as ClusterMember
 
 
@@ -207,6 +210,19 @@ class EmbeddedNode(Node):
 
     async def _find_client(self) -> None:
         return None
+
+    @asynccontextmanager
+    async def _serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
+        await preload(*GATEWAY_MODULES)
+        spec = self._spec
+        if options.key_file is None:
+            file = None if spec.key_file == NO_KEY_FILE else spec.key_file
+            options = options._replace(key_file=file, key=spec.key or None)
+        async with super()._serve(options) as gateway:
+            yield gateway
+
+    async def _cluster_name(self) -> str:
+        return self._spec.name
 
     async def _member_name(self) -> str:
         """Return this member's entry in the peer list, which outlasts changes of its address."""

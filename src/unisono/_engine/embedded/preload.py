@@ -25,6 +25,7 @@ STORAGE_MODULES: Final = (
     "unisono.replicated._aio.store",
 )
 """The modules that a data directory needs. They load SQLite."""
+GATEWAY_MODULES: Final = ("unisono._client.gateway.listeners",)
 METRICS_MODULES: Final = (
     "unisono._client.metrics.exposition",
     "unisono._client.metrics.metric_table",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -38,6 +39,11 @@ class Member(Protocol):
         ...
 
     @property
+    def count_clients(self) -> Callable[[], dict[str, int]]:
+        """A function that returns the counters of the member's remote clients."""
+        ...
+
+    @property
     def catalogs(self) -> list[Catalog]:
         """The catalogs of all running logs."""
         ...
@@ -65,7 +71,8 @@ class StoreAdmin:
 
         This waits up to two seconds for the outcome of a view change, or for a member's slow disk.
         """
-        return await observe((await self._get_member()).driver)
+        member = await self._get_member()
+        return replace(await observe(member.driver), clients=member.count_clients())
 
     async def members(self) -> tuple[StoreMember, ...]:
         """Return the voters, followed by the other running members, even without a majority."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 if TYPE_CHECKING:
@@ -68,6 +68,9 @@ class StoreStatus:
     """The voters, followed by the other members that are running."""
     removed: tuple[str, ...]
     """The names that an operator has removed, which are not promoted automatically."""
+    clients: dict[str, int] = field(default_factory=dict, hash=False)
+    """If the member serves remote clients: how many are "connected", and how often one has been
+    refused, throttled or disconnected, by reason."""
 
     @property
     def voters(self) -> tuple[str, ...]:

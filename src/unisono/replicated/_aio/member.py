@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
 from pathlib import Path
@@ -43,6 +44,8 @@ class Member:
         self.orphans: OrphanReaper
         self.mergeable_sessions: dict[bytes, MemberSession] = {}
         """The replicas of the open `writes="always"` objects, by log name."""
+        self.count_clients: Callable[[], dict[str, int]] = dict
+        """Returns the counters of the remote clients that this member serves."""
         self._node = node
         self._name = ""
 

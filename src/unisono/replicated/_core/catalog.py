@@ -294,10 +294,10 @@ class Catalog:
         )
         return chain([_HEADER + msgpack.encode(header)], *map(_snapshot_object, objects))
 
-    def begin_restore(self, only: bytes | None = None) -> "_Receiver":
+    def begin_restore(self, only: bytes | None = None) -> "CatalogReceiver":
         """Return a receiver for a snapshot, or for the `snapshot_of` the object named `only`."""
         classes = {name: each.machine.cls for name, each in self.objects.items() if each.machine}
-        return _Receiver(partial(self._restore, only), classes)
+        return CatalogReceiver(partial(self._restore, only), classes)
 
     def _restore(
         self, only: bytes | None, header: _Header, objects: dict[bytes, CatalogObject]
@@ -310,7 +310,7 @@ class Catalog:
         for name, target in previous.items():
             if only not in (None, name):
                 objects[name] = target
-            elif name in objects and _class_of(objects[name]) == _class_of(target):
+            elif name in objects and target.has_class_of(objects[name]):
                 replacement, objects[name] = objects[name], target
                 target.become(replacement)
             else:
@@ -319,7 +319,7 @@ class Catalog:
 
     def merge(self, records: Iterator[bytes]) -> None:
         """Absorb another partition's snapshot. Raises UsageError if the classes differ."""
-        receiver = _Receiver(self._merge, {})
+        receiver = CatalogReceiver(self._merge, {})
         for record in records:
             receiver.add(record)
         receiver.finish()
@@ -329,7 +329,7 @@ class Catalog:
         self._clients = header.clients | self._clients
         for name, other in objects.items():
             target = self.objects.setdefault(name, other)
-            if _class_of(target) != _class_of(other):
+            if not target.has_class_of(other):
                 raise UsageError(
                     f"another partition uses this name for a {other.state.program.name}, not a "
                     f"{target.state.program.name}: choose another name"
@@ -382,7 +382,7 @@ class Catalog:
         return attributes | {PENDING_KEY: pending} if pending else attributes
 
 
-class _Receiver:
+class CatalogReceiver:
     """Builds a separate set of objects from a snapshot.
 
     The objects in `classes` are open here. Their histories are replayed as the records arrive,
@@ -398,7 +398,7 @@ class _Receiver:
         self._classes = classes
         self._replay: _Replay | None = None
         self._header = _Header(FORMAT, 0, {}, ())
-        self._objects: dict[bytes, CatalogObject] = {}
+        self.objects: dict[bytes, CatalogObject] = {}
         self._history: History | None = None
         self._image: Loader | list[bytes] = []
 
@@ -437,13 +437,13 @@ class _Receiver:
             self._history = History.from_records(image_position, self._image)
         else:
             self._image, self._history = machine.load(), None
-        target = self._objects[state.name] = CatalogObject(state, machine, self._history)
+        target = self.objects[state.name] = CatalogObject(state, machine, self._history)
         cls = None if machine else self._classes.get(state.name)
         self._replay = _Replay(target, cls) if cls and cls.__name__ == state.program.name else None
 
     def finish(self) -> None:
         """Install the objects."""
-        self._install(self._header, self._objects)
+        self._install(self._header, self.objects)
 
 
 class _Replay:
@@ -482,10 +482,6 @@ def _create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
     if cls is None:
         return None
     return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
-
-
-def _class_of(target: CatalogObject) -> tuple[str, bool]:
-    return target.state.program.name, target.state.is_builtin
 
 
 def _snapshot_object(target: CatalogObject) -> Iterator[bytes]:

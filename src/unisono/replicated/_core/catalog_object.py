@@ -184,6 +184,11 @@ class CatalogObject:
 
     # -- state transfer ----------------------------------------------------------------------------
 
+    def has_class_of(self, other: "CatalogObject") -> bool:
+        """Return True if both objects belong to a class of the same name and origin."""
+        own, theirs = self.state, other.state
+        return (own.program.name, own.is_builtin) == (theirs.program.name, theirs.is_builtin)
+
     def become(self, other: "CatalogObject") -> None:
         """Take over another replica's state, but keep the object that the application holds."""
         self.state, self.history, self._uploads = other.state, other.history, {}

@@ -48,6 +48,8 @@ class RemoteClients:
     def __init__(self, rows: dict[bytes, RemoteClient] | None = None) -> None:
         self.rows = rows or {}
         """By client ID, with the least recently attached first."""
+        self.attached = sum(bool(row.gateway) for row in self.rows.values())
+        """The number of rows that have a gateway."""
 
     def find(self, client: bytes, attempt: int) -> RemoteClient | None:
         """Return a client's row, provided that this is its current connection."""
@@ -61,6 +63,7 @@ class RemoteClients:
             return False
         if self.rows.pop(operation.client, None) is None and not self._make_room():
             return False
+        self.attached += not row.gateway
         row.attempt, row.gateway, row.pid = operation.attempt, entry.client, operation.pid
         self.rows[operation.client] = row
         return True
@@ -71,6 +74,7 @@ class RemoteClients:
         if row is None:
             return False
         row.gateway = b""
+        self.attached -= 1
         if operation.is_final:
             del self.rows[operation.client]
         return True

@@ -1,0 +1,46 @@
+"""The checks that a client's operation must pass before it enters the log."""
+
+from typing import Final
+
+from msgspec import DecodeError
+from msgspec.structs import replace
+
+from unisono._base.errors import WireError
+from unisono._client.gateway import limits
+from unisono._client.remote.wire import NAME_BYTES_MAX
+from unisono._os.wall_clock import wall_time
+from unisono.replicated._core.catalog import BUILTIN_TYPES
+from unisono.replicated._core.coordination import LOCK_TABLE, Coordination
+from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
+from unisono.replicated._core.program import describe_program, name_class
+
+_BUILTIN_PROGRAMS: Final = {name: describe_program(cls) for name, cls in BUILTIN_TYPES.items()}
+
+
+def vet(data: bytes) -> bytes:
+    """Return a client's operation as it is to be logged. Raises WireError if it is not allowed."""
+    try:
+        operation = decode_operation(data)
+    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise WireError(f"malformed operation: {error}") from error
+    if len(operation.name) > NAME_BYTES_MAX:
+        raise WireError(f"name too long: {len(operation.name)} bytes (maximum {NAME_BYTES_MAX})")
+    if type(operation) is Batch:  # the cluster must not depend on the clocks of its clients
+        operation = replace(operation, time_ns=wall_time())
+    elif type(operation) is Open:
+        operation = _vet_open(operation)
+    return encode_operation(operation)  # without any extra fields that the decoder has skipped
+
+
+def _vet_open(operation: Open) -> Open:
+    if (size := len(operation.program)) > limits.PROGRAM_BYTES_MAX:
+        raise WireError(f"class too large: {size} bytes (maximum {limits.PROGRAM_BYTES_MAX})")
+    builtin = name_class(operation.program) if operation.is_builtin else None
+    if (operation.name == LOCK_TABLE) != (builtin == Coordination.__name__):
+        raise WireError(f"the name {LOCK_TABLE.decode()!r} is reserved for the lock table")
+    if builtin is None:
+        return operation
+    if builtin not in _BUILTIN_PROGRAMS:
+        raise WireError("the member lacks one of the client's built-in types: upgrade the member")
+    # Members execute their own class. A client of another release compares it with its own.
+    return Open(operation.name, _BUILTIN_PROGRAMS[builtin], is_builtin=True, image=())

@@ -1,0 +1,244 @@
+"""Who may connect to a real member, over TLS and over Unix sockets."""
+
+import asyncio
+import json
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
+from datetime import UTC, datetime
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import unisono
+from tests.support.loopback import LOOP
+from unisono import ClusterError, CsError, UsageError, blocking
+from unisono._base.crypto.certificates import NEVER, Authority
+from unisono._base.errors import ConfigError
+from unisono._base.ids import Pid
+from unisono._base.ipc_interface import Credentials
+from unisono._cli import credentials as command
+from unisono._client.gateway import access, limits, listeners
+from unisono._client.gateway.server import Gateway
+from unisono._client.remote import dial, tls
+from unisono.replicated import Counter, Dict
+
+KEY = bytes(range(256))
+HOST = f"{LOOP}.73.1"
+_ports = count(17_700)
+
+
+class Site:
+    """A key file, a member that uses it, and the credentials of a client named `web`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.port = next(_ports)
+        self.address, self.local = f"{HOST}:{self.port}", f"unix:{directory}/m.sock"
+        self.key_file, self.pem = directory / "shop.key", directory / "web.pem"
+        self.key_file.write_bytes(KEY)
+        self.key_file.chmod(0o400)
+        self.pem.write_bytes(Authority(KEY).issue_client("web", NEVER))
+
+    @asynccontextmanager
+    async def serve(self, **options: Any) -> AsyncIterator[Gateway]:
+        async with (
+            asyncio.timeout(60),
+            unisono.embedded("shop", key_file=self.key_file) as node,
+            node.serve(self.address, self.local, **options) as gateway,
+        ):
+            self.node = node
+            yield gateway
+
+    def client(self, **options: Any) -> unisono.Client:
+        return unisono.client(self.address, **{"credentials": self.pem} | options)
+
+    def run(self, *arguments: str) -> int:
+        return command.run([*arguments, "--key-file", str(self.key_file), "--json"])
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.002)
+
+
+async def assert_refused(client: unisono.Client, code: CsError, text: str) -> None:
+    with pytest.raises(ClusterError, match=text) as caught:
+        await client.open()
+    assert caught.value.code is code
+
+
+async def test_large_values_cross_tls(site: Site) -> None:
+    value = os.urandom(500_000)
+    async with site.serve(), site.client() as client:
+        files = await client.replicated("files", Dict)
+        await asyncio.gather(*(files.set(str(number), value) for number in range(12)))
+        async with site.client() as other:
+            assert (await other.replicated("files", Dict))["11"] == value
+            assert (await site.node.store.status()).clients["connected"] == 2
+
+
+async def test_credentials_must_be_current_and_of_this_cluster(site: Site) -> None:
+    ours, theirs = Authority(KEY), Authority(KEY[::-1])
+    cases = [
+        (theirs.issue_client("web", NEVER), "another cluster"),
+        (theirs.issue_client("web", NEVER) + ours.certificate, "unknown ca"),
+        (ours.issue_client("web", datetime(2021, 1, 1, tzinfo=UTC)), "certificate expired"),
+        (ours.issue_member() + ours.certificate, "unsupported certificate"),
+    ]
+    async with site.serve() as gateway:
+        for pem, text in cases:
+            site.pem.write_bytes(pem)
+            await assert_refused(site.client(), CsError.SECURITY, text)
+        anonymous = tls.create_context(is_server=False)
+        anonymous.load_verify_locations(cadata=ours.certificate.decode())
+        await assert_refused(site.client(credentials=anonymous), CsError.SECURITY, "required")
+        assert not gateway.member.catalog.remote_clients.rows
+
+
+async def test_client_cannot_pose_as_a_member(site: Site) -> None:
+    impostor = tls.create_context(is_server=True)
+    impostor.load_verify_locations(site.pem)
+    impostor.load_cert_chain(site.pem)
+    async with site.serve(tls=impostor):
+        await assert_refused(site.client(), CsError.SECURITY, "cannot verify the member")
+
+
+async def test_own_context_checks_the_host_name(site: Site) -> None:
+    context = tls.load_credentials(site.pem)
+    async with site.serve(tls=access.create_member_context(KEY)):
+        async with site.client(credentials=context) as client:
+            await client.replicated("visits", Counter)
+        context.check_hostname = True
+        await assert_refused(site.client(credentials=context), CsError.SECURITY, "mismatch")
+    with pytest.raises(UsageError, match="CERT_REQUIRED"):
+        async with site.serve(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)):
+            pass
+
+
+async def test_revocation_disconnects_and_refuses(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
+    async with site.serve() as gateway, site.client() as client:
+        await client.replicated("visits", Counter)
+        assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
+        await until(lambda: not client.is_synced)
+        await assert_refused(site.client(), CsError.ACCESS, "'web' have been revoked")
+        assert not gateway.connections
+
+
+def test_command_writes_a_private_file_once(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    path = site.pem.with_name("cron.pem")
+    assert site.run("cron", "-o", str(path), "--days", "2") == 0
+    expires = datetime.fromisoformat(json.loads(capsys.readouterr().out)["expires"])
+    assert (expires - datetime.now(UTC)).days == 1
+    assert path.stat().st_mode & 0o777 == 0o600
+    tls.load_credentials(path)
+    assert site.run("cron", "-o", str(path)) == 1
+    assert site.run("cron", "--revoke") == 0
+    assert site.run("cron", "-o", str(path), "--force") == 1
+
+
+async def test_strangers_do_not_lock_out_a_client(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An idle handshake from a quiet address outlasts a flood, and a new client gets through."""
+    monkeypatch.setattr(limits, "HANDSHAKES_MAX", 4)
+    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS_MAX", 3_600)
+
+    def connect(source: str, data: bytes = b"") -> socket.socket:
+        stream = socket.create_connection((HOST, site.port), source_address=(source, 0))
+        stack.enter_context(stream).sendall(data)
+        stream.setblocking(False)
+        return stream
+
+    with ExitStack() as stack:
+        async with site.serve() as gateway:
+            quiet = await asyncio.to_thread(connect, f"{LOOP}.73.2")
+            await asyncio.to_thread(connect, f"{LOOP}.73.3", b"GET / HTTP/1.1\r\n\r\n")
+            await until(lambda: gateway.counters["failed_handshakes"])
+            await asyncio.to_thread(lambda: [connect(f"{LOOP}.73.3") for _ in range(20)])
+            async with site.client() as client:
+                await client.replicated("visits", Counter)
+            assert gateway.counters["dropped_handshakes"] >= 18
+            with pytest.raises(BlockingIOError):
+                quiet.recv(1)
+            monkeypatch.setattr(limits, "HANDSHAKE_SECONDS_MAX", 0.001)
+            await asyncio.to_thread(connect, f"{LOOP}.73.4")
+            await until(lambda: gateway.counters["expired_handshakes"])
+
+
+async def test_name_is_resolved_for_each_attempt(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The name is unknown at first, and then has a dead address ahead of the live one."""
+    resolve, answers = socket.getaddrinfo, iter([(), (f"{LOOP}.73.0", HOST)])
+
+    def fake(host: str, *rest: Any, **options: Any) -> list[Any]:
+        if hosts := next(answers) if host == "shop.test" else (host,):
+            return [found for each in hosts for found in resolve(each, *rest, **options)]
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fake)
+    async with site.serve():
+        async with unisono.client(f"shop.test:{site.port}", credentials=site.pem) as client:
+            await client.replicated("visits", Counter)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_admitted"),
+    [({}, False), ({"users": [4242]}, True), ({"groups": ["77"]}, True), ({"users": [1]}, False)],
+)
+async def test_other_users_need_to_be_listed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], is_admitted: bool
+) -> None:
+    monkeypatch.setattr(listeners, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 77))
+    async with site.serve(**options):
+        mode = site.pem.with_name("m.sock").stat().st_mode & 0o777
+        assert mode == (0o666 if options else 0o600)
+        if is_admitted:
+            async with unisono.client(site.local):
+                pass
+        else:
+            await assert_refused(unisono.client(site.local), CsError.ACCESS, "user 4242 may not")
+
+
+async def test_client_checks_the_member(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with site.serve():
+        with pytest.raises(ConfigError, match="namespace 'default', not 'billing'"):
+            await unisono.client(site.local, namespace="billing").open()
+        stranger = unisono.client(site.local, member_uid=4242)
+        await assert_refused(stranger, CsError.SECURITY, f"belongs to user {os.geteuid()}")
+        monkeypatch.setattr(dial, "_find_owner", lambda *_: 4242)
+        site.pem.parent.chmod(0o777)
+        await assert_refused(unisono.client(site.local), CsError.SECURITY, "member_uid=4242")
+
+
+async def test_mistakes_are_explained(site: Site) -> None:
+    for address in ("unix:", "shop", "shop:0", "::1:7000", "http://shop:7000"):
+        with pytest.raises(UsageError, match="invalid address"):
+            unisono.client(address, credentials=site.pem)
+    with pytest.raises(UsageError, match="unisono credentials"):
+        unisono.client("[::1]:7000")
+    with pytest.raises(ConfigError, match="not a credentials file"):
+        await site.client(credentials=site.key_file).open()
+    async with unisono.embedded("shop") as node:
+        with pytest.raises(UsageError, match="requires a key"):
+            await node.serve(site.address).__aenter__()
+
+
+def test_blocking_node_serves_clients(site: Site) -> None:
+    with blocking.embedded("shop", key=KEY) as node, node.serve(site.address):
+        with blocking.client(site.address, credentials=site.pem) as client:
+            assert client.replicated("visits", Counter).add(2) == 2
+    with suppress(ConnectionRefusedError), socket.create_connection((HOST, site.port)):
+        pytest.fail("the port is still open")
