@@ -536,7 +536,8 @@ class NodeCore:
         elif self.paused and level < QUEUE_RESUME:
             self.paused = False
             self._effects += (ResumeClients(), Log(LogEvent.CLIENTS_RESUMED))
-        self._update_query_mode(level)
+        if self.paused or self._is_query_mode:
+            self._update_query_mode(level)
 
     def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""

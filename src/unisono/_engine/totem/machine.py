@@ -332,6 +332,9 @@ class Totem:
                     self._visit.on_mcast(message, now)
                 else:
                     ring.on_foreign_message(message.system_from, message.ring.seq, now)
+            case Ack():
+                if message.ring == ring.id:
+                    self._visit.on_ack(message, now)
             case Token():
                 if ring.pause.has_missed_token(now):
                     self.expire(now)
@@ -357,9 +360,6 @@ class Totem:
                 self._context.counters["hold_cancels_received"] += 1
                 if message.ring == ring.id:
                     self._visit.on_hold_cancel(message.sender, now)
-            case Ack():
-                if message.ring == ring.id:
-                    self._visit.on_ack(message, now)
 
     def _run_to_self(self, now: Nanos) -> None:
         """Process the tokens of a single-node ring, with a bound to keep the call short."""

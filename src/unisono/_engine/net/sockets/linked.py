@@ -374,19 +374,29 @@ class LinkedTransport:
             if now - self._armed_ns > self._pause_ns:
                 self._report_lateness(now)
                 self._on_pause(now)
-            machine = self._machine
-            if len(reads) == 1 and not self._deferred:
-                packets, _, node = reads[0]
-                if node is not None and len(packets) == 1:
-                    frame = machine.try_fast_receive(packets[0], node, link, now)
-                    if frame is not None:
-                        self._receive([frame], node)
-                        return
-            for packets, source, node in reads:
-                machine.receive(packets, source, node, link, now)
-            self._drain(now)
+            if rest := reads[self._receive_fast(reads, link, now) :]:
+                for packets, source, node in rest:
+                    self._machine.receive(packets, source, node, link, now)
+                self._drain(now)
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
+
+    def _receive_fast(self, reads: list[Read], link: int, now: Nanos) -> int:
+        """Deliver the leading reads that are single frames, and return how many were consumed.
+
+        Consecutive reads from one peer are left to the general path, which delivers them together.
+        """
+        for count, (packets, _, node) in enumerate(reads):
+            if self._closed:
+                break
+            is_run = count + 1 < len(reads) and reads[count + 1][2] == node
+            if node is None or len(packets) != 1 or is_run or self._deferred:
+                return count
+            frame = self._machine.try_fast_receive(packets[0], node, link, now)
+            if frame is None:
+                return count
+            self._receive([frame], node)
+        return len(reads)
 
     def _on_hint(self, node: NodeId, link: int) -> None:
         self._submit_safely(Unreachable(node, link))

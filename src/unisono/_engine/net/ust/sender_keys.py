@@ -21,7 +21,7 @@ from unisono._engine.net.ust.wire.header import (
     NONCE_BYTES,
     Flag,
     Header,
-    decode_plain_group,
+    decode_group,
     encode_group_header,
 )
 
@@ -195,20 +195,23 @@ class PeerKeys:
         return frame
 
     def open_plain(self, packet: bytes) -> bytes | None:
-        """Decrypt an unfragmented multicast packet when only one generation is known.
+        """Decrypt an unfragmented packet when only one generation is known.
 
         Return None without side effects in any other case, including forgeries and replays.
         """
-        fields = decode_plain_group(packet)
+        fields = decode_group(packet)
         if fields is None or len(self._generations) != 1:
             return None
-        generation, sender, counter = fields
+        flags, generation, sender, counter = fields
+        if flags not in (0, _ADDRESSED):
+            return None
         known = self._generations.get(generation)
         if known is None or sender != self._sender or known.window.has_seen(counter):
             return None
         prefix = packet[:HEADER_BYTES]
+        bound = prefix + self._me if flags else prefix
         try:
-            frame = known.aead.decrypt(prefix[-NONCE_BYTES:], packet[HEADER_BYTES:], prefix)
+            frame = known.aead.decrypt(prefix[-NONCE_BYTES:], packet[HEADER_BYTES:], bound)
         except InvalidTag:
             return None
         known.window.accept(counter)

@@ -321,7 +321,7 @@ def _decode_hold_cancel(datagram: Buffer) -> HoldCancel:
 
 def _decode_ack(datagram: Buffer) -> Ack:
     _check_length(datagram, ACK_LAYOUT.size, "receipt")
-    *_head, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
+    _, _, _, _, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
     return Ack(RingId(rep, ring_seq), sender, seq, target)
 
 

@@ -73,12 +73,12 @@ def encode_group_header(flags: int, key: int, sender: NodeId, salt: int, counter
     return _LAYOUT.pack(MAGIC, _GROUP, flags, key, sender, salt, counter)
 
 
-def decode_plain_group(packet: Buffer) -> tuple[int, int, int] | None:
-    """Return the key, sender and counter of a GROUP packet without flags, or None for any other."""
+def decode_group(packet: Buffer) -> tuple[int, int, int, int] | None:
+    """Return the flags, key, sender and counter of a GROUP packet, or None for any other."""
     if len(packet) < HEADER_BYTES:
         return None
     magic, first, flags, key, sender, _, counter = _LAYOUT.unpack_from(packet)
-    return None if flags or first != _GROUP or magic != MAGIC else (key, sender, counter)
+    return None if first != _GROUP or magic != MAGIC else (flags, key, sender, counter)
 
 
 def is_group(packet: Buffer) -> bool:
