@@ -105,7 +105,7 @@ class Lab:
         unisono = [sys.executable, "-m", "unisono"]
         cluster = ["--name", "applications", "--key-file", self._key]
         for peer, address in zip(peers, served, strict=True):
-            command = [*unisono, "member", *cluster, "--listen", peer, "--peers", ",".join(peers)]
+            command = [*unisono, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
             command += ["--data-dir", self._directory / peer] if self._is_durable else []
             members.append(self._start(command, ROOT / "src"))

@@ -1,0 +1,39 @@
+"""Tests of the checks and verdicts in `bench.applications`."""
+
+import asyncio
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Any
+
+import pytest
+
+from bench.applications import report
+from bench.applications.systems import BASELINE
+from bench.applications.workloads import hand_over
+
+
+class Locks:
+    def __init__(self, lock: AbstractAsyncContextManager[object]) -> None:
+        self.lock = lambda _name: lock
+
+    async def read(self, _key: str) -> None:
+        pass
+
+
+async def test_lock_that_does_not_exclude_is_not_timed() -> None:
+    working: Any = Locks(asyncio.Lock())
+    _, hand_overs = await hand_over(3, working, 0)
+    assert hand_overs
+    broken: Any = Locks(nullcontext())
+    with pytest.raises(AssertionError, match="does not exclude"):
+        await hand_over(3, broken, 0)
+
+
+def test_rates_must_be_higher_and_times_lower() -> None:
+    figures = {BASELINE: 100, report.CURRENT: 300, report.TLS: 300, "etcd": 200, "Redis": 400}
+    results: report.Results = {
+        name: {"figures": figures} for name in ("counter", "linearizable read")
+    }
+    report.judge_members(results)
+    report.judge_clients(results)
+    verdicts = [(each["verdict"], each["loses_to"]) for each in results.values()]
+    assert verdicts == [("met", ["Redis"]), ("missed", ["etcd"])]
