@@ -105,6 +105,8 @@ class Connection:
         match message:
             case wire.Submit() if self.is_attached:
                 self._forward(message)
+            case wire.Read(number) if self.is_attached:
+                self._confirm_read(number)
             case wire.Ping() if self.client:
                 self._send_status()
             case wire.Subscribe(name) if self.is_attached:
@@ -167,15 +169,31 @@ class Connection:
         operation = encode_operation(Forward(self.client, self.attempt, request.number, data))
         size = len(data) + limits.REQUEST_OVERHEAD_BYTES
         self._session.submit((operation,), partial(self._on_executed, request.number, size))
-        self._in_flight += 1
-        self._bytes_in_flight += size
-        self.identity.add_in_flight(size)
+        self._count_in_flight(1, size)
+
+    def _count_in_flight(self, count: int, size: int) -> None:
+        self._in_flight += count
+        self._bytes_in_flight += count * size
+        self.identity.add_in_flight(count * size)
+
+    def _confirm_read(self, number: int) -> None:
+        if self._session.is_stopping:
+            self.close("the member has stopped")
+            return
+        self._count_in_flight(1, limits.REQUEST_OVERHEAD_BYTES)
+        self._session.read(partial(self._on_read, number))
+
+    def _on_read(self, number: int, unknown: CommitUnknown | None) -> None:
+        self._count_in_flight(-1, limits.REQUEST_OVERHEAD_BYTES)
+        if unknown is not None:
+            self.close("the read was not confirmed")
+            return
+        self._respond(wire.ReadOk(number))
+        self._schedule_read()
 
     def _on_executed(self, number: int, size: int, _unknown: CommitUnknown | None) -> None:
         self.charge(self._host.take_execution_time(self.client, number))
-        self._in_flight -= 1
-        self._bytes_in_flight -= size
-        self.identity.add_in_flight(-size)
+        self._count_in_flight(-1, size)
         row = self._session.catalog.remote_clients.find(self.client, self.attempt)
         if row is None or row.number < number:
             self.close("the request was not executed")  # resuming the session sorts it out

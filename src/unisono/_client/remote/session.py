@@ -63,6 +63,8 @@ class RemoteSession(Session):
         self._secret = random_bytes(wire.SECRET_BYTES)
         self._requests = Client(derive_client_id(self._secret), wire.OPERATION_BYTES_MAX)
         self._mirror = Mirror()
+        self._reads: dict[int, CommitCallback] = {}
+        """The reads that the current connection has yet to confirm. Each object has few."""
         super().__init__(self._mirror.catalog, self._requests.id, self._submit)
         self.status = wire.Status(0, 0.0, "", False, "", "")
         """The latest status of any member."""
@@ -154,6 +156,23 @@ class RemoteSession(Session):
             raise UsageError("cannot submit operations: the client has been closed")
         self._requests.submit(operations, callback)
         self._send_requests()
+        self._end_idleness()
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call `callback` once everything committed anywhere or submitted here has run here."""
+        if self._requests.pending or self._is_resuming or self._is_stopping or not self.is_synced:
+            super().read(callback)
+            return
+        number = next(self.batch_numbers)
+        self._reads[number] = callback
+        self._send(wire.Read(number))
+        self._end_idleness()
+
+    @property
+    def _is_waiting(self) -> bool:
+        return bool(self._requests.pending or self._reads)
+
+    def _end_idleness(self) -> None:
         if self._is_idle:
             self._is_idle = False
             self._wake.set()
@@ -243,7 +262,7 @@ class RemoteSession(Session):
         silent_ticks = unavailable_ticks = stalled_ticks = 0
         while link.is_open:
             version, answers = link.core.version, self._answers
-            self._is_idle = self.is_synced and not (self._requests.pending or silent_ticks)
+            self._is_idle = self.is_synced and not (self._is_waiting or silent_ticks)
             self._wake.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)):
@@ -251,7 +270,7 @@ class RemoteSession(Session):
                 continue
             silent_ticks = silent_ticks + 1 if version == link.core.version else 0
             unavailable_ticks = unavailable_ticks + 1 if self.status.problem else 0
-            is_stalled = answers == self._answers and (self._requests.pending or not self._welcome)
+            is_stalled = answers == self._answers and (self._is_waiting or not self._welcome)
             stalled_ticks = stalled_ticks + 1 if is_stalled else 0
             failover_ticks = FAILOVER_TICKS * self._timeout_factor
             if silent_ticks > (failover_ticks if has_alternative else SILENT_TICKS_MAX):
@@ -303,6 +322,9 @@ class RemoteSession(Session):
                     raise WireError("an acknowledgement precedes the welcome")
                 self._answers += 1
                 self._requests.acknowledge(snapshot.Session(number, self._welcome.registered))
+            case wire.ReadOk(number) if number in self._reads:
+                self._answers += 1
+                self._reads.pop(number)(None)
             case wire.Status():
                 self._on_member_status(message)
             case wire.SnapshotChunk():
@@ -371,5 +393,7 @@ class RemoteSession(Session):
         self._link = self._welcome = None
         self._is_attached = False
         self._mirror.restart()
+        while self._reads:  # the log carries them over to the next connection
+            self._requests.submit((b"",), self._reads.popitem()[1])
         self._wake.set()
         self._on_status()

@@ -73,6 +73,12 @@ class Goodbye(_Message, frozen=True, tag=6):
     """Ends the session."""
 
 
+class Read(_Message, frozen=True, tag=7):
+    """A read barrier that is not part of the session, so that it need not enter the log."""
+
+    number: Number
+
+
 # -- from the member -------------------------------------------------------------------------------
 
 
@@ -131,8 +137,16 @@ class Ack(_Message, frozen=True, tag=17):
     number: int
 
 
-FromClient: TypeAlias = Hello | Subscribe | Unsubscribe | Submit | Ping | Goodbye
-FromMember: TypeAlias = Refusal | Status | Welcome | SnapshotChunk | Applied | ViewStarted | Ack
+class ReadOk(_Message, frozen=True, tag=18):
+    """The entries that were committed before the `Read` of this number have been sent."""
+
+    number: int
+
+
+FromClient: TypeAlias = Hello | Read | Subscribe | Unsubscribe | Submit | Ping | Goodbye
+FromMember: TypeAlias = (
+    Refusal | Status | Welcome | SnapshotChunk | Applied | ViewStarted | Ack | ReadOk
+)
 
 _encode: Final = msgpack.Encoder().encode
 _FROM_CLIENT: Final = msgpack.Decoder(FromClient)

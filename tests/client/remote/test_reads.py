@@ -1,0 +1,41 @@
+"""Linearizable reads of remote clients."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.client.remote.lab import members
+from unisono._client.gateway.connection import Connection
+from unisono.replicated import Counter
+
+
+async def test_read_sees_the_last_write_and_adds_no_log_entry(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        own = await cluster.nodes[0].replicated("visits", Counter)
+        visits = await client.replicated("visits", Counter)
+        log = cluster.gateways[0].member.session.driver.core.state.log
+        has_bypassed_log = False
+        while not has_bypassed_log:  # an unrelated entry may be outstanding
+            written, head = await own.add(), log.head
+            assert (await visits.latest()).value == written
+            has_bypassed_log = log.head == head
+
+
+async def test_read_survives_the_loss_of_its_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cut = asyncio.Event()
+
+    def drop(connection: Connection, _number: int) -> None:
+        cut.set()
+        connection.close("cut by the test")
+
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        own = await cluster.nodes[0].replicated("visits", Counter)
+        visits = await client.replicated("visits", Counter)
+        monkeypatch.setattr(Connection, "_confirm_read", drop)
+        while not cut.is_set():
+            written = await own.add()
+            assert (await visits.latest()).value == written
