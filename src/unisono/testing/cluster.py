@@ -23,6 +23,8 @@ from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
 from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._client.gateway.listeners import listener
+from unisono._client.remote.dial import dialer
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
@@ -37,6 +39,7 @@ from unisono.testing._simulator.checkers import Violation, group_checkers, ring_
 from unisono.testing._simulator.clients import engine_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.trace import format_record
+from unisono.testing.client_network import ClientNetwork
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
@@ -110,6 +113,10 @@ class Cluster:
     cluster can be run only once. It is not thread-safe: while it runs, use it only from that
     coroutine and the tasks it starts.
 
+    `Node.serve` and `unisono.client` work too, without credentials. A member that serves
+    `"0.0.0.0:7000"` on node 2 is reached at `"node2:7000"`. Partitions apply to spawned clients,
+    but not to those that the test's own coroutine opens.
+
     A spawned program may use `data_dir`. Give each node its own temporary directory: the files are
     real, but writes take virtual time, so the run stays deterministic.
 
@@ -179,6 +186,11 @@ class Cluster:
         self._pids = {node: count(FIRST_PID) for node in node_ids}
         self._disks = {node: SimulatedDisk(Random(f"{seed}/disk/{node}")) for node in node_ids}
         self._processes: dict[str, ProcessState] = {}
+        self._clients = ClientNetwork(
+            self._create_direction,
+            lambda source, target: self._world.network.is_open((NodeId(source), NodeId(target))),
+            Random(f"{seed}/clients"),
+        )
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
         """The offset of each node's wall clock from virtual time, in nanoseconds."""
@@ -471,6 +483,14 @@ class Cluster:
     def heal(self) -> None:
         """Remove all partitions and cuts. Rates set by `network_faults` remain in effect."""
         self._world.heal()
+        self._clients.resume()
+
+    def break_client_connections(self) -> None:
+        """Make the connection of each remote client break within its next few messages.
+
+        The break may fall in the middle of a request or a response. The clients then reconnect.
+        """
+        self._clients.break_connections()
 
     def network_faults(self, **options: float) -> None:
         """Set the rates at which the network drops, duplicates or reorders datagrams.
@@ -632,6 +652,8 @@ class Cluster:
         context.run(opener.set, connect)
         context.run(starter.set, start)
         context.run(ais_opener.set, connect_ais)
+        context.run(dialer.set, partial(self._clients.dial, process))
+        context.run(listener.set, partial(self._clients.listen, process))
         context.run(wall_clock.set, wall_time)
         context.run(lease_host.set, self._create_host(process))
         context.run(run_inline.set, True)

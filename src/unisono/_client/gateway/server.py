@@ -36,7 +36,7 @@ class Gateway(Feed):
 
     def __init__(self, member: Member, cluster_name: str, failure_detection_seconds: float) -> None:
         self.member = member
-        self.cpu_time: Callable[[], float] = float if run_inline.get() else thread_time
+        self.cpu_time: Callable[[], float] = (lambda: 0.0) if run_inline.get() else thread_time
         """Unlike elapsed time, it does not blame a client for a pause of this process.
 
         In a simulation, which must be deterministic, it is always zero.

@@ -1,0 +1,51 @@
+"""Members that serve clients in a simulated cluster."""
+
+import asyncio
+from pathlib import Path
+
+import unisono
+from unisono._client.gateway.server import Gateway
+from unisono.replicated import Replicated
+from unisono.testing import Cluster, Process
+
+
+class Members:
+    """One member per node. Node N serves `nodeN:7000`."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        hosted: dict[str, type[Replicated]] | None = None,
+        directory: Path | None = None,
+    ) -> None:
+        self.cluster = cluster
+        self.addresses = [f"node{node}:7000" for node in cluster.nodes]
+        self.processes: dict[int, Process] = {}
+        self.nodes: dict[int, unisono.Node] = {}
+        self.gateways: dict[int, Gateway] = {}
+        self._hosted = hosted or {}
+        self._directory = directory
+
+    def start(self, *nodes: int) -> None:
+        for node in nodes or self.cluster.nodes:
+            self.processes[node] = self.cluster.spawn(node, self._run)
+
+    def kill(self, *nodes: int) -> None:
+        for node in nodes or self.cluster.nodes:
+            self.processes.pop(node).kill()
+            self.gateways.pop(node, None)
+
+    async def wait_until_synced(self) -> None:
+        while sum(each.member.session.is_synced for each in self.gateways.values()) < len(
+            self.processes
+        ):
+            await asyncio.sleep(0.05)
+
+    async def _run(self, process: Process) -> None:
+        data_dir = self._directory and self._directory / str(process.node)
+        node = unisono.connect(reconnect=True, voters=len(self.cluster.nodes), data_dir=data_dir)
+        async with node, node.serve("0.0.0.0:7000") as gateway:
+            for name, cls in self._hosted.items():
+                await node.replicated(name, cls)
+            self.nodes[process.node], self.gateways[process.node] = node, gateway
+            await asyncio.Event().wait()
