@@ -425,7 +425,7 @@ class Group:
 
     def _is_drained(self) -> bool:
         """Return True if the group is joined and every event that has arrived has been read."""
-        core = self._connection and self._connection.core
+        core = None if self._connection is None else self._connection.core
         return core is not None and core.state is State.JOINED and not (core.inbox or self._unread)
 
     async def _take(self, deadline: float | None) -> BatchEvent | None:

@@ -106,7 +106,7 @@ class ReadIndex:
             return
         if core.view is None or message.view_id != core.view.id:
             return
-        if type(message) is CheckView:
+        if isinstance(message, CheckView):
             self._send(node, _encode(ViewOk(message.view_id, message.number, core.state.member)))
         elif (waiting := self.rounds.get(message.number)) and waiting.view is core.view:
             waiting.awaited.discard(message.member)
