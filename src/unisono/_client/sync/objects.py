@@ -7,8 +7,18 @@ return a consistent copy.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, KeysView, ValuesView
-from functools import partial
+import re
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    ItemsView,
+    Iterator,
+    KeysView,
+    ValuesView,
+)
+from contextlib import AbstractAsyncContextManager
+from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -25,6 +35,7 @@ _NOT_FORWARDED: Final = frozenset(
     {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
 )
 """Special methods that belong to the proxy and are not forwarded to the object."""
+_AWAITABLE_ANNOTATION: Final = re.compile(r"([\w.]+\.)?(Awaitable|Coroutine|Call)\[")
 
 
 class ObjectProxy:
@@ -57,8 +68,7 @@ class ObjectProxy:
             attribute = getattr(self._unisono_object, name)
             if not callable(attribute):
                 return self._unisono_detach(attribute)
-        function = getattr(attribute, "__func__", attribute)
-        if hasattr(function, COMMAND_ATTRIBUTE) or iscoroutinefunction(function):
+        if _returns_awaitable(getattr(attribute, "__func__", None)):
             return partial(self._unisono_call, attribute)
         return partial(self._unisono_read, attribute)
 
@@ -79,7 +89,10 @@ class ObjectProxy:
 
     def _unisono_read(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
         with self._unisono_loop.paused():
-            return self._unisono_detach(method(*arguments, **keywords))
+            result = method(*arguments, **keywords)
+            if type(result) in ATOMS or not isinstance(result, Awaitable):
+                return self._unisono_detach(result)
+        return self._unisono_call(lambda: result)
 
     def _unisono_detach(self, value: Any) -> Any:
         """Return a copy of `value` that later commands cannot change.
@@ -92,7 +105,32 @@ class ObjectProxy:
             return self
         if isinstance(value, AsyncIterator):
             return self._unisono_loop.iterate(value)
+        if isinstance(value, AbstractAsyncContextManager):
+            return _BlockingContext(self, value)
         return _copy(value)
+
+
+class _BlockingContext:
+    """An asynchronous context manager that is entered and left on the background loop."""
+
+    def __init__(self, proxy: ObjectProxy, manager: AbstractAsyncContextManager[Any]) -> None:
+        self._proxy = proxy
+        self._manager = manager
+
+    def __enter__(self) -> Any:
+        return self._proxy._unisono_call(self._manager.__aenter__)
+
+    def __exit__(self, *error: object) -> Any:
+        return self._proxy._unisono_call(self._manager.__aexit__, *error)
+
+
+@lru_cache(maxsize=1024)
+def _returns_awaitable(function: Callable[..., Any] | None) -> bool:
+    """Return True if a method is known to need the loop, so that pausing it can be skipped."""
+    if hasattr(function, COMMAND_ATTRIBUTE) or iscoroutinefunction(function):
+        return True
+    annotation = getattr(function, "__annotations__", {}).get("return")
+    return _AWAITABLE_ANNOTATION.match(str(annotation)) is not None
 
 
 def _copy(value: Any) -> Any:
@@ -138,7 +176,7 @@ async def open_proxy(
     """Open a replicated object on the background loop and return its proxy."""
     manager = node.replicated(name, cls, **options)
     attribute = await manager
-    proxy = object.__new__(_proxy_class(cls))
+    proxy = object.__new__(_proxy_class(type(attribute)))
     for slot, value in zip(ObjectProxy.__slots__, (loop, attribute, manager), strict=True):
         object.__setattr__(proxy, slot, value)
     return proxy

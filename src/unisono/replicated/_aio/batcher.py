@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable
+from concurrent.futures import Future as ThreadFuture
 from functools import partial
 from threading import get_ident
 from typing import Any, Final, TypeAlias
@@ -16,7 +16,9 @@ from typing import Any, Final, TypeAlias
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, Diverged, UsageError
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
+from unisono.replicated._aio.command_future import CommandFuture
 from unisono.replicated._aio.session import Session
+from unisono.replicated._core.calls import Call, Deferred
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine
 from unisono.replicated._core.operations import Batch, encode_operation
@@ -68,7 +70,7 @@ class Batcher:
         """Whether all commands have completed."""
         return not (self._batches or self._in_flight)
 
-    def submit(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
+    def submit(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
         """Queue a command and return a future for its result.
 
         Raises:
@@ -78,16 +80,16 @@ class Batcher:
         batch = self._open
         if batch is None or self.error is not None or get_ident() != self._thread:
             return self._start_batch(name, arguments)
-        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+        future: Any = CommandFuture(loop=self._loop)
         if batch.add(name, arguments, future):
             self._close_batch()
-        return future
+        return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
 
-    def _start_batch(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
+    def _start_batch(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if get_ident() != self._thread:  # cheaper than get_running_loop()
-            raise UsageError(_OTHER_LOOP)
+            return self._submit_from_thread(name, arguments)
         if self._count >= COMMANDS_WAITING_MAX:
             message = (
                 f"too many queued commands (maximum {COMMANDS_WAITING_MAX}): await some "
@@ -95,7 +97,7 @@ class Batcher:
             )
             raise ClusterError(CsError.QUEUE_FULL, message)
         batch = CommandBatch(min(COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX - self._count))
-        future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+        future: Any = CommandFuture(loop=self._loop)
         is_full = batch.add(name, arguments, future)
         self._batches.append(batch)
         self._open = batch
@@ -106,7 +108,18 @@ class Batcher:
                 self._flush()  # send now; later commands in this iteration are batched
             else:
                 self._schedule_flush()
-        return future
+        return future  # type: ignore[no-any-return]  # a coroutine by protocol, not by descent
+
+    def _submit_from_thread(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
+        """Pass a command to the object's loop. Any loop can await the result."""
+        arguments = tuple(map(copy_plain, arguments))
+
+        async def submit() -> Any:
+            return await self.submit(name, arguments)
+
+        if self._loop.is_closed():
+            raise UsageError("the event loop that opened the object has been closed")
+        return Deferred(_wait_for_thread, asyncio.run_coroutine_threadsafe(submit(), self._loop))
 
     def _close_batch(self) -> None:
         if self._open is not None:
@@ -209,6 +222,10 @@ class Batcher:
                 _finish_all(commands, results)
         if self._batches or self._barriers:
             self._schedule_flush()
+
+
+async def _wait_for_thread(future: ThreadFuture[Any]) -> Any:
+    return await asyncio.wrap_future(future)
 
 
 def _finish_all(futures: Futures, results: list[Any]) -> None:

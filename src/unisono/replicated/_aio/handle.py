@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
@@ -16,6 +16,7 @@ from unisono.replicated._aio.change_stream import ChangeStream
 from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._aio.session import CLOSED, LOG, Session
+from unisono.replicated._core.calls import Call
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_machine import CommandMachine
@@ -48,7 +49,7 @@ class Handle(Generic[S]):
         self.on_end: Callable[[], object] = lambda: None
         self.error: BaseException | None = None
         """The reason why calls are rejected, if they are."""
-        self.submit: Callable[[str, tuple[Any, ...]], Awaitable[Any]]
+        self.submit: Callable[[str, tuple[Any, ...]], Call[Any]]
         self.session = session
         self._name = name
         self._label = repr(name.decode(errors="backslashreplace"))

@@ -402,7 +402,8 @@ class Coordinator(Observer):
     async def _wait_for_commit(self, future: asyncio.Future[None], seconds: float) -> None:
         deadline = self.now() + seconds
         while not future.done() and self._can_commit_by(deadline):
-            await asyncio.wait([future], timeout=MAJORITY_POLL_SECONDS)
+            outcome = asyncio.gather(future, return_exceptions=True)  # `wait` refuses a command
+            await asyncio.wait([outcome], timeout=MAJORITY_POLL_SECONDS)
 
     def _can_commit_by(self, deadline: float) -> bool:
         return self.now() < deadline and not (self._membership.lacks_majority or self.has_stopped)

@@ -5,7 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 from unisono._base.errors import UsageError
 from unisono._os import forks
@@ -14,7 +24,9 @@ from unisono.replicated._aio.events import Watch
 from unisono.replicated._aio.handle import Handle
 from unisono.replicated._aio.interfaces import OpenObject
 from unisono.replicated._aio.session import CLOSED, Session
+from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._core.values import UNTYPED, Codec
 
 S = TypeVar("S", bound=Replicated)
 Writes: TypeAlias = Literal["majority", "always"]
@@ -54,7 +66,12 @@ class ReplicatedContextManager(Generic[S]):
         watch: Watch | None = None,
         verify_replay: bool = True,
     ) -> None:
+        self._type_arguments = get_args(cls)
+        cls = get_origin(cls) or cls
         _check_arguments(cls, writes)
+        self._codecs = [Codec(each) for each in self._type_arguments if is_builtin(cls)] or [
+            UNTYPED
+        ]
         self.name = name.encode() if isinstance(name, str) else name
         self.writer_name = ""
         """This process's client ID in hex, available once the object is open."""
@@ -141,7 +158,11 @@ class ReplicatedContextManager(Generic[S]):
         opening = asyncio.current_task()
         assert opening is not None
         handle.on_end = opening.cancel
-        return await handle.open(verify_replay=self._verify_replay)
+        opened: S = await handle.open(verify_replay=self._verify_replay)
+        link = opened._link
+        link.type_arguments = self._type_arguments
+        link.key_codec, link.codec = self._codecs[0], self._codecs[-1]
+        return opened
 
     async def _open_session(self) -> Session:
         if not self._is_mergeable:

@@ -237,7 +237,7 @@ class Queue(Replicated, version=2):
         may receive the same item.
         """
         ticket, item = await self.reserve()
-        self.finish(ticket)
+        _ = self.finish(ticket)
         return item
 
     async def reserve(self) -> tuple[int, Any]:
@@ -255,7 +255,7 @@ class Queue(Replicated, version=2):
                 found = await self._reserve(ticket)
             except BaseException:
                 with suppress(UnisonoError):  # a closed replica holds no reservations
-                    self.release(ticket)
+                    _ = self.release(ticket)
                 raise
             if found:
                 return ticket, found[0]

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Raw
 
 from unisono._base.errors import WireError
-from unisono.replicated._core.plain_values import ATOMS, encode, pack
+from unisono.replicated._core.plain_values import ATOMS, encode_plain
 from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX
 
 Run: TypeAlias = list[Any]
@@ -52,7 +52,7 @@ class CommandBatch:
             if kind is str or kind is bytes:
                 size += len(each)
             elif kind not in ATOMS:
-                arguments = tuple([Raw(encode(pack(argument))) for argument in arguments])
+                arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
                 size = COMMAND_BYTES + sum(map(len, arguments))
                 break
         width = len(arguments)

@@ -4,7 +4,8 @@
 dicts. The encoding is canonical and independent of the Python version, so it can be hashed and
 stored. Decoding never executes code.
 
-Three extension types cover what MessagePack lacks:
+Extension types cover what MessagePack lacks. Those for dates, UUIDs and decimals are defined in
+`rich_scalars`, and the others are:
 
 1. A tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
 2. An integer outside the 64-bit range: big-endian two's complement.
@@ -20,10 +21,16 @@ from zlib import crc32
 from msgspec import DecodeError, msgpack
 
 from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.rich_scalars import (
+    RICH_SCALARS,
+    copy_scalar,
+    decode_scalar,
+    encode_scalar,
+)
 from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
-"""The plain types that are not containers. Their values are immutable."""
+"""The immutable types that MessagePack encodes natively."""
 DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
 """The nesting depth that `decode` accepts: a value, plus the message or record around it."""
 
@@ -31,8 +38,13 @@ _TUPLE: Final = 1
 _BIG_INT: Final = 2
 _SURROGATES: Final = 3
 _NATIVE_INTS: Final = range(-(2**63), 2**64)
-_PLAIN_TYPES: Final = ATOMS | {list, tuple, dict}
-_SUPPORTED: Final = "None, bool, int, float, str, bytes, and lists, tuples and dicts of these"
+_SCALARS: Final = ATOMS | RICH_SCALARS
+_CONTAINERS: Final = frozenset({list, tuple, dict})
+_SUPPORTED: Final = (
+    "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
+    "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
+)
+_DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
 
 are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
@@ -54,6 +66,8 @@ def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
     if type(value) in ATOMS:
         return value
+    if type(value) in RICH_SCALARS:
+        return copy_scalar(value)
     check_container(value, depth)
     depth -= 1
     if isinstance(value, dict):
@@ -71,11 +85,13 @@ def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     """Return a deep copy for `encode`, with tuples marked. Raises UsageError if it is not plain."""
     if type(value) in ATOMS:
         return value
+    if type(value) in RICH_SCALARS:
+        return msgpack.Ext(*encode_scalar(value))
     check_container(value, depth)
     depth -= 1
     if isinstance(value, dict):
         if not are_atom_types(map(type, value)):
-            return {copy_plain(key, depth): pack(each, depth) for key, each in value.items()}
+            return {_pack_key(key, depth): pack(each, depth) for key, each in value.items()}
         return {
             key: each if type(each) in ATOMS else pack(each, depth) for key, each in value.items()
         }
@@ -83,14 +99,49 @@ def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
     return msgpack.Ext(_TUPLE, encode(items)) if type(value) is tuple else items
 
 
+def _pack_key(key: Any, depth: int) -> Any:
+    if type(key) in ATOMS:
+        return key
+    if type(key) in RICH_SCALARS:
+        return _Escaped(*encode_scalar(key))
+    check_container(key, depth)
+    return tuple([_pack_key(each, depth - 1) for each in key])
+
+
+def encode_plain(value: Any) -> bytes:
+    """Return `encode(pack(value))`, without the copy if there is nothing to mark."""
+    return encode(value if type(value) in ATOMS or _is_native(value) else pack(value))
+
+
+def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
+    """Return True if `value` is a list or dict that contains only atoms, lists and dicts."""
+    kind = type(value)
+    if kind is dict:
+        for key in value:
+            if type(key) not in ATOMS:
+                return False
+        value = value.values()
+    elif kind is not list:
+        return False
+    for each in value:
+        if type(each) not in ATOMS and not (depth > 1 and _is_native(each, depth - 1)):
+            return False
+    return True
+
+
 def check_container(value: Any, depth: int) -> None:
     """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
     kind = type(value)
-    if kind not in _PLAIN_TYPES and not isinstance(value, (PlainList, PlainDict)):
+    if kind not in _CONTAINERS and not isinstance(value, (PlainList, PlainDict)):
         problem = f"{kind.__name__} cannot be replicated"
         if isinstance(value, set | frozenset):
             problem += " because its order differs between processes (use dict.fromkeys instead)"
         raise UsageError(f"{problem}; supported types are {_SUPPORTED}")
+    check_depth(depth)
+
+
+def check_depth(depth: int) -> None:
+    """Raise UsageError unless `depth` leaves room for another container."""
     if depth <= 0:
         raise UsageError(f"containers are nested too deeply (maximum depth {PLAIN_DEPTH_MAX})")
 
@@ -143,7 +194,7 @@ def _decode_extension(code: int, data: memoryview) -> Any:
     if code == _SURROGATES:
         return str(data, "utf-8", "surrogatepass")
     if code != _TUPLE:
-        raise ValueError(f"unknown extension type {code}")
+        return decode_scalar(code, bytes(data))
     items = _decode(data)
     if type(items) is not list:
         raise ValueError("a tuple must contain an array")
@@ -155,21 +206,22 @@ _decode: Final = msgpack.Decoder(ext_hook=_decode_extension).decode
 
 def decode(data: bytes | memoryview) -> Any:
     """Decode a plain value. Raises WireError if `data` is anything else."""
-    try:
-        value = _decode(data)
-        _validate(value)
-    except (DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+    value = decode_unchecked(data)
+    for depth, (_, kinds) in enumerate(walk_levels([value])):
+        if depth == DECODED_DEPTH_MAX and not kinds <= _SCALARS:
+            raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
     return value
 
 
-def _validate(value: Any) -> None:
-    """Reject what msgspec lets through: timestamps, and nesting up to the recursion limit."""
-    for depth, (_, kinds) in enumerate(walk_levels([value])):
-        if not kinds <= _PLAIN_TYPES:
-            raise ValueError("timestamps are not supported")
-        if depth == DECODED_DEPTH_MAX and not kinds <= ATOMS:
-            raise ValueError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+def decode_unchecked(data: bytes | memoryview) -> Any:
+    """Decode like `decode`, but accept nesting up to the recursion limit.
+
+    That limit differs between processes, so the outcome must not affect replicated state.
+    """
+    try:
+        return _decode(data)
+    except _DECODING_ERRORS as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
 
 def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type]]]:
@@ -180,9 +232,9 @@ def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type
     while True:
         kinds = set(map(type, values))
         yield values, kinds
-        if kinds <= ATOMS:
+        if kinds <= _SCALARS:
             return
-        if not kinds.isdisjoint(ATOMS):
-            values = [each for each in values if type(each) not in ATOMS]
+        if not kinds.isdisjoint(_SCALARS):
+            values = [each for each in values if type(each) not in _SCALARS]
         dicts = [each.values() for each in values if isinstance(each, dict)]
         values = [*chain(*values, *dicts)]

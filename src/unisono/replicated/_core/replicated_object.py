@@ -17,8 +17,10 @@ from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self,
 from unisono._base.errors import UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
+from unisono.replicated._core.calls import Call
 from unisono.replicated._core.plain_values import ATOMS, copy_plain
 from unisono.replicated._core.tracked_values import ABSENT, Journal
+from unisono.replicated._core.values import UNTYPED, Codec
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import ViewRecord
 
@@ -85,7 +87,7 @@ class Driver(Protocol):
     def is_synced(self) -> bool:
         """Whether the replica is in sync and quorate."""
 
-    def submit(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
+    def submit(self, name: str, arguments: tuple[Any, ...]) -> Call[Any]:
         """Queue a command and return an awaitable for its result."""
 
     async def catch_up(self) -> None:
@@ -101,7 +103,16 @@ class Driver(Protocol):
 class Link:
     """An object's runtime attachments, which are not part of its replicated state."""
 
-    __slots__ = ("context", "driver", "failure", "journal", "random")
+    __slots__ = (
+        "codec",
+        "context",
+        "driver",
+        "failure",
+        "journal",
+        "key_codec",
+        "random",
+        "type_arguments",
+    )
 
     def __init__(self) -> None:
         self.journal = Journal()
@@ -109,11 +120,17 @@ class Link:
         self.context: CommandContext | None = None
         self.failure: BaseException | None = None
         self.random: Random | None = None
+        self.type_arguments: tuple[Any, ...] = ()
+        """`(str, Session)` for `Dict[str, Session]`. They are local: commands may not use them."""
+        self.key_codec: Codec = UNTYPED
+        """The codec of a built-in type's first type argument."""
+        self.codec: Codec = UNTYPED
+        """The codec of a built-in type's last type argument."""
 
 
 def command(
     function: Callable[Concatenate[S, P], R],
-) -> Callable[Concatenate[S, P], Awaitable[R]]:
+) -> Callable[Concatenate[S, P], Call[R]]:
     """Mark a method as a command, which runs in every replica in the same order.
 
     A command must be deterministic. It may use the object, its arguments, `self.now`, `self.random`
@@ -143,7 +160,7 @@ def command(
         raise UsageError(f"command {name} cannot have keyword-only parameters or **kwargs")
 
     @wraps(function)
-    def submit(self: S, *arguments: P.args, **kwargs: P.kwargs) -> Awaitable[R]:
+    def submit(self: S, *arguments: P.args, **kwargs: P.kwargs) -> Call[R]:
         link = self._link
         if link.context is not None:
             hint = "move the shared code into a method without @command"
@@ -156,7 +173,7 @@ def command(
         return link.driver.submit(name, arguments)
 
     setattr(submit, COMMAND_ATTRIBUTE, function)
-    return cast("Callable[Concatenate[S, P], Awaitable[R]]", submit)
+    return cast("Callable[Concatenate[S, P], Call[R]]", submit)
 
 
 def _to_positional(bound: inspect.BoundArguments) -> tuple[Any, ...]:

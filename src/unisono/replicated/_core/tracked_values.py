@@ -7,9 +7,11 @@ they may not contain lists or dicts.
 """
 
 from collections.abc import Iterable, Iterator
+from datetime import date, datetime, timedelta
 from itertools import repeat
 from types import NoneType
 from typing import Any, Final, NoReturn, Self, SupportsIndex, TypeAlias
+from uuid import UUID
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._core.plain_values import (
@@ -23,12 +25,16 @@ from unisono.replicated._core.plain_values import (
     pack,
     walk_levels,
 )
+from unisono.replicated._core.rich_scalars import RICH_SCALARS
 from unisono.replicated._limits import IMAGE_RECORD_BYTES, PLAIN_DEPTH_MAX
 
 ABSENT: Final = object()
 """Stands for the value of a missing key."""
 _MANY: Final = object()
-_SCALARS: Final = frozenset({NoneType, bool, int, float})
+_SCALARS: Final = RICH_SCALARS | {NoneType, bool, int, float}
+_IMMUTABLE_TYPES: Final = ATOMS | RICH_SCALARS
+_KEY_TYPES: Final = ATOMS | {UUID, date, datetime, timedelta}
+"""Decimal and time are missing because equal values of these can leave different traces."""
 _VALUE_BYTES: Final = 32
 """Added to the length of each value, so that a record's size also bounds the time it takes."""
 _set_item: Final = dict.__setitem__
@@ -57,7 +63,7 @@ _CLOSED: Final = _ClosedUndoLog()
 class Journal:
     """The change tracking that all the containers of one object share."""
 
-    __slots__ = ("_has_tuples", "images", "trace", "undo")
+    __slots__ = ("_needs_packing", "images", "trace", "undo")
 
     def __init__(self) -> None:
         self.undo: list[UndoRecord] = _CLOSED
@@ -66,7 +72,7 @@ class Journal:
         """The path, key and value of each change. Replicas whose traces differ have diverged."""
         self.images: dict[int, list[dict[Any, Any]]] = {}
         """The original values that each image has preserved, by the `id` of the image's dict."""
-        self._has_tuples = False
+        self._needs_packing = False
 
     def open(self) -> None:
         """Allow changes."""
@@ -92,15 +98,16 @@ class Journal:
         kind = type(value)
         if kind in ATOMS:
             return value
+        if kind is tuple or kind in RICH_SCALARS:
+            value = copy_plain(value, depth)
+            if not _consists_of(value, _IMMUTABLE_TYPES):
+                raise UsageError("a replicated tuple cannot contain a list or dict: use a list")
+            self._needs_packing = True
+            return value
         if (kind is not dict and kind is not list) or depth <= 0:
             check_container(value, depth)
         if isinstance(value, dict):
             return self._adopt_dict(value, root, path, depth - 1)
-        if kind is tuple:
-            if not _is_immutable(copy_plain(value, depth)):
-                raise UsageError("a replicated tuple cannot contain a list or dict: use a list")
-            self._has_tuples = True
-            return value
         return self._adopt_list(value, root, path, depth - 1)
 
     def _adopt_list(self, value: list[Any], root: Root, path: Path, depth: int) -> "TrackedList":
@@ -118,7 +125,7 @@ class Journal:
         adopted.journal, adopted.root, adopted.path, adopted.depth = self, root, path, depth
         for key, each in value.items():
             if type(key) not in ATOMS:
-                _check_key(key, depth)
+                self.check_key(key, depth)
             if type(each) not in ATOMS:
                 _set_item(adopted, key, self.adopt_item(adopted, key, each))
         return adopted
@@ -131,9 +138,15 @@ class Journal:
         path = (*container.path, key if type(key) is str else _normalize(key))
         return self.adopt(value, root, path, container.depth)
 
+    def check_key(self, key: Any, depth: int) -> None:
+        """Raise UsageError unless `key`, which is not an atom, can be a key."""
+        check_key(key, depth)
+        if not _consists_of(key, ATOMS):
+            self._needs_packing = True
+
     def pack(self, adopted: Any) -> Any:
         """Prepare adopted values for an immediate `encode`, without a copy if possible."""
-        return pack(adopted, PLAIN_DEPTH_MAX + 1) if self._has_tuples else adopted
+        return pack(adopted, PLAIN_DEPTH_MAX + 1) if self._needs_packing else adopted
 
     def freeze(self, adopted: Any) -> Any:
         """Return an immutable stand-in for an adopted value, for the trace."""
@@ -170,9 +183,13 @@ def _restore_list(container: list[Any], index: int | None, old: Any) -> None:
         list.__setitem__(container, index, old)
 
 
-def _check_key(key: Any, depth: int) -> None:
-    if not _is_immutable(copy_plain(key, depth)):
-        raise UsageError("keys must be None, bool, int, float, str, bytes or tuples of these")
+def check_key(key: Any, depth: int = PLAIN_DEPTH_MAX) -> None:
+    """Raise UsageError unless `key` can be the key of a replicated dict."""
+    if not _consists_of(copy_plain(key, depth), _KEY_TYPES):
+        raise UsageError(
+            "keys must be None, bool, int, float, str, bytes, UUID, date, datetime, timedelta or "
+            f"tuples of these, got {type(key).__name__}"
+        )
 
 
 def _normalize(key: Any) -> Any:
@@ -182,8 +199,11 @@ def _normalize(key: Any) -> Any:
     return int(key) if type(key) is bool or (type(key) is float and key.is_integer()) else key
 
 
-def _is_immutable(value: Any) -> bool:
-    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_immutable, value)))
+def _consists_of(value: Any, kinds: frozenset[type]) -> bool:
+    """Return True if `value` is of one of `kinds`, or is a tuple of such values at any depth."""
+    if type(value) is tuple:
+        return all(_consists_of(each, kinds) for each in value)
+    return type(value) in kinds
 
 
 class TrackedDict(PlainDict):
@@ -199,7 +219,7 @@ class TrackedDict(PlainDict):
     def __setitem__(self, key: Any, value: Any) -> None:
         journal, new = self.journal, value
         if type(key) not in ATOMS:
-            _check_key(key, self.depth)
+            journal.check_key(key, self.depth)
         if type(value) not in ATOMS:
             new = journal.adopt_item(self, key, value)
             value = journal.freeze(new)
@@ -213,7 +233,7 @@ class TrackedDict(PlainDict):
         journal = self.journal
         old = dict.__getitem__(self, key)
         if type(key) not in ATOMS:  # an enum member, for example, can equal a plain key
-            _check_key(key, self.depth)
+            journal.check_key(key, self.depth)
         if journal.images:
             journal.preserve(self, key)
         journal.undo.append((self, key, old))
@@ -245,7 +265,7 @@ class TrackedDict(PlainDict):
         try:
             if not are_atom_types(map(type, keys)):
                 for key in keys:
-                    _check_key(key, self.depth)
+                    self.journal.check_key(key, self.depth)
             if not are_atom_types(map(type, values)):
                 values = map(self.journal.adopt_item, repeat(self), keys, values)
             dict.update(self, zip(keys, values, strict=True))

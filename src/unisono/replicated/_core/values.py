@@ -1,0 +1,83 @@
+"""The codec for the values that `Dict`, `Set` and `Queue` store.
+
+The writer encodes a value, replicas store the bytes, and each read decodes a fresh copy. The
+encoding is that of `plain_values`, so any process can read any value without its class. A declared
+type is local to the process: `structured` reduces an instance to a plain value and rebuilds it.
+The data never names a class, so decoding imports and runs nothing that the reader has not declared.
+
+The encoding is deterministic: it does not depend on the process or the Python version, and the
+elements of a set are sorted. It is not canonical, because it preserves what `==` ignores: the order
+of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare with `are_equal`, not as bytes.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.plain_values import decode, decode_unchecked, encode_plain
+from unisono.replicated._core.structured import Schema
+
+if TYPE_CHECKING:  # with the defaults, a bare `Dict` means `Dict[Any, Any]`
+    from typing_extensions import TypeVar
+
+    K = TypeVar("K", default=Any)
+    V = TypeVar("V", default=Any)
+else:
+    from typing import TypeVar
+
+    K = TypeVar("K")
+    V = TypeVar("V")
+
+encode_value: Final[Callable[[Any], bytes]] = encode_plain
+"""Encode a value that has no declared type. Raises UsageError if it is not plain."""
+
+
+def decode_value(data: bytes) -> Any:
+    """Decode a value without a declared type. Raises UsageError if `data` is malformed."""
+    try:
+        return decode_unchecked(data)
+    except WireError as error:
+        raise UsageError(f"the stored value is malformed: {error}") from error
+
+
+def are_equal(first: bytes, second: bytes) -> bool:
+    """Return True if two encoded values are equal. Every replica gives the same answer."""
+    try:
+        return first == second or bool(decode(first) == decode(second))
+    except WireError:
+        return False
+
+
+class Codec:
+    """The conversions for one declared type. All raise UsageError for a value that does not fit."""
+
+    __slots__ = ("decode", "encode", "from_plain", "to_plain")
+
+    def __init__(self, type_: Any = Any) -> None:
+        self.encode: Callable[[Any], bytes] = encode_value
+        self.decode: Callable[[bytes], Any] = decode_value
+        self.to_plain: Callable[[Any], Any] = _unchanged
+        """Validates and converts a key, which is stored without being encoded."""
+        self.from_plain: Callable[[Any], Any] = _unchanged
+        if type_ is not Any and type_ is not object:
+            schema = Schema(type_)
+            self.to_plain, self.from_plain = schema.to_plain, schema.from_plain
+            self.encode = lambda value: encode_value(schema.to_plain(value))
+            self.decode = lambda data: schema.from_plain(decode_value(data))
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+UNTYPED: Final = Codec()
+
+
+def value_encoder(type_: Any = Any) -> Callable[[Any], bytes]:
+    """Return a function that validates a value against `type_` and encodes it."""
+    return Codec(type_).encode
+
+
+def value_decoder(type_: Any = Any) -> Callable[[bytes], Any]:
+    """Return a function that decodes a value as `type_`, or raises UsageError."""
+    return Codec(type_).decode
