@@ -198,6 +198,54 @@ class LockLost(UnisonoError):
     """
 
 
+class QuotaExceeded(UnisonoError):
+    """A write was refused because of a `Dict`'s limits or the cluster's memory quota.
+
+    Nothing has changed. Deleting data still works.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> await carts.set_limits(keys_max=0)
+        >>> try:
+        ...     await carts.set("42", ["tea"])
+        ... except replicated.QuotaExceeded:
+        ...     print("full")
+        full
+    """
+
+
+class LeaseExpired(UnisonoError):
+    """A write named a lease that has expired or been revoked. Nothing has changed.
+
+    Example:
+        >>> workers = await node.replicated("workers", replicated.Dict)
+        >>> lease = await workers.grant_lease(10)
+        >>> await workers.revoke_lease(lease)
+        True
+        >>> try:
+        ...     await workers.set("a", "ready", lease=lease)
+        ... except replicated.LeaseExpired:
+        ...     print("too late")
+        too late
+    """
+
+
+class Compacted(UnisonoError):
+    """A watch cannot continue without a gap, because the changes it needs have been discarded.
+
+    Read the keys again, and start a new watch.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> await carts.set("42", ["tea"])
+        >>> try:
+        ...     await anext(carts.watch(after=1))
+        ... except replicated.Compacted:
+        ...     print(len(carts.prefix("")), "cart")
+        1 cart
+    """
+
+
 class Diverged(UnisonoError):
     """The local replica of an object differs from the other replicas and has stopped.
 

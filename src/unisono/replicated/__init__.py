@@ -15,7 +15,14 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono._base.errors import Diverged, LockLost, StorageError
+    from unisono._base.errors import (
+        Compacted,
+        Diverged,
+        LeaseExpired,
+        LockLost,
+        QuotaExceeded,
+        StorageError,
+    )
     from unisono.replicated._admin.live import StoreAdmin
     from unisono.replicated._admin.offline import (
         StoreReport,
@@ -28,7 +35,9 @@ if TYPE_CHECKING:
     from unisono.replicated._admin.status import StoreMember, StoreStatus
     from unisono.replicated._aio.locks import Barrier, Leader, Leadership, Lock
     from unisono.replicated._core.catalog import ObjectInfo
-    from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
+    from unisono.replicated._core.collection_types import Counter, Queue, Set
+    from unisono.replicated._core.keys.dictionary import Dict
+    from unisono.replicated._core.keys.results import Entry, KeyEvent, Put
     from unisono.replicated._core.replicated_object import Change, Replicated, command
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -46,8 +55,17 @@ else:
             "unisono.replicated._admin.status": ("StoreMember", "StoreStatus"),
             "unisono.replicated._core.catalog": ("ObjectInfo",),
             "unisono.replicated._aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
-            "unisono._base.errors": ("Diverged", "LockLost", "StorageError"),
-            "unisono.replicated._core.collection_types": ("Counter", "Dict", "Queue", "Set"),
+            "unisono._base.errors": (
+                "Compacted",
+                "Diverged",
+                "LeaseExpired",
+                "LockLost",
+                "QuotaExceeded",
+                "StorageError",
+            ),
+            "unisono.replicated._core.collection_types": ("Counter", "Queue", "Set"),
+            "unisono.replicated._core.keys.dictionary": ("Dict",),
+            "unisono.replicated._core.keys.results": ("Entry", "KeyEvent", "Put"),
             "unisono.replicated._core.replicated_object": ("Change", "Replicated", "command"),
         },
     )
@@ -55,15 +73,21 @@ else:
 __all__ = [
     "Barrier",
     "Change",
+    "Compacted",
     "Counter",
     "Dict",
     "Diverged",
+    "Entry",
+    "KeyEvent",
     "Leader",
     "Leadership",
+    "LeaseExpired",
     "Lock",
     "LockLost",
     "ObjectInfo",
+    "Put",
     "Queue",
+    "QuotaExceeded",
     "Replicated",
     "Set",
     "StorageError",

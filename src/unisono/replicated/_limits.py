@@ -38,6 +38,30 @@ SESSIONS_MAX: Final = 1_024
 LOCK_REQUESTS_MAX: Final = 50_000
 """Maximum number of locks that one member holds or awaits. Further requests are rejected."""
 
+QUOTA_BYTES: Final = 1_024 * MIB
+"""The default for the memory that all objects of a cluster may occupy on each member."""
+OBJECT_BYTES: Final = 64 * KIB
+"""What an empty object counts against the quota. It also bounds the work of a view change."""
+RESULT_BYTES_MAX: Final = 32 * MIB
+"""Size of the uncollected results that an object keeps. The oldest are discarded."""
+
+# -- Dict ------------------------------------------------------------------------------------------
+KEY_BYTES_MAX: Final = 4 * KIB
+KEYS_PER_COMMAND_MAX: Final = 10_000
+"""Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
+KEYS_PER_BATCH_MAX: Final = KEYS_PER_COMMAND_MAX + BATCH_BYTES // 2
+"""More keys than a well-formed batch can name, since each takes at least two bytes."""
+KEYS_PER_STEP_MAX: Final = 2_000
+"""Number of keys that a small log entry may remove, in about 10 ms, and that a lease may have."""
+LEASES_MAX: Final = 100_000
+TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
+WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
+"""Size of the latest changes that a Dict keeps for watches."""
+WATCH_HISTORY_BYTES_MIN: Final = 64 * KIB
+"""What it keeps of them while the cluster is at its quota."""
+CLOCK_CHECKPOINT_SECONDS: Final = 300.0
+"""How often the progress of long TTLs is logged. A full restart prolongs them by up to this."""
+
 # -- remote clients --------------------------------------------------------------------------------
 REMOTE_SESSIONS_MAX: Final = 16_384
 """Number of remote clients whose last request is remembered. An absent one makes room for more."""

@@ -397,15 +397,15 @@ def test_api_misuse_raises_helpful_errors() -> None:
             unisono.connect(voters=0)
         with pytest.raises(unisono.UsageError, match="without a slash"):
             unisono.connect(namespace="a/b")
-        with pytest.raises(unisono.UsageError, match="tuple cannot contain a list"):
-            await carts.set("a", ("tea", ["cake"]))
+        with pytest.raises(unisono.UsageError, match="set cannot be replicated"):
+            await carts.set("a", {"tea"})
         with pytest.raises(unisono.UsageError, match=r"use `set\(key, value\)`"):
             carts["a"] = "tea"  # type: ignore[index]  # deliberate misuse
         with pytest.raises(unisono.UsageError, match=r"use `delete\(key\)`"):
             del carts["a"]  # type: ignore[attr-defined]  # deliberate misuse
         await carts.set("a", {"seen": 1})
-        with pytest.raises(unisono.UsageError, match=r"such as `Dict\.set`"):
-            carts["a"]["seen"] = 2
+        carts["a"]["seen"] = 2  # changes a copy
+        assert carts["a"] == {"seen": 1}
 
     run_everywhere(work, nodes=1)
 

@@ -185,8 +185,13 @@ class Capitals(Dict, version=1):
     """A subclass that overrides a command with a bulk implementation."""
 
     @command
-    def set(self, key: str, value: Any) -> None:
-        self._items[key.upper()] = value
+    def _set(self, key: str, value: bytes) -> None:
+        self._commit({key.upper(): value}, {})
+
+
+def put(key: Any, value: Any) -> tuple[Any, ...]:
+    """Return the call that `Dict.set` submits."""
+    return "_set", key, encode(value)
 
 
 @pytest.mark.parametrize(("cls", "keys"), [(Dict, "cdgh"), (Capitals, "CDGH")])
@@ -195,8 +200,8 @@ def test_bulk_execution_equals_individual_calls(cls: type[Dict], keys: str) -> N
     (replica,) = log.replicas
     log.open(ANN, cls)
     items = replica.attach(cls)
-    calls = [("set", "a", 1), ("set", "b", 2), ("set", "a", [3]), ("clear",), ("set", "c", 4)]
-    wrong = [("set", "d", 5), ("set", ["e"], 6), ("set", "f"), ("set", "g", 7), ("set", "h", 8)]
+    calls = [put("a", 1), put("b", 2), put("a", [3]), ("_clear",), put("c", 4)]
+    wrong = [put("d", 5), put(["e"], 6), ("_set", "f"), put("g", 7), put("h", 8)]
     outcomes = replica.machine.results.get(ANN, log.call(ANN, *calls, *wrong)) or []
     assert [*items.items()] == [*zip(keys, (4, 5, 7, 8), strict=True)]
     assert [index for index, each in enumerate(outcomes) if type(each) is Failure] == [6, 7]
@@ -331,13 +336,13 @@ def test_snapshot_is_as_of_the_call_and_restore_keeps_identity(cls: type[Dict]) 
     log.open(ANN, cls)
     items = recipient.attach(cls)
     log.replicas.remove(recipient)
-    log.call(ANN, *(("set", f"K{number}", [number]) for number in range(100)))
+    log.call(ANN, *(put(f"K{number}", [number]) for number in range(100)))
     records = donor.catalog.snapshot()
-    log.call(ANN, ("set", "K5", "late"), ("delete", "K6"), ("set", "NEW", 1))
+    log.call(ANN, put("K5", "late"), ("_delete", "K6"), put("NEW", 1))
     recipient.restore(records)
     assert dict(items.items()) == {f"K{number}": [number] for number in range(100)}
     log.replicas = [recipient]
-    log.call(ANN, ("set", "K0", 1))
+    log.call(ANN, put("K0", 1))
     assert items["K0"] == 1
 
 
@@ -368,7 +373,7 @@ def test_describe_and_export_need_no_classes() -> None:
     log = Log()
     catalog = log.replicas[0].catalog
     log.open(ANN, Dict)
-    log.call(ANN, *(("set", number, "x" * 10_000) for number in range(300)))
+    log.call(ANN, *(put(number, "x" * 10_000) for number in range(300)))
     ((name, class_name, _, size, *rest),) = catalog.describe()
     assert (name, class_name, *rest) == ("object", "Dict", True, 1)
     assert 2_700_000 < size < 3_300_000
@@ -416,10 +421,11 @@ def batch_with(runs: Any) -> bytes:
         batch_with(5),
         batch_with([5]),
         batch_with([[]]),
-        batch_with([["set", 2, ["a"]]]),
-        batch_with([["set", 2, ["a", 2, "b"]]]),
-        batch_with([["set", -1, ["a", 2]]]),
-        batch_with([[["set"], 2, ["a", 2]]]),
+        batch_with([["_set", 2, ["a"]]]),
+        batch_with([["_set", 2, ["a", b"2", "b"]]]),
+        batch_with([["_set", -1, ["a", b"2"]]]),
+        batch_with([[["_set"], 2, ["a", b"2"]]]),
+        batch_with([["_clear", 0, [None] * 513]]),
         batch_with([["__init__", 0, [None]], ["get", 1, ["a"]], ["_", 0, []]]),
     ],
 )
@@ -427,9 +433,9 @@ def test_malformed_operation_changes_nothing(operation: bytes) -> None:
     log = Log()
     catalog = log.replicas[0].catalog
     log.open(ANN, Dict)
-    log.call(ANN, ("set", "a", 1))
+    log.call(ANN, put("a", 1))
     log.append(ANN, operation)
-    log.call(ANN, ("set", "b", 2))
+    log.call(ANN, put("b", 2))
     assert [*catalog.objects] == [NAME]
     assert catalog.export(NAME) == {"a": 1, "b": 2}
 

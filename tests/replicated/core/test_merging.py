@@ -1,7 +1,6 @@
 """How the built-in types merge under `writes="always"`."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from unisono._base.errors import UsageError
 from unisono.replicated import Counter, Dict, Queue, Set
 from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
 from unisono.replicated._core.program import find_commands
+from unisono.replicated._core.replicated_object import CommandContext
 from unisono.testing import Cluster
 
 KEYS = ["a", (1, b"b")]
@@ -37,7 +37,11 @@ def create(kind: Any) -> Any:
 
 def run(replica: Any, writer: str, number: int, name: str, *arguments: Any, time: int = 0) -> Any:
     """Execute a command as request `number` of `writer`."""
-    replica._link.context = SimpleNamespace(writer_name=writer, number=number, time_ns=time)
+    replica._link.context = CommandContext((0, 0), writer, time, 0, 0, 0, number)
+    if isinstance(replica, Dict):
+        name, arguments = f"_{name}", (*arguments[:1], *map(encode, arguments[1:]))
+        if name == "_update":
+            arguments = ({key: encode(value) for key, value in arguments[0].items()},)
     return find_commands(type(replica))[name](replica, *arguments)
 
 
@@ -46,6 +50,8 @@ def merged(first: Any, *others: Any) -> Any:
     result = type(first)()
     for name, value in vars(first).items():
         setattr(result, name, decode(encode(pack(value))))
+    if isinstance(result, Dict):
+        result._indexes.load("_items", [*result], [])
     for other in others:
         result.merge(other)
     return result
@@ -131,7 +137,7 @@ def test_only_effective_changes_override_the_other_side() -> None:
         ("pop", "popped"),
     ]:
         run(right, "b", 1, name, *arguments)
-    right._set_all(["bulk"], [1])
+    right._set_all(["bulk"], [encode(1)])
     assert dict(merged(left, right).items()) == {"replaced": 1, "new": 1, "bulk": 1}
 
 
@@ -160,7 +166,7 @@ def test_majority_objects_store_no_versions() -> None:
     items, counter = Dict(), Counter()
     run(items, "a", 1, "set", 1, 2)
     run(counter, "a", 1, "add", 2)
-    assert state(items) == {"_items": {1: 2}}
+    assert "_versions" not in state(items)
     assert state(counter) == {"_value": 2, "_by_writer": None}
 
 

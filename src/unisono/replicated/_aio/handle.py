@@ -8,18 +8,20 @@ from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
-from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError
+from unisono._base.errors import CommitUnknown, Diverged, QuotaExceeded, UnisonoError, UsageError
 from unisono._base.values import Gap, Ring, View
 from unisono.replicated._aio.auditor import Auditor
 from unisono.replicated._aio.batcher import Batcher, fail_all, raise_in
 from unisono.replicated._aio.change_stream import ChangeStream
 from unisono.replicated._aio.events import Synced, Waiting, Watch
+from unisono.replicated._aio.key_services import KeyServices
 from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._aio.session import CLOSED, LOG, Session
 from unisono.replicated._core.calls import Call
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.keys.dictionary import Dict
 from unisono.replicated._core.operations import (
     Close,
     Open,
@@ -29,7 +31,12 @@ from unisono.replicated._core.operations import (
 )
 from unisono.replicated._core.program import decode_program, describe_program
 from unisono.replicated._core.remote_clients import is_remote
-from unisono.replicated._core.replicated_object import Change, Replicated, set_failure
+from unisono.replicated._core.replicated_object import (
+    QUOTA_MESSAGE,
+    Change,
+    Replicated,
+    set_failure,
+)
 
 S = TypeVar("S", bound=Replicated)
 
@@ -51,6 +58,7 @@ class Handle(Generic[S]):
         """The reason why calls are rejected, if they are."""
         self.submit: Callable[[str, tuple[Any, ...]], Call[Any]]
         self.session = session
+        self.key_services: KeyServices | None = None
         self._name = name
         self._label = repr(name.decode(errors="backslashreplace"))
         self._cls = cls
@@ -127,6 +135,9 @@ class Handle(Generic[S]):
 
     def _raise_if_refused(self) -> None:
         self._raise_if_failed()
+        if self._name in self.session.refused:
+            self.session.refused.remove(self._name)
+            raise QuotaExceeded(f"cannot open {self._label}: {QUOTA_MESSAGE}")
         target = self.session.catalog.objects.get(self._name)
         if target is None:
             return
@@ -191,6 +202,8 @@ class Handle(Generic[S]):
             self._auditor = Auditor(self.session, target, self.wait_until)
         machine.object._link.driver = self
         set_failure(machine.object, None)
+        if isinstance(machine.object, Dict):
+            self.key_services = KeyServices(machine.object, target, self._raise_if_failed)
         self.on_status()
         opened: S = machine.object
         return opened
@@ -233,6 +246,8 @@ class Handle(Generic[S]):
         fail_all([future for _, future in self._conditions], error)
         for reader in self._readers:
             reader.end(error)
+        if self.key_services is not None:
+            self.key_services.watches.wake_all()
 
     def disown(self) -> None:
         """Reject further calls in a forked child."""
@@ -291,7 +306,7 @@ class Handle(Generic[S]):
             return
         try:
             self._raise_if_refused()
-        except UsageError as error:
+        except (QuotaExceeded, UsageError) as error:
             self._fail(error)
         else:
             self._submit_registration(self._encode_open())
@@ -309,6 +324,8 @@ class Handle(Generic[S]):
         """Evaluate the conditions that tasks are waiting for."""
         if self._auditor is not None:
             self._auditor.poll()
+        if self.key_services is not None and self.error is None:
+            self.key_services.poll()
         for condition, future in self._conditions:
             if future.done():
                 continue
@@ -354,6 +371,8 @@ class Handle(Generic[S]):
         return reader
 
     def _on_changes(self, changes: list[Change]) -> None:
+        if self.error is None and self._machine is not None:
+            changes = [*map(self._machine.object._describe_change, changes)]
         for reader in self._readers:
             reader.add(changes)
         if not self._readers and self._machine is not None:

@@ -12,6 +12,7 @@ from unisono._base.inline_calls import run_inline
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
+from unisono.replicated._aio.key_expiry import KeyExpiry
 from unisono.replicated._aio.lock_client import LockClient
 from unisono.replicated._aio.member_session import MemberSession, Service
 from unisono.replicated._aio.orphans import OrphanReaper
@@ -46,6 +47,7 @@ class Member:
         """The replicas of the open `writes="always"` objects, by log name."""
         self.count_clients: Callable[[], dict[str, int]] = dict
         """Returns the counters of the remote clients that this member serves."""
+        self._key_expiry: KeyExpiry
         self._node = node
         self._name = ""
 
@@ -83,6 +85,7 @@ class Member:
         self.session = self._create_session(log, size, None)
         self.locks = LockClient(self.session, self._node._failure_detection_seconds)
         self.orphans = OrphanReaper(self.session)
+        self._key_expiry = KeyExpiry(self.session)
         await self.session.start(self._node, log, self._create_admin_socket())
         self.locks.on_started()
 
@@ -137,5 +140,6 @@ class Member:
     async def close(self) -> None:
         """Leave all groups and close the store."""
         self.orphans.close()
+        self._key_expiry.close()
         for session in (*self.mergeable_sessions.values(), self.session):
             await session.close()

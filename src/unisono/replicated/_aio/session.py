@@ -55,6 +55,9 @@ class Session(ABC):
         self.on_synced: list[Callable[[], object]] = []
         """Called whenever the session has caught up, even if there are no subscribers."""
         self.batch_numbers = count(1)
+        self.refused: set[bytes] = set()
+        """The objects that the quota has kept this process from opening."""
+        catalog.on_open_refused = self._on_open_refused
         self._closed = UsageError(CLOSED)
         self._end_reason: Exception | None = None
         self._subscribers: dict[Subscriber, None] = {}
@@ -147,6 +150,10 @@ class Session(ABC):
         async with self._publishing[name]:  # receivers collect one image per client at a time
             for number, data in enumerate(chunks):
                 await self.commit(encode_operation(ImageChunk(name, position, number, data)))
+
+    def _on_open_refused(self, client: bytes, name: bytes) -> None:
+        if client == self.client:
+            self.refused.add(name)
 
     def _end(self, reason: Exception) -> None:
         if self._end_reason is None:

@@ -7,10 +7,11 @@ from itertools import chain, islice, takewhile
 from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError, Struct, msgpack
+from msgspec.structs import replace
 
 from unisono._base.errors import Diverged, StorageError, UsageError, WireError
 from unisono.replicated._core.catalog_object import CatalogObject
-from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
+from unisono.replicated._core.collection_types import Counter, Queue, Set
 from unisono.replicated._core.command_batch import split_runs
 from unisono.replicated._core.command_machine import (
     CommandMachine,
@@ -18,10 +19,13 @@ from unisono.replicated._core.command_machine import (
     decode_runs,
     read_attributes,
 )
-from unisono.replicated._core.coordination import Coordination, may_have_lost_entries
+from unisono.replicated._core.coordination import LOCK_TABLE, Coordination, may_have_lost_entries
 from unisono.replicated._core.history import Calls, Fork, History, Step, decode_step
+from unisono.replicated._core.keys.dictionary import Dict
+from unisono.replicated._core.memory import RECORD_OVERHEAD_BYTES
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
+    AtQuota,
     Attach,
     Batch,
     Close,
@@ -32,6 +36,8 @@ from unisono.replicated._core.operations import (
     Operation,
     Override,
     RequestImage,
+    SetQuota,
+    Tick,
     Vote,
     decode_entry,
     decode_operation,
@@ -41,7 +47,7 @@ from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
 from unisono.replicated._core.remote_clients import RemoteClient, RemoteClients, is_remote
 from unisono.replicated._core.replicated_object import Replicated
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
+from unisono.replicated._limits import PLAIN_DEPTH_MAX, QUOTA_BYTES
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
@@ -61,7 +67,7 @@ _STEP: Final = b"S"
 
 _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
     Counter: lambda counter: counter.value,
-    Dict: lambda items: dict(items.items()),
+    Dict: lambda items: items._export(),
     Queue: list,
     Set: list,
 }
@@ -97,6 +103,7 @@ class _Header(Struct, frozen=True, array_like=True):
     participants: tuple[bytes, ...]
     lossy_view: tuple[int, ViewRecord] | None = None
     remote_clients: dict[bytes, RemoteClient] = {}
+    quota_bytes: int | None = None
 
 
 class Feed:
@@ -134,6 +141,13 @@ class Catalog:
         """Called if another member needs the stored image of an object that has no holder."""
         self.on_merge_mismatch: Callable[[Diverged], object] | None = None
         """If set, it is called instead of raising Diverged when a merge replays a history."""
+        self.on_dict_changed: Callable[[CatalogObject], object] = lambda target: None
+        self.on_open_refused: Callable[[bytes, bytes], object] = lambda client, name: None
+        """Called if the quota keeps a client from opening an object."""
+        self.quota_bytes = QUOTA_BYTES if mergeable_class is None else None
+        """The limit for `used_bytes`. A mirror has none, and neither has a log that merges."""
+        self.used_bytes = 0
+        """The approximate memory of all objects, which is the same on every member."""
         self._clients: dict[bytes, ProcessId] = {}
         """The participants, and the former ones whose processes are still in the group."""
         self._token_base = 0
@@ -177,25 +191,48 @@ class Catalog:
                     self.feed.on_client(operation.client)
             elif isinstance(operation, Detach):
                 self._detach(entry, operation)
+            elif isinstance(operation, SetQuota):
+                self.quota_bytes = operation.bytes_max
+            elif isinstance(operation, AtQuota):
+                self._execute(entry, decode_operation(operation.data), is_full=True)
             else:
                 self._execute(entry, operation)
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
 
-    def _execute(self, entry: Entry, operation: Operation) -> None:
+    def _execute(self, entry: Entry, operation: Operation, *, is_full: bool = False) -> None:
+        if self.quota_bytes is not None and self.used_bytes >= self.quota_bytes:
+            is_full, entry = True, replace(entry, data=encode_operation(AtQuota(entry.data)))
         # Mirrors must see an operation even if it turns out to be malformed halfway through.
         self.feed.on_operation(operation.name, entry)
         if type(operation) is Open:
+            if is_full and self._takes_memory(entry.client, operation):
+                self.on_open_refused(entry.client, operation.name)
+                return
             self._open(entry.client, operation)
         target = self.objects.get(operation.name)
         if target is None:
             return
-        if type(operation) is Batch:
-            target.run_batch(entry, operation, self._token_base)
-        else:
-            self._control(target, entry, operation)
+        try:
+            if type(operation) is Batch:
+                target.run_batch(entry, operation, self._token_base, is_full=is_full)
+            else:
+                self._control(target, entry, operation, is_full=is_full)
+        finally:
+            size = target.measure()
+            self.used_bytes += size - target.charged_bytes
+            target.charged_bytes = size
+        if _find_dict(target):
+            self.on_dict_changed(target)
         if target.observer is not None:
             target.observer.on_applied()
+
+    def _takes_memory(self, client: bytes, operation: Open) -> bool:
+        """Return True if the quota applies. Locks and members' objects have to keep working."""
+        target = self.objects.get(operation.name)
+        if target is None:
+            return operation.name != LOCK_TABLE or not operation.is_builtin
+        return is_remote(client) and target.history is not None
 
     def _detach(self, entry: Entry, operation: Detach) -> None:
         if not self.remote_clients.detach(operation):
@@ -217,6 +254,9 @@ class Catalog:
             machine = _create_builtin(state)
             history = None if machine else History.from_records(0, operation.image)
             target = self.objects[operation.name] = CatalogObject(state, machine, history)
+            if history is not None:
+                sizes = (RECORD_OVERHEAD_BYTES + len(record) for record in operation.image)
+                state.footprint.image_bytes = sum(sizes)
             if machine and machine.cls is Coordination and self._lossy_view:
                 machine.start_view(*self._lossy_view)  # an earlier lock table may have been lost
         if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
@@ -224,8 +264,11 @@ class Catalog:
             target.execute(target.state.update_enabled())
             if operation.is_builtin and is_remote(client):
                 del target.state.holders[client]  # there is nothing for it to vote on or publish
+        target.state.measure_programs()
 
-    def _control(self, target: CatalogObject, entry: Entry, operation: Operation) -> None:
+    def _control(
+        self, target: CatalogObject, entry: Entry, operation: Operation, *, is_full: bool
+    ) -> None:
         state = target.state
         match operation:
             case Close():
@@ -241,11 +284,15 @@ class Catalog:
                 is_held = self.has_older_holders(target, entry.client)
                 if history is not None and history.position > operation.position and not is_held:
                     self.on_image_request(state.name, history)
+            case Override() if is_full and is_remote(entry.client):
+                self.on_open_refused(entry.client, state.name)
             case Override() if target.history is not None and self.may_decide(target, entry.client):
                 state.is_image_requested = True
                 target.execute(Fork(state.advance(), entry.client))
             case ImageChunk() if self.may_decide(target, entry.client):
-                target.add_chunk(entry.client, operation)
+                target.add_chunk(entry.client, operation, is_full=is_full)
+            case Tick() if (machine := _find_dict(target)) and not is_remote(entry.client):
+                machine.tick(operation, entry.client, entry.index, self._token_base)
             case _:
                 pass
 
@@ -273,6 +320,9 @@ class Catalog:
 
     def _notify_all(self) -> None:
         for target in self.objects.values():
+            target.charged_bytes = target.measure()
+        self.used_bytes = sum(each.charged_bytes for each in self.objects.values())
+        for target in self.objects.values():
             if target.observer is not None:
                 target.observer.on_applied()
 
@@ -280,17 +330,23 @@ class Catalog:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call. The records are encoded as they are consumed."""
-        return self._snapshot(self.objects.values(), self.remote_clients.rows)
+        return self._snapshot(self.objects.values(), self.remote_clients.rows, self.quota_bytes)
 
     def snapshot_of(self, name: bytes) -> Iterator[bytes]:
         """Return a snapshot of one object, which need not exist, for a mirror."""
-        return self._snapshot([self.objects[name]] if name in self.objects else [], {})
+        return self._snapshot([self.objects[name]] if name in self.objects else [], {}, None)
 
     def _snapshot(
-        self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient]
+        self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient], quota: int | None
     ) -> Iterator[bytes]:
         header = _Header(
-            FORMAT, self._token_base, self._clients, self.participants, self._lossy_view, remote
+            FORMAT,
+            self._token_base,
+            self._clients,
+            self.participants,
+            self._lossy_view,
+            remote,
+            quota,
         )
         return chain([_HEADER + msgpack.encode(header)], *map(_snapshot_object, objects))
 
@@ -306,6 +362,7 @@ class Catalog:
         self.remote_clients = RemoteClients(header.remote_clients)
         self._token_base, self._clients = header.token_base, header.clients
         self.participants, self._lossy_view = header.participants, header.lossy_view
+        self.quota_bytes = header.quota_bytes
         previous, self.objects = self.objects, objects
         for name, target in previous.items():
             if only not in (None, name):
@@ -484,6 +541,11 @@ def _create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
     return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
 
 
+def _find_dict(target: CatalogObject) -> CommandMachine[Any] | None:
+    machine = target.machine
+    return machine if machine is not None and machine.cls is Dict else None
+
+
 def _snapshot_object(target: CatalogObject) -> Iterator[bytes]:
     history = target.history
     if history is None:
@@ -501,6 +563,8 @@ def _estimate_size(target: CatalogObject) -> int:
     if target.history is not None:
         return sum(map(len, _snapshot_object(target)))
     assert target.machine is not None
+    if target.machine.cls is Dict:
+        return int(vars(target.machine.object)["_item_bytes"])
     head, *sample = islice(target.machine.snapshot(), SAMPLED_RECORDS + 1)
     size = sum(map(len, sample))
     if len(sample) == SAMPLED_RECORDS:

@@ -8,15 +8,19 @@ the machine, so a replica that has diverged remains a valid voter and donor.
 from collections.abc import Callable, Iterator, Set
 from typing import Any, Final, Protocol
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
-from unisono._base.errors import Diverged, UsageError, WireError
-from unisono.replicated._core.command_machine import CommandMachine
+from unisono._base.errors import Diverged, QuotaExceeded, UsageError, WireError
+from unisono.replicated._core.command_batch import split_runs
+from unisono.replicated._core.command_machine import CommandMachine, decode_runs
 from unisono.replicated._core.history import Calls, Departure, History, Step
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import Batch, ImageChunk
 from unisono.replicated._core.program import describe_program
-from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._core.replicated_object import QUOTA_MESSAGE, Replicated
+from unisono.replicated._core.results import Failure
+from unisono.replicated._limits import OBJECT_BYTES
 from unisono.replicated._protocol.log import Entry
 from unisono.replicated._protocol.snapshot import RecordAssembler
 
@@ -35,9 +39,7 @@ class Observer(Protocol):
 
 
 class _Upload:
-    def __init__(self, position: int) -> None:
-        self.position = position
-        self.chunks = 0
+    def __init__(self) -> None:
         self.records: list[bytes] = []
         self.assembler = RecordAssembler()
 
@@ -56,8 +58,18 @@ class CatalogObject:
         """How often the state has been replaced by a state transfer or a merge."""
         self.replayed: CommandMachine[Any] | None = None
         """A machine that has replayed `history` while it was arriving in a state transfer."""
+        self.charged_bytes = 0
+        """The size with which the catalog has last counted this object."""
         self._uploads: dict[bytes, _Upload] = {}
         """Incomplete images. Snapshots omit them, since missing one only keeps a history longer."""
+
+    def measure(self) -> int:
+        """Return the approximate memory of the object, which is the same on every member."""
+        footprint, size = self.state.footprint, OBJECT_BYTES + self.state.program_bytes
+        if self.history is not None:
+            return size + footprint.image_bytes + footprint.step_bytes + footprint.upload_bytes
+        assert self.machine is not None
+        return size + self.machine.measure()
 
     # -- operations --------------------------------------------------------------------------------
 
@@ -71,36 +83,55 @@ class CatalogObject:
             return
         self.history.steps.append(step)
         self.state.step_bytes += STEP_OVERHEAD_BYTES
+        size = len(step.batch.runs) if type(step) is Calls else len(msgpack.encode(step))
+        self.state.footprint.add_step(step.position, STEP_OVERHEAD_BYTES + size)
         if self.machine is not None:
             try:
                 self.machine.execute(step)
             except Exception as error:  # noqa: BLE001  # the other objects are not affected
                 self.fail(error)
 
-    def run_batch(self, entry: Entry, batch: Batch, token_base: int) -> None:
+    def run_batch(self, entry: Entry, batch: Batch, token_base: int, *, is_full: bool) -> None:
         """Execute a batch, unless it is meant for another version of the class."""
         state = self.state
         if batch.version != state.program.version:
+            return
+        if is_full and self.history is not None:
+            self._refuse_batch(entry.client, batch)
             return
         if entry.client not in state.writers:
             state.writers.append(entry.client)
         state.position = state.written = state.position + 1
         state.step_bytes += len(batch.runs)
         writer = entry.sender[0], entry.sender[1]  # commands may store it, so it must be plain
-        self.execute(Calls(state.position, entry.index, token_base, writer, entry.client, batch))
+        self.execute(
+            Calls(state.position, entry.index, token_base, writer, entry.client, batch, is_full)
+        )
+
+    def _refuse_batch(self, client: bytes, batch: Batch) -> None:
+        """Fail a user class's commands without adding to its history, and try to shorten that."""
+        self.state.is_image_requested |= self.state.written > self.state.published
+        if self.machine is not None:
+            failures = [
+                Failure(QuotaExceeded(QUOTA_MESSAGE)) for _ in split_runs(decode_runs(batch.runs))
+            ]
+            self.machine.results.add(client, batch.number, batch.received, failures)
 
     def remove(self, clients: Set[bytes], index: int, token_base: int) -> None:
         """Remove `clients` from the holders and the writers."""
         state = self.state
         self._uploads = {key: each for key, each in self._uploads.items() if key not in clients}
+        for client in clients:
+            state.footprint.uploads.pop(client, None)
         if not clients.isdisjoint(state.holders):
             state.holders = {key: each for key, each in state.holders.items() if key not in clients}
+            state.measure_programs()
             self.execute(state.update_enabled())
         if not clients.isdisjoint(state.writers):
             state.writers = [client for client in state.writers if client not in clients]
             self.execute(Departure(state.advance(), index, token_base, tuple(state.writers)))
 
-    def add_chunk(self, client: bytes, chunk: ImageChunk) -> None:
+    def add_chunk(self, client: bytes, chunk: ImageChunk, *, is_full: bool) -> None:
         """Collect a published image, and adopt it once it is complete. Raises WireError."""
         state = self.state
         if self.history is None or chunk.position > state.position:
@@ -112,18 +143,20 @@ class CatalogObject:
             state.image_bytes += len(chunk.data)
         else:
             state.image_bytes = len(chunk.data)
-            self._uploads[client] = _Upload(chunk.position)
+            self._uploads[client] = _Upload()
         upload = self._uploads.pop(client, None)
-        if upload is None or (upload.position, upload.chunks) != (chunk.position, chunk.number):
+        progress = state.footprint.add_chunk(client, chunk, is_full=is_full)
+        if progress is None:
             return
-        if chunk.data:
-            upload.chunks += 1
+        if chunk.data and upload is not None:
             upload.records += upload.assembler.feed(chunk.data)
             self._uploads[client] = upload
-        elif not upload.assembler.is_complete:
-            raise WireError("an object image ends in the middle of a record")
-        elif upload.position >= self.history.position:
-            self.history = self.history.with_image(upload.position, upload.records)
+        elif not chunk.data:
+            if progress.missing or progress.length:
+                raise WireError("an object image ends in the middle of a record")
+            state.footprint.adopt(progress)
+            if upload is not None and chunk.position >= self.history.position:
+                self.history = self.history.with_image(chunk.position, upload.records)
 
     # -- the local machine -------------------------------------------------------------------------
 

@@ -1,139 +1,18 @@
-"""The built-in replicated types: `Dict`, `Set`, `Queue` and `Counter`.
+"""The built-in replicated types: `Set`, `Queue` and `Counter`. `Dict` is in the package `keys`.
 
 They are built from commands, just like user-defined types. Their class names, versions and command
 signatures are stored with each object, and their attribute names appear in snapshots; changing any
 of these breaks compatibility.
 """
 
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import Any, Final, Self
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
-from unisono.replicated._core.replicated_object import Replicated, command, together
-from unisono.replicated._core.tracked_values import TrackedDict
-
-
-class Dict(ObservedRemoveMap, version=1):
-    """A replicated dictionary.
-
-    Keys may be None, bool, int, float, str, bytes or tuples of these. Values may also be lists and
-    dicts. Reads use the usual mapping syntax and are served by the local replica. Methods that
-    modify the dictionary are commands: await them, and see `Replicated` for their exceptions.
-
-    When partitions merge (`writes="always"`), the writes and deletions of both sides are kept. If
-    both wrote the same key, the later write wins, according to the writers' clocks. If one wrote a
-    key and the other deleted it, the write wins.
-
-    Example:
-        >>> stock = await node.replicated("stock", replicated.Dict)
-        >>> await stock.set("apples", 3)
-        >>> await stock.replace("apples", 3, 2)
-        True
-        >>> stock["apples"]
-        2
-    """
-
-    def _set_all(self, keys: list[Any], values: list[Any]) -> None:
-        cast("TrackedDict", self._items).set_many(keys, values)
-        if self._is_mergeable:
-            self._record_writes(keys)
-
-    @together(_set_all)
-    @command
-    def set(self, key: Any, value: Any) -> None:
-        """Set `key` to `value`."""
-        self._items[key] = value
-        if self._is_mergeable:
-            self._record_writes([key])
-
-    @command
-    def update(self, items: Mapping[Any, Any]) -> None:
-        """Atomically set all the keys and values in `items`."""
-        self._items.update(items)
-        if self._is_mergeable:
-            self._record_writes(dict(items))
-
-    @command
-    def setdefault(self, key: Any, value: Any) -> Any:
-        """Set `key` to `value` if it is missing, and return its current value."""
-        if self._is_mergeable and key not in self._items:
-            self._record_writes([key])
-        return self._items.setdefault(key, value)
-
-    @command
-    def replace(self, key: Any, old: Any, new: Any) -> bool:
-        """Atomically set `key` to `new` if its value equals `old` (compare-and-set).
-
-        A missing key compares as None.
-
-        Returns:
-            True if the value was replaced.
-        """
-        if self._items.get(key) != old:
-            return False
-        self._items[key] = new
-        if self._is_mergeable:
-            self._record_writes([key])
-        return True
-
-    @command
-    def delete(self, key: Any) -> bool:
-        """Remove `key`, and return True if it was present."""
-        return self._remove(key)
-
-    @command
-    def pop(self, key: Any, default: Any = None) -> Any:
-        """Remove `key` and return its value, or `default` if it is missing.
-
-        If several clients pop the same key concurrently, only one gets the value.
-        """
-        value = self._items.get(key, default)
-        self._remove(key)
-        return value
-
-    @command
-    def clear(self) -> None:
-        """Remove all keys."""
-        self._remove_all()
-
-    def get(self, key: Any, default: Any = None) -> Any:
-        """Return the local replica's value for `key`, or `default` if it is missing."""
-        return self._items.get(key, default)
-
-    def keys(self) -> KeysView[Any]:
-        """Return a view of the local replica's keys."""
-        return self._items.keys()
-
-    def values(self) -> ValuesView[Any]:
-        """Return a view of the local replica's values."""
-        return self._items.values()
-
-    def items(self) -> ItemsView[Any, Any]:
-        """Return a view of the local replica's `(key, value)` pairs."""
-        return self._items.items()
-
-    def __getitem__(self, key: Any) -> Any:
-        return self._items[key]
-
-    if not TYPE_CHECKING:  # type checkers catch these mistakes by themselves
-
-        def __setitem__(self, key: Any, value: Any) -> None:
-            raise UsageError("Dict does not support item assignment: use `set(key, value)`")
-
-        def __delitem__(self, key: Any) -> None:
-            raise UsageError("Dict does not support item deletion: use `delete(key)`")
-
-    def __contains__(self, key: object) -> bool:
-        return key in self._items
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._items)
-
-    def __len__(self) -> int:
-        return len(self._items)
+from unisono.replicated._core.replicated_object import Replicated, command
 
 
 class Set(ObservedRemoveMap, version=1):

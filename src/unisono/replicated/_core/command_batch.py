@@ -75,6 +75,8 @@ def check_runs(runs: Any) -> list[Run]:
     """Validate and return decoded runs. Raises WireError if they are malformed."""
     if type(runs) is not list or not all(map(_is_run, runs)):
         raise WireError("malformed batch: expected runs of [command, width, arguments]")
+    if sum(len(arguments) // (width or 1) for _, width, arguments in runs) > COMMANDS_PER_BATCH_MAX:
+        raise WireError(f"malformed batch: more than {COMMANDS_PER_BATCH_MAX} commands")
     return runs
 
 

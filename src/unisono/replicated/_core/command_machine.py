@@ -20,6 +20,7 @@ from unisono.replicated._core.history import (
     Step,
     Verdict,
 )
+from unisono.replicated._core.operations import Tick
 from unisono.replicated._core.plain_values import (
     ATOMS,
     copy_plain,
@@ -111,6 +112,21 @@ class CommandMachine(Generic[S]):
         token_base = view.configuration.token_base
         self._run_hook(index, token_base, [], lambda obj: obj._on_view(index, view))
 
+    def tick(self, tick: Tick, member: bytes, index: int, token_base: int) -> None:
+        """Advance the clock of a `Dict`."""
+        target: Any = self.object
+        expired: list[Any] = []
+        name = member.hex()
+        self._run_hook(
+            index, token_base, [], lambda _: expired.extend(target._advance_clock(tick, name))
+        )
+        if expired and self.on_changes is not None:
+            self.on_changes([Change("expired", tuple(expired))])
+
+    def measure(self) -> int:
+        """Return the approximate memory of a built-in object."""
+        return self.cls._measure(vars(self.object)) + self.results.size
+
     def _enable(self, signatures: dict[str, str]) -> None:
         own = decode_program(describe_program(self.cls)).commands
         self._enabled = signatures
@@ -153,6 +169,7 @@ class CommandMachine(Generic[S]):
             step.index,
             step.token_base,
             batch.number,
+            step.is_full,
         )
         results: list[Any] = []
         self._begin(context, trace)
@@ -268,7 +285,7 @@ class CommandMachine(Generic[S]):
         attributes = vars(self.object)
         attributes.clear()
         attributes.update(vars(other.object))
-        self._link.journal = other._link.journal
+        self._link.journal, self._link.indexes = other._link.journal, other._link.indexes
         self.position, self.results = other.position, other.results
         self._unverified, self.forked_by = other._unverified, other.forked_by
         self._enable(other._enabled)
@@ -328,6 +345,8 @@ class Loader:
 
     def _add_items(self, name: str, keys: list[Any], values: list[Any]) -> None:
         self._attributes[name].load(keys, values)
+        if (indexes := self._machine.object._link.indexes) is not None:
+            indexes.load(name, keys, values)
 
 
 def read_attributes(records: Iterable[bytes]) -> dict[str, Any]:

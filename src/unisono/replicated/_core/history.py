@@ -32,6 +32,8 @@ class Calls(_Step, frozen=True, tag=1):
     writer: ProcessId
     client: bytes
     batch: Batch
+    is_full: bool = False
+    """Whether the memory quota is used up."""
 
 
 class Departure(_Step, frozen=True, tag=2):

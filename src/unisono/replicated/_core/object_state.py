@@ -6,11 +6,12 @@ It decides who may open the object, which commands are enabled and which effects
 from collections import Counter
 from collections.abc import Collection
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
 from unisono.replicated._core.history import DIGEST_BYTES, Enable, Verdict
+from unisono.replicated._core.memory import Footprint
 from unisono.replicated._core.operations import Vote
 from unisono.replicated._core.program import (
     Program,
@@ -49,6 +50,9 @@ class ObjectState(Struct, array_like=True):
     step_bytes: int = 0
     """The size of the steps since then."""
     is_image_requested: bool = False
+    footprint: Footprint = field(default_factory=Footprint)
+    program_bytes: int = 0
+    """The size of `program` and of the holders' fingerprints."""
 
     def advance(self) -> int:
         """Return the position of a new step."""
@@ -76,6 +80,11 @@ class ObjectState(Struct, array_like=True):
             self.enabled = None
         self.program = program
         self.holders[client] = fingerprint
+
+    def measure_programs(self) -> None:
+        """Update `program_bytes` after the holders have changed."""
+        self.program_bytes = len(msgpack.encode(self.program))
+        self.program_bytes += sum(map(len, self.holders.values()))
 
     def merge(self, other: "ObjectState") -> "ObjectState":
         """Return the row that follows both partitions' rows. Raises UsageError if they conflict.

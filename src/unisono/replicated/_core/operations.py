@@ -65,6 +65,29 @@ class Override(_Operation, frozen=True, tag=7):
     """Make the client's replica the valid one, although it contradicts the history."""
 
 
+class Tick(_Operation, frozen=True, tag=11):
+    """Advance the logical clock of a `Dict`. It is ignored unless it comes from a member."""
+
+    previous: int
+    """The ID of the tick from which the member has measured. A later one invalidates this."""
+    clock_ms: int
+    serial: int
+    """The last timer that had been set when the member read its clock."""
+    time_ns: int
+
+
+class SetQuota(Struct, frozen=True, array_like=True, gc=False, tag=12):
+    """Change the memory quota of the catalog."""
+
+    bytes_max: int
+
+
+class AtQuota(Struct, frozen=True, array_like=True, gc=False, tag=13):
+    """In a feed, an operation that found the quota used up, which a mirror cannot tell itself."""
+
+    data: bytes
+
+
 class _OnBehalf(Struct, frozen=True, array_like=True, gc=False):
     client: bytes
     """The remote client for which a member has submitted the operation."""
@@ -93,9 +116,9 @@ class Forward(_OnBehalf, frozen=True, tag=10):
     """An encoded `Operation`, or empty for a read barrier."""
 
 
-Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override
+Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick
 ClientOperation: TypeAlias = Attach | Detach | Forward
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_operation: Final = msgpack.Decoder(Operation).decode
-decode_entry: Final = msgpack.Decoder(Operation | ClientOperation).decode
+decode_entry: Final = msgpack.Decoder(Operation | ClientOperation | SetQuota | AtQuota).decode

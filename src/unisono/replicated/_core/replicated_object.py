@@ -8,13 +8,13 @@ commands, and `unisono.replicated._aio.objects` sends them.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import cache, cached_property, wraps
 from itertools import islice
 from random import Random
 from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast
 
-from unisono._base.errors import UsageError
+from unisono._base.errors import QuotaExceeded, UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
 from unisono.replicated._core.calls import Call
@@ -34,6 +34,9 @@ COMMAND_ATTRIBUTE: Final = "_unisono_command"
 TOGETHER_ATTRIBUTE: Final = "_unisono_together"
 """The attribute of a command wrapper that holds its bulk implementation."""
 ITEMS_SHOWN_MAX: Final = 10
+QUOTA_MESSAGE: Final = (
+    "the cluster's memory quota is used up: delete data, or raise it with `unisono store quota`"
+)
 _ALWAYS_READABLE: Final = frozenset({"_driver", "_link", "is_synced"})
 _NOT_OPEN: Final = "the object is not open: use `await node.replicated(name, {})`"
 
@@ -78,10 +81,19 @@ class CommandContext:
     """The offset from log indexes to fencing tokens."""
     number: int = 0
     """The number of the batch, which increases with each one that the writer sends."""
+    is_full: bool = False
+    """Whether the memory quota was used up when the batch began."""
+    keys_named: int = 0
+    """The number of keys that the batch has passed to a `Dict` so far."""
+    keys_swept: int = 0
+    """The number of keys that it has removed without naming them."""
 
 
 class Driver(Protocol):
     """The interface through which an open object reaches its replica group."""
+
+    key_services: Any
+    """The `KeyServices` of a `Dict`."""
 
     @property
     def is_synced(self) -> bool:
@@ -108,6 +120,7 @@ class Link:
         "context",
         "driver",
         "failure",
+        "indexes",
         "journal",
         "key_codec",
         "random",
@@ -120,6 +133,8 @@ class Link:
         self.context: CommandContext | None = None
         self.failure: BaseException | None = None
         self.random: Random | None = None
+        self.indexes: Any = None
+        """What a `Dict` derives from its state. Its `load` method sees the items of an image."""
         self.type_arguments: tuple[Any, ...] = ()
         """`(str, Session)` for `Dict[str, Session]`. They are local: commands may not use them."""
         self.key_codec: Codec = UNTYPED
@@ -321,6 +336,20 @@ class Replicated:
 
     def _on_view(self, index: int, view: ViewRecord) -> None:
         """Handle a view record, before `_on_members`. Only built-in types receive this call."""
+
+    @staticmethod
+    def _measure(attributes: Mapping[str, Any]) -> int:  # for overrides
+        """Return the approximate memory of a built-in type's attributes, in constant time."""
+        return 0
+
+    def _require_room(self, growth: int) -> None:
+        """Raise QuotaExceeded if a built-in type is about to grow although the quota is used up."""
+        if growth > 0 and self._context.is_full:
+            raise QuotaExceeded(QUOTA_MESSAGE)
+
+    def _describe_change(self, change: Change) -> Change:
+        """Return a command in the form in which `changes` reports it."""
+        return change
 
     # -- outside commands --------------------------------------------------------------------------
 

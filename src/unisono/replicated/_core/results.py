@@ -5,12 +5,23 @@ A caller that was disconnected while its commands ran therefore gets them with t
 
 import builtins
 import sys
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from unisono._base import errors
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono.replicated._core.plain_values import pack
-from unisono.replicated._limits import WRITERS_REMEMBERED_MAX
+from unisono.replicated._limits import (
+    COMMANDS_PER_BATCH_MAX,
+    RESULT_BYTES_MAX,
+    WRITERS_REMEMBERED_MAX,
+)
+
+_SMALL_TYPES: Final = frozenset({type(None), bool, int, float})
+_BATCH_BYTES: Final = 200
+_RESULT_BYTES: Final = 32
+_FAILURE_BYTES: Final = 512
+_BATCHES_PER_CLIENT_MAX: Final = 2 * COMMANDS_PER_BATCH_MAX
+"""More than a client has in flight, even if it sends the commands of a batch one by one."""
 
 
 class Failure(NamedTuple):
@@ -23,16 +34,36 @@ class Results:
     """The uncollected results of one object, by client and batch number."""
 
     def __init__(self) -> None:
+        self.size = 0
+        """The approximate memory that the results occupy."""
         self._by_client: dict[bytes, dict[int, list[Any] | None]] = {}
+        self._sizes: dict[tuple[bytes, int], int] = {}
 
     def add(self, client: bytes, number: int, received: int, results: list[Any]) -> None:
         """Store a batch's results, and discard those of the batches up to `received`."""
-        earlier = self._by_client.pop(client, {})
-        kept = {key: value for key, value in earlier.items() if key > received}
-        kept[number] = None if results.count(None) == len(results) else results
-        self._by_client[client] = kept
-        while len(self._by_client) > WRITERS_REMEMBERED_MAX:
-            del self._by_client[next(iter(self._by_client))]
+        batches = self._by_client[client] = self._by_client.pop(client, {})
+        for key in [key for key in batches if key <= received or key == number]:
+            self._discard(client, key)
+        if len(batches) >= _BATCHES_PER_CLIENT_MAX:
+            self._discard(client, next(iter(batches)))
+        self._put(client, number, None if results.count(None) == len(results) else results)
+        while len(self._by_client) > WRITERS_REMEMBERED_MAX or self.size > RESULT_BYTES_MAX:
+            oldest, batches = next(iter(self._by_client.items()))
+            if oldest == client and len(batches) == 1:
+                break
+            self._discard(oldest, next(iter(batches)))
+            if not batches:
+                del self._by_client[oldest]
+
+    def _put(self, client: bytes, number: int, results: list[Any] | None) -> None:
+        size = _BATCH_BYTES + (0 if results is None else _measure(results))
+        self.size += size - self._sizes.get((client, number), 0)
+        self._sizes[client, number] = size
+        self._by_client.setdefault(client, {})[number] = results
+
+    def _discard(self, client: bytes, number: int) -> None:
+        del self._by_client[client][number]
+        self.size -= self._sizes.pop((client, number))
 
     def get(self, client: bytes, number: int) -> list[Any] | None:
         """Return a batch's results, or None if all are None. Raises CommitUnknown if expired."""
@@ -45,7 +76,8 @@ class Results:
     def merge(self, other: "Results") -> None:
         """Add the results that another partition has."""
         for client, batches in other._by_client.items():
-            self._by_client.setdefault(client, {}).update(batches)
+            for number, results in batches.items():
+                self._put(client, number, results)
 
     def pack(self) -> list[Any]:
         """Return the contents for `encode`."""
@@ -57,10 +89,23 @@ class Results:
     def load(self, packed: list[Any], module: str) -> None:
         """Add what `pack` returned. `module` is searched for the classes of exceptions."""
         for client, batches in packed:
-            self._by_client[client] = {
-                number: results and [_unpack(name, value, module) for name, value in results]
-                for number, results in batches
-            }
+            for number, results in batches:
+                unpacked = results and [_unpack(name, value, module) for name, value in results]
+                self._put(client, number, unpacked)
+
+
+def _measure(results: list[Any]) -> int:
+    """Estimate the size of a built-in type's results, which hold values only in encoded form."""
+    size = _RESULT_BYTES * len(results)
+    if not _SMALL_TYPES.issuperset(map(type, results)):
+        for each in results:
+            if type(each) is bytes or type(each) is str:
+                size += len(each)
+            elif type(each) is list:
+                size += _measure(each)
+            elif type(each) is Failure:
+                size += _FAILURE_BYTES
+    return size
 
 
 def _pack(result: Any) -> list[Any]:

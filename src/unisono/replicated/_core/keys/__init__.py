@@ -1,0 +1,1 @@
+"""`Dict`: its replicated state, and the interface that applications use."""
