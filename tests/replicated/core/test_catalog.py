@@ -207,6 +207,17 @@ def test_bulk_execution_equals_individual_calls(cls: type[Dict], keys: str) -> N
     assert [index for index, each in enumerate(outcomes) if type(each) is Failure] == [6, 7]
 
 
+@pytest.mark.parametrize(("third", "expected"), [(3, [1, -1, 2, 6]), ("x", [1, -1, 3])])
+def test_bulk_execution_returns_each_result(third: object, expected: list[int]) -> None:
+    log = Log()
+    (replica,) = log.replicas
+    log.open(ANN, Counter)
+    number = log.call(ANN, *[("add", amount) for amount in (1, -2, third, 4)])
+    outcomes = replica.machine.results.get(ANN, number) or []
+    assert [each for each in outcomes if type(each) is not Failure] == expected
+    assert replica.machine.object.value == expected[-1]
+
+
 def create_release(number: int, *, version: int = 1, fee: int = 0) -> type[Replicated]:
     """Return a release of a class. The second one adds an attribute and a command."""
 

@@ -261,3 +261,17 @@ def test_trace_does_not_depend_on_earlier_tuples() -> None:
         tracked["a"] = value
         traces.append(encode(journal.trace))
     assert traces[0] == traces[1] != traces[2]
+
+
+def test_bulk_removal_is_rolled_back_and_hidden_from_images() -> None:
+    journal = Journal()
+    tracked = journal.adopt({"a": 1, "b": 2, "c": 3}, None)
+    image = DictImage(tracked)
+    journal.open()
+    assert tracked.pop_many(["c", "a"]) == [3, 1]
+    assert tracked == {"b": 2}
+    assert load([*image.records()]) == {"a": 1, "b": 2, "c": 3}
+    with pytest.raises(KeyError):
+        tracked.pop_many(["b", "b"])
+    journal.take_back()
+    assert tracked == {"a": 1, "b": 2, "c": 3}

@@ -7,12 +7,12 @@ of these breaks compatibility.
 
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import count
+from itertools import accumulate, count
 from typing import Any, Final, Self
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
-from unisono.replicated._core.replicated_object import Replicated, command
+from unisono.replicated._core.replicated_object import Replicated, command, together
 
 
 class Set(ObservedRemoveMap, version=1):
@@ -214,6 +214,19 @@ class Counter(Replicated, version=1):
     def _enable_merging(self) -> None:
         self._by_writer = {}
 
+    def _add_all(self, amounts: list[int]) -> list[int]:
+        for amount in amounts:
+            if type(amount) is not int:
+                raise UsageError(f"amount must be an int, got {amount!r}")
+        before, *values = accumulate(amounts, initial=self._value)
+        if self._by_writer is not None:
+            context = self._context
+            _, total = self._by_writer.get(context.writer_name, (0, 0))
+            self._by_writer[context.writer_name] = context.number, total + values[-1] - before
+        self._value = values[-1]
+        return values
+
+    @together(_add_all)
     @command
     def add(self, amount: int = 1) -> int:
         """Add `amount`, which may be negative, and return the new value.
@@ -221,14 +234,7 @@ class Counter(Replicated, version=1):
         Raises:
             UsageError: If `amount` is not an int.
         """
-        if type(amount) is not int:
-            raise UsageError(f"amount must be an int, got {amount!r}")
-        if self._by_writer is not None:
-            context = self._context
-            _, total = self._by_writer.get(context.writer_name, (0, 0))
-            self._by_writer[context.writer_name] = context.number, total + amount
-        self._value += amount
-        return self._value
+        return self._add_all([amount])[0]
 
     @property
     def value(self) -> int:

@@ -23,8 +23,11 @@ from unisono.replicated._core.history import (
 from unisono.replicated._core.operations import Tick
 from unisono.replicated._core.plain_values import (
     ATOMS,
+    are_atom_types,
+    check_nesting,
     copy_plain,
     decode,
+    decode_unchecked,
     digest_trace,
     encode,
     pack,
@@ -175,9 +178,7 @@ class CommandMachine(Generic[S]):
         self._begin(context, trace)
         try:
             for name, width, arguments in runs:
-                if len(arguments) > width > 0 and self._run_in_bulk(name, width, arguments):
-                    results += [None] * (len(arguments) // width)
-                else:
+                if not self._run_in_bulk(name, width, arguments, results):
                     self._run_each(name, split_run(width, arguments), trace, results)
         finally:
             self._end()
@@ -191,19 +192,21 @@ class CommandMachine(Generic[S]):
                 ]
             )
 
-    def _run_in_bulk(self, name: str, width: int, arguments: list[Any]) -> bool:
+    def _run_in_bulk(self, name: str, width: int, arguments: list[Any], results: list[Any]) -> bool:
         """Run many calls as one. Return False if they have to run individually."""
         function, journal = self._bulk_commands.get(name), self._link.journal
-        if function is None:
+        if function is None or not len(arguments) > width > 0:
             return False
         start = len(journal.trace)
         try:
-            function(self.object, *(arguments[column::width] for column in range(width)))
+            returned = function(self.object, *(arguments[column::width] for column in range(width)))
         except Exception:  # noqa: BLE001  # the individual call raises it again
             journal.take_back()
             del journal.trace[start:]
             return False
         journal.undo.clear()
+        journal.trace += returned or ()
+        results += returned or [None] * (len(arguments) // width)
         return True
 
     def _run_each(
@@ -361,9 +364,12 @@ def read_attributes(records: Iterable[bytes]) -> dict[str, Any]:
 def decode_runs(data: bytes) -> list[Run]:
     """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
     try:
-        return check_runs(decode(data))
+        runs = check_runs(decode_unchecked(data))
+        if not all(are_atom_types(map(type, arguments)) for _, _, arguments in runs):
+            check_nesting(runs)
     except (WireError, ValueError, TypeError):
         return []
+    return runs
 
 
 def _stream_image(head: bytes, dicts: dict[str, DictImage]) -> Iterator[bytes]:

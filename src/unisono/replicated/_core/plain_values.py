@@ -207,10 +207,15 @@ _decode: Final = msgpack.Decoder(ext_hook=_decode_extension).decode
 def decode(data: bytes | memoryview) -> Any:
     """Decode a plain value. Raises WireError if `data` is anything else."""
     value = decode_unchecked(data)
+    check_nesting(value)
+    return value
+
+
+def check_nesting(value: Any) -> None:
+    """Raise WireError if a result of `decode_unchecked` is nested too deeply for `decode`."""
     for depth, (_, kinds) in enumerate(walk_levels([value])):
         if depth == DECODED_DEPTH_MAX and not kinds <= _SCALARS:
             raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
-    return value
 
 
 def decode_unchecked(data: bytes | memoryview) -> Any:

@@ -27,7 +27,7 @@ from unisono.replicated._protocol.log import ViewRecord
 S = TypeVar("S", bound="Replicated")
 P = ParamSpec("P")
 R = TypeVar("R")
-C = TypeVar("C", bound=Callable[..., Awaitable[None]])
+C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 COMMAND_ATTRIBUTE: Final = "_unisono_command"
 """The attribute of a command wrapper that holds the undecorated function."""
@@ -200,11 +200,12 @@ def _to_positional(bound: inspect.BoundArguments) -> tuple[Any, ...]:
     return bound.args[: [*bound.signature.parameters].index(last) + 1]
 
 
-def together(function: Callable[..., None]) -> Callable[[C], C]:
-    """Attach a bulk implementation to a command that returns nothing. Apply above `@command`.
+def together(function: Callable[..., list[Any] | None]) -> Callable[[C], C]:
+    """Attach a bulk implementation to a command. Apply above `@command`.
 
-    `function` replaces a run of consecutive calls and receives one list per parameter. If it
-    raises, the calls are executed individually.
+    `function` replaces a run of consecutive calls and receives one list per parameter. It returns
+    their results, as plain values outside the object, or None if they have none. If it raises, the
+    calls are executed individually.
     """
 
     def mark(submit: C) -> C:

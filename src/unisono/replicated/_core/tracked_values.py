@@ -38,6 +38,7 @@ _KEY_TYPES: Final = ATOMS | {UUID, date, datetime, timedelta}
 _VALUE_BYTES: Final = 32
 """Added to the length of each value, so that a record's size also bounds the time it takes."""
 _set_item: Final = dict.__setitem__
+_delete_item: Final = dict.__delitem__
 
 Root: TypeAlias = "TrackedDict | TrackedList | None"
 """The outermost container around a value, or None if the value is an attribute."""
@@ -185,6 +186,8 @@ def _restore_list(container: list[Any], index: int | None, old: Any) -> None:
 
 def check_key(key: Any, depth: int = PLAIN_DEPTH_MAX) -> None:
     """Raise UsageError unless `key` can be the key of a replicated dict."""
+    if type(key) is tuple and depth > 0 and are_atom_types(map(type, key)):
+        return
     if not _consists_of(copy_plain(key, depth), _KEY_TYPES):
         raise UsageError(
             "keys must be None, bool, int, float, str, bytes, UUID, date, datetime, timedelta or "
@@ -238,7 +241,7 @@ class TrackedDict(PlainDict):
             journal.preserve(self, key)
         journal.undo.append((self, key, old))
         journal.trace += (self.path, key)
-        dict.__delitem__(self, key)
+        _delete_item(self, key)
 
     def set_many(self, keys: list[Any], values: list[Any]) -> None:
         """Set each key to the corresponding value. The caller must not modify `keys` afterwards."""
@@ -255,6 +258,19 @@ class TrackedDict(PlainDict):
         journal.trace += keys
         journal.trace += values
         dict.update(self, zip(keys, values, strict=True))
+
+    def pop_many(self, keys: list[Any]) -> list[Any]:
+        """Remove keys that are atoms, and return their values. Raises KeyError if one is absent."""
+        journal, values = self.journal, [*map(self.__getitem__, keys)]
+        if journal.images:
+            for key in keys:
+                journal.preserve(self, key)
+        journal.undo.append((self, _MANY, (keys, values)))
+        journal.trace.append(self.path)
+        journal.trace += keys
+        for key in keys:
+            _delete_item(self, key)
+        return values
 
     def load(self, keys: Any, values: Any) -> None:
         """Add the decoded items of a `DictImage` record, without tracking the change.
