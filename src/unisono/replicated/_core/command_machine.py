@@ -226,6 +226,8 @@ class CommandMachine(Generic[S]):
                 journal.take_back()
                 del trace[start:]
                 trace.append(type(error).__name__)
+                if not self._is_verified:  # the frames would keep the whole batch in memory
+                    error.__traceback__ = error.__context__ = error.__cause__ = None
                 result = Failure(error)
             undo.clear()
             results.append(result)

@@ -105,10 +105,16 @@ class ObjectState(Struct, array_like=True):
         return merged
 
     def update_enabled(self) -> Enable | None:
-        """Return a step if the commands that all holders have are no longer the same."""
+        """Return a step if the commands that all holders have are no longer the same.
+
+        A remote client can hold back a new command, but cannot take one away from the members.
+        """
         if not self.holders:
             return None
-        common = tuple(list_common_commands(self.holders.values()))
+        names = {*list_common_commands(self.holders.values())}
+        if hosts := [each for client, each in self.holders.items() if not is_remote(client)]:
+            names |= {*list_common_commands(hosts)} & {*(self.enabled or ())}
+        common = tuple(sorted(names))
         if common == self.enabled:
             return None
         self.enabled = common

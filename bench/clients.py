@@ -1,0 +1,226 @@
+"""Write latency beside a crowd of remote clients, and beside hostile ones.
+
+    python -m bench.clients [--clients 1000] [--seconds 5] [--json]
+
+Three members run in processes of their own on loopback. The crowd connects over TLS and follows
+the `Dict` that is written. Each row reports one member's and one client's write latency, and
+whether the ring has changed.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import resource
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import unisono
+from unisono._base.crypto.certificates import NEVER, Authority
+from unisono._client.remote import tls, wire
+from unisono._linux.process import raise_descriptor_limit
+from unisono.replicated import Dict
+from unisono.replicated._core.operations import Batch, encode_operation
+from unisono.replicated._core.plain_values import encode
+
+KEY = bytes(range(256))
+MEMBERS = 3
+WRITE_INTERVAL_SECONDS = 0.05
+ATTACK_SECONDS_MAX = 120
+ATTACKS = ("never reads", "ping flood", "subscription storm", "huge batches", "handshake flood")
+
+
+def address(network: str, number: int) -> str:
+    return f"{network}.{number % MEMBERS + 1}:17801"
+
+
+async def measure(prices: Any, seconds: float) -> dict[str, float]:
+    latencies, deadline = [], time.monotonic() + seconds
+    while (started_at := time.monotonic()) < deadline:
+        await prices.set("apples", started_at)
+        latencies.append(1_000 * (time.monotonic() - started_at))
+        await asyncio.sleep(WRITE_INTERVAL_SECONDS)
+    latencies.sort()
+    return {"median_ms": latencies[len(latencies) // 2], "max_ms": latencies[-1]}
+
+
+# -- the child processes, which answer each line of their input with a line of JSON ---------------
+
+
+async def requests() -> AsyncIterator[str]:
+    print("{}", flush=True)
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        yield line
+
+
+async def run_member(network: str, number: str) -> None:
+    peers = [f"{network}.{each + 1}:17800" for each in range(MEMBERS)]
+    node = unisono.embedded("bench", listen=peers[int(number)], peers=peers, key=KEY, timeout=60)
+    async with node, node.serve(address(network, int(number))):
+        prices = await node.replicated("prices", Dict)
+        async for line in requests():
+            cpu = time.process_time()
+            result: dict[str, Any] = await measure(prices, float(line)) if float(line) else {}
+            result["cpu_seconds"] = time.process_time() - cpu
+            result["ring"] = (await node.status())["ring"]
+            result["clients"] = (await node.store.status()).clients
+            result["peak_mib"] = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1_024
+            print(json.dumps(result), flush=True)
+
+
+async def run_crowd(network: str, credentials: str, size: str) -> None:
+    os.nice(19)  # real clients would have other machines
+    context = tls.load_credentials(credentials)
+
+    async def join(number: int) -> Any:
+        addresses = [address(network, number + each) for each in range(MEMBERS)]
+        async with opening:
+            client = unisono.client(*addresses, credentials=context, timeout=120)
+            await client.open()
+            return await client.replicated("prices", Dict)
+
+    opening = asyncio.Semaphore(100)
+    copies = await asyncio.gather(*map(join, range(int(size))))
+    async for _ in requests():
+        newest = (await copies[0].latest())["apples"]
+        for each in copies:
+            await each.until(lambda each=each, newest=newest: each["apples"] == newest)
+        print(json.dumps({"up_to_date": len(copies)}), flush=True)
+    os._exit(0)  # the members have to cope with a thousand connections that end at once
+
+
+async def run_attacker(network: str, credentials: str, attack: str) -> None:
+    def repeat() -> None:
+        deadline = time.monotonic() + ATTACK_SECONDS_MAX
+        while time.monotonic() < deadline:
+            with suppress(OSError), socket.create_connection((f"{network}.1", 17801)) as raw:
+                attack_once(context.wrap_socket(raw), attack, deadline)
+
+    context = tls.load_credentials(credentials)
+    task = asyncio.create_task(asyncio.to_thread(repeat))
+    async for _ in requests():
+        assert not task.done(), task.exception()
+        print("{}", flush=True)
+    os._exit(0)
+
+
+def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
+    with stream:
+        if attack == "handshake flood":
+            return
+        stream.sendall(wire.encode_frame(wire.Hello(wire.VERSION, os.urandom(32), 1, 1)))
+        time.sleep(0.2)
+        runs = encode([["_set", 1, [None] * 1_000_000]])
+        huge = encode_operation(Batch(b"prices", None, 1, 0, 0, 0, runs))
+        subscribe = wire.encode_frame(wire.Subscribe(b"prices"))
+        stream.sendall(subscribe)
+        for number in count(1):
+            if time.monotonic() > deadline:
+                return
+            if attack == "never reads":
+                time.sleep(1)
+            elif attack == "huge batches":
+                stream.sendall(wire.encode_frame(wire.Submit(number, huge)))
+            elif attack == "ping flood":
+                stream.sendall(wire.encode_frame(wire.Ping()) * 1_000)
+            else:
+                stream.sendall(subscribe)
+                stream.recv(65_536)
+
+
+ROLES: dict[str, Any] = {"member": run_member, "crowd": run_crowd, "attacker": run_attacker}
+
+
+# -- the parent ------------------------------------------------------------------------------------
+
+
+class Child:
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        self._process = process
+
+    async def ask(self, request: object = None) -> Any:
+        assert self._process.stdin
+        assert self._process.stdout
+        if request is not None:
+            self._process.stdin.write(f"{request}\n".encode())
+        return json.loads(await self._process.stdout.readline())
+
+
+@asynccontextmanager
+async def start(*arguments: object) -> AsyncIterator[Child]:
+    command = sys.executable, "-m", "bench.clients", "--role", *map(str, arguments)
+    pipe, root = asyncio.subprocess.PIPE, Path(__file__).parent.parent
+    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, cwd=root)
+    try:
+        yield Child(process)
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.communicate(b"")
+
+
+async def run(directory: Path, size: int, seconds: float) -> dict[str, dict[str, Any]]:
+    network, rows = f"127.{8 + os.getpid() % 240}.74", {}
+    for name in ("probe", "crowd", "attacker"):
+        (directory / name).write_bytes(Authority(KEY).issue_client(name, NEVER))
+
+    async def add_row(label: str) -> None:
+        nonlocal ring
+        own, other = await asyncio.gather(members[0].ask(seconds), measure(prices, seconds))
+        rows[label] = {"member": own, "client": other, "has_new_ring": own["ring"] != ring}
+        ring = own["ring"]
+
+    async with AsyncExitStack() as stack:
+        members = [await stack.enter_async_context(start("member", network, n)) for n in range(3)]
+        await asyncio.gather(*(each.ask() for each in members))
+        client = unisono.client(address(network, 0), credentials=directory / "probe")
+        prices = await (await stack.enter_async_context(client)).replicated("prices", Dict)
+        ring = (await members[0].ask(0))["ring"]
+        await add_row("alone")
+        for attack in ATTACKS:
+            async with start("attacker", network, directory / "attacker", attack) as attacker:
+                await attacker.ask()
+                await add_row(attack)
+                await attacker.ask("")
+        async with start("crowd", network, directory / "crowd", size) as crowd:
+            await crowd.ask()
+            await add_row("crowd")
+            rows["crowd"] |= await crowd.ask("")
+        await add_row("crowd killed")
+    return rows
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clients", type=int, default=1_000)
+    parser.add_argument("--seconds", type=float, default=5, help="duration of each row")
+    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--role", nargs="+", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    raise_descriptor_limit()
+    if options.role:
+        asyncio.run(ROLES[options.role[0]](*options.role[1:]))
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        rows = asyncio.run(run(Path(directory), options.clients, options.seconds))
+    if options.json:
+        print(json.dumps(rows))
+        return
+    print(f"{'':20}{'member: median, max (ms)':>26}{'client':>18}{'member CPU':>12}  ring")
+    for label, row in rows.items():
+        own, other = (
+            f"{row[k]['median_ms']:.1f}, {row[k]['max_ms']:.0f}" for k in ("member", "client")
+        )
+        cpu, ring = row["member"]["cpu_seconds"] / options.seconds, row["has_new_ring"]
+        print(f"{label:20}{own:>26}{other:>18}{cpu:12.0%}  {'CHANGED' if ring else 'same'}")
+
+
+if __name__ == "__main__":
+    main()

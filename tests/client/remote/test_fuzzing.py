@@ -1,0 +1,178 @@
+"""No sequence of operations that a gateway lets through may stop a member or split the members."""
+
+from contextlib import suppress
+from itertools import count
+from random import Random
+from typing import Any, get_args
+
+import pytest
+from msgspec import msgpack, structs
+
+from tests.replicated.aio.workload import Sum
+from tests.support.cases import one_in
+from unisono._base.errors import WireError
+from unisono._client.gateway.vetting import vet
+from unisono.replicated._core import operations
+from unisono.replicated._core.catalog import BUILTIN_TYPES, Catalog
+from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.operations import Attach, Batch, Detach, Forward, Open
+from unisono.replicated._core.plain_values import encode, pack
+from unisono.replicated._core.program import Parameter, Program, describe_program, find_commands
+from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._protocol.log import Entry, Participant, ViewRecord
+
+MEMBER = b"member"
+CLIENTS = [bytes([number]) * 20 for number in range(3)]
+CLASSES: dict[bytes, Any] = {name.encode(): cls for name, cls in BUILTIN_TYPES.items()}
+CLASSES |= {b"hosted": Sum, b"own": Sum}
+INTEGERS = [0, 0, 1, 1, 2, 3, 1_000, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1]
+ATOMS: list[Any] = [*INTEGERS, 2**70, None, None, True, False, 0.5, float("nan"), float("inf")]
+ATOMS += ["", "a", "a", "b", "\ud800", b"", b"a", b"\x01", b"\x01", b"\xa1a", b"\xc1", b"\x91" * 99]
+
+
+class Host:
+    """The handle of the member that hosts a class."""
+
+    def on_applied(self) -> None:
+        pass
+
+    def on_failed(self, error: Exception) -> None:
+        raise error
+
+
+class Fuzzer:
+    def __init__(self, seed: int) -> None:
+        self.random = Random(seed)
+        self.replicas = [Catalog()]
+        self.indexes = count(1)
+        self.start_view()
+        for name, cls in CLASSES.items():
+            if name != b"own":
+                self.apply(self.open(name, cls))
+        [*self.replicas[0].objects[b"hosted"].attach(Sum, Host())]
+
+    @staticmethod
+    def open(name: bytes, cls: Any) -> Open:
+        image = tuple(CommandMachine(Sum, is_verified=False).snapshot()) if cls is Sum else ()
+        return Open(name, describe_program(cls), cls is not Sum, image)
+
+    def apply(self, operation: Any) -> None:
+        data = operations.encode_operation(operation)
+        entry = Entry(next(self.indexes), b"", MEMBER, 0, (1, 1), data)
+        for replica in self.replicas:
+            replica.apply(entry)
+
+    def start_view(self) -> None:
+        index, configuration = next(self.indexes), Configuration(b"c", (), 1, 1, False, 0)
+        participant = Participant((1, 1), MEMBER, MEMBER, "member", was_behind=False)
+        for replica in self.replicas:
+            replica.start_view(index, ViewRecord(index, configuration, (participant,), (), False))
+
+    def value(self, depth: int = 2) -> Any:
+        random = self.random
+        if not depth or random.random() < 0.7:
+            return random.choice(ATOMS)
+        items = [self.value(depth - 1) for _ in range(random.choice((0, 1, 1, 2, 2, 3, 4)))]
+        deep: Any = []
+        for _ in range(random.choice((0, 27, 28, 29)) if depth == 2 else 0):
+            deep = [deep]
+        return random.choice((items, items, tuple(items), dict(enumerate(items)), deep))
+
+    def run_of(self, cls: Any) -> list[Any]:
+        name, function = self.random.choice([*find_commands(cls).items()])
+        width = max(0, function.__code__.co_argcount - 1 - self.random.choice((0, 0, 0, 1)))
+        calls = self.random.choice((1, 1, 3))
+        return [name, width, [pack(self.value()) for _ in range(calls * (width or 1))]]
+
+    def field(self, annotation: Any) -> Any:
+        """Return a value that has a fair chance of passing as `annotation`."""
+        random, origin, parts = (
+            self.random,
+            getattr(annotation, "__origin__", 0),
+            get_args(annotation),
+        )
+        if annotation in (int, bool, bytes, str, float):
+            return random.choice(
+                [
+                    each
+                    for each in ATOMS
+                    if type(each) is annotation and each not in (2**70, "\ud800")
+                ]
+            )
+        if hasattr(annotation, "__struct_fields__"):
+            return annotation(*(self.field(each.type) for each in structs.fields(annotation)))
+        if hasattr(annotation, "_fields"):
+            return [*map(self.field, annotation.__annotations__.values())]
+        if hasattr(annotation, "__metadata__"):
+            return self.field(origin)
+        if origin is list or (origin is tuple and ... in parts):
+            return [self.field(parts[0]) for _ in range(random.randrange(4))]
+        if origin is tuple:
+            return [*map(self.field, parts)]
+        return self.field(random.choice(parts)) if parts else None
+
+    def operation(self) -> Any:
+        random = self.random
+        name, cls = random.choice([*CLASSES.items()])
+        match random.randrange(8):
+            case 0:
+                return self.open(name, cls)
+            case 1:
+                commands = {random.choice(("add", "x")): (Parameter("a", self.field(bytes)),)}
+                program = Program(cls.__name__, self.field(int | None), False, commands)
+                return Open(name, msgpack.encode(program), self.field(bool), (self.field(bytes),))
+            case 2 | 3 | 4:
+                kind = random.choice(get_args(operations.Operation))
+                forged = self.field(kind)
+                return structs.replace(forged, name=name) if hasattr(forged, "name") else forged
+        runs = encode([self.run_of(cls) for _ in range(random.randint(1, 4))])
+        return Batch(name, None, self.field(int), self.field(int), 0, self.field(int), runs)
+
+    def step(self) -> None:
+        client = self.random.choice(CLIENTS)
+        row = self.replicas[0].remote_clients.rows.get(client)
+        if row is None or not row.gateway:
+            self.apply(Attach(client, row.attempt + 1 if row else 1, 1))
+        elif self.random.random() < 0.02:
+            self.apply(Detach(client, row.attempt, self.field(bool)))
+        elif self.random.random() < 0.01:
+            self.start_view()
+        else:
+            data = bytearray(operations.encode_operation(self.operation()))
+            if self.random.random() < 0.1:
+                data[self.random.randrange(len(data))] = self.random.randrange(256)
+            vetted = b""
+            with suppress(WireError):
+                vetted = vet(bytes(data))
+            self.apply(Forward(client, row.attempt, row.number + 1, vetted))
+
+    def transfer_state(self) -> None:
+        """Compare the replica that was last copied, and copy it again."""
+        records = [*self.replicas[0].snapshot()]
+        assert [*self.replicas[-1].snapshot()] == records
+        self.replicas[1:] = [Catalog()]
+        receiver = self.replicas[1].begin_restore()
+        for record in records:
+            receiver.add(record)
+        receiver.finish()
+        self.replicas[1].describe()
+
+
+def fuzz(seed: int) -> None:
+    fuzzer = Fuzzer(seed)
+    for _ in range(6):
+        for _ in range(50):
+            fuzzer.step()
+        fuzzer.transfer_state()
+
+
+@pytest.mark.parametrize("seed", one_in(8, range(8)))
+def test_members_survive_arbitrary_operations(seed: int) -> None:
+    fuzz(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+def test_members_survive_many_seeds() -> None:
+    for seed in range(100, 600):
+        fuzz(seed)

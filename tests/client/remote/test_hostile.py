@@ -1,0 +1,278 @@
+"""Clients that are slow, greedy or malicious. Time is virtual, and so is the CPU time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import count
+from typing import Any, NamedTuple
+
+import pytest
+
+import unisono
+from tests.client.remote.simulation import Members
+from unisono import ClusterError, CsError
+from unisono._client.gateway import connection, limits
+from unisono._client.gateway.server import Gateway
+from unisono._client.remote import wire
+from unisono._client.remote.dial import dialer
+from unisono._client.remote.link import Link
+from unisono.replicated import Counter, Dict, Replicated, command
+from unisono.replicated._core.operations import (
+    Attach,
+    Batch,
+    Detach,
+    ImageChunk,
+    Open,
+    Override,
+    Vote,
+    encode_operation,
+)
+from unisono.replicated._core.plain_values import encode
+from unisono.replicated._core.program import describe_program
+from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
+from unisono.testing import Cluster
+
+ADDRESS = "node1:7000"
+_secrets = count(1)
+_cpu = [0.0]
+
+
+class Work(Replicated):
+    def __init__(self) -> None:
+        self.done = 0
+
+    @command
+    def burn(self, seconds: float) -> int:
+        _cpu[0] += seconds
+        self.done += 1
+        return self.done
+
+
+class Rogue:
+    """Speaks the protocol by hand. The rogues of one simulated process share an identity."""
+
+    def __init__(self) -> None:
+        self.received: list[wire.FromMember] = []
+        self._numbers = count(1)
+        self.link: Link
+
+    @classmethod
+    async def connect(cls, *, says_hello: bool = True) -> "Rogue":
+        dial, self = dialer.get(), cls()
+        assert dial is not None
+        self.link = Link(await dial(ADDRESS), self._on_input, lambda _: None)
+        _rogues.append(self)
+        if says_hello:
+            self.send(wire.Hello(wire.VERSION, next(_secrets).to_bytes(wire.SECRET_BYTES), 1, 1))
+            await until(lambda: self.count(wire.Welcome) or not self.link.is_open)
+        return self
+
+    def send(self, *messages: wire.FromClient | bytes) -> None:
+        for each in messages:
+            self.link.core.queue(each if isinstance(each, bytes) else wire.encode_frame(each))
+        self.link.flush()
+
+    def submit(self, *operations: Any) -> None:
+        self.send(*(wire.Submit(next(self._numbers), encode_operation(op)) for op in operations))
+
+    def count(self, kind: type) -> int:
+        return sum(isinstance(each, kind) for each in self.received)
+
+    def _on_input(self) -> None:
+        while (frame := self.link.core.decoder.next()) is not None:
+            self.received.append(wire.decode_from_member(frame))
+
+
+_rogues: list[Rogue] = []
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.005)
+
+
+def batch(name: bytes, command: str, width: int, arguments: list[Any], number: int = 1) -> Batch:
+    return Batch(name, None, number, 0, 0, 0, encode([[command, width, arguments]]))
+
+
+class Scene(NamedTuple):
+    cluster: Cluster
+    gateway: Gateway
+    client: unisono.Client
+    patch: pytest.MonkeyPatch
+
+
+def beside_a_good_client(
+    test: Callable[[Scene], Awaitable[None]],
+) -> Callable[[pytest.MonkeyPatch], None]:
+    """Run a test, and check that a client of another identity stayed connected throughout."""
+
+    def run(monkeypatch: pytest.MonkeyPatch) -> None:
+        cluster = Cluster(1)
+        members = Members(cluster, {"work": Work})
+
+        async def open_client(_process: object) -> unisono.Client:
+            await (client := unisono.client(ADDRESS)).open()
+            await client.replicated("canary", Counter)
+            return client
+
+        async def main() -> None:
+            members.start()
+            await members.wait_until_synced()
+            gateway = members.gateways[1]
+            gateway.cpu_time = lambda: _cpu[0]
+            client = await cluster.spawn(1, open_client).wait()
+            (good,) = gateway.connections
+            try:
+                await test(Scene(cluster, gateway, client, monkeypatch))
+                assert await (await client.replicated("after", Counter)).add() == 1
+                assert good in gateway.connections
+            finally:
+                await client.close()
+                while _rogues:
+                    _rogues.pop().link.close("")
+
+        cluster.run(main(), hours=0.1)
+
+    run.__name__, run.__doc__ = test.__name__, test.__doc__
+    return run
+
+
+async def time_of(call: Awaitable[object]) -> float:
+    started_at = (now := asyncio.get_running_loop().time)()
+    await call
+    return now() - started_at
+
+
+@beside_a_good_client
+async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
+    someone = bytes(20)
+    cases: list[Callable[[Rogue], None]] = [
+        lambda rogue: rogue.send(b"\xff" * 8),
+        lambda rogue: rogue.send(b"\x03\0\0\0abc"),
+        lambda rogue: rogue.send(wire.Subscribe(b"x" * 2_000)),
+        lambda rogue: rogue.send(wire.Hello(wire.VERSION, bytes(32), 1, 1)),
+        lambda rogue: rogue.submit(Attach(someone, 9, 1)),
+        lambda rogue: rogue.submit(Detach(someone, 1, is_final=True)),
+        lambda rogue: rogue.submit(Open(b"x" * 2_000, describe_program(Work), False, ())),
+        lambda rogue: rogue.submit(Open(b"x", describe_program(Work), True, ())),
+        lambda rogue: rogue.submit(Open(b"x", bytes(100_000), False, ())),
+    ]
+    for misbehave in cases:
+        misbehave(rogue := await Rogue.connect())
+        await asyncio.sleep(0.1)
+        assert isinstance(refusal := rogue.received[-1], wire.Refusal)
+        assert (refusal.code, rogue.link.is_open) == (CsError.MESSAGE_ERROR, False)
+    assert scene.gateway.member.count_clients()["malformed_messages"] == len(cases)
+
+
+@beside_a_good_client
+async def test_silent_clients_are_disconnected(scene: Scene) -> None:
+    mute, idle = await Rogue.connect(says_hello=False), await Rogue.connect()
+    await asyncio.sleep(limits.HELLO_SECONDS_MAX + 2)
+    assert (mute.link.is_open, idle.link.is_open) == (False, True)
+    await asyncio.sleep(limits.SILENCE_SECONDS_MAX)
+    assert scene.gateway.counters["silent_clients"] == 2
+
+
+@pytest.mark.parametrize("limit", ["BACKLOG_BYTES_MAX", "BUFFER_BYTES_MAX"])
+def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    @beside_a_good_client
+    async def run(scene: Scene) -> None:
+        files, rogue = await scene.client.replicated("files", Dict), await Rogue.connect()
+        rogue.send(wire.Subscribe(b"files"))
+        rogue.link.set_reading(is_reading=False)
+        for _round in range(8):
+            assert await time_of(files.set("a", bytes(100_000))) < 0.1
+        await asyncio.sleep(1)
+        assert (len(scene.gateway.connections), scene.gateway.counters["slow_clients"]) == (1, 1)
+
+    monkeypatch.setattr(limits, limit, 400_000)
+    run(monkeypatch)
+
+
+@beside_a_good_client
+async def test_unread_pings_take_no_memory(scene: Scene) -> None:
+    rogue = await Rogue.connect()
+    rogue.link.set_reading(is_reading=False)
+    rogue.send(wire.encode_frame(wire.Ping()) * 12_000)
+    await asyncio.sleep(0.3)
+    assert 0 < sum(each.own_bytes + each.stalled_bytes for each in scene.gateway.connections) < 100
+
+
+@pytest.mark.parametrize(("rogues", "share"), [(1, "CONNECTION_SHARE"), (8, "IDENTITY_SHARE")])
+def test_costly_commands_get_a_share_of_the_loop(
+    rogues: int, share: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @beside_a_good_client
+    async def run(scene: Scene) -> None:
+        visits, before = await scene.client.replicated("visits", Counter), _cpu[0]
+        for rogue in [await Rogue.connect() for _ in range(rogues)]:
+            rogue.submit(*(batch(b"work", "burn", 1, [0.05], number) for number in range(200)))
+        for _round in range(20):
+            await asyncio.sleep(1)
+            assert await time_of(visits.add()) < 0.1
+        rate, burst = getattr(limits, share)
+        in_flight = rogues * limits.REQUESTS_IN_FLIGHT_MAX * 0.05
+        assert 0.9 * 20 * rate < _cpu[0] - before < 1.1 * 20 * rate + burst + in_flight
+        assert scene.gateway.counters["throttled_requests"]
+
+    run(monkeypatch)
+
+
+@beside_a_good_client
+async def test_oversized_batch_is_not_executed(scene: Scene) -> None:
+    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    sizes = COMMANDS_PER_BATCH_MAX + 1, COMMANDS_PER_BATCH_MAX
+    rogue.submit(*(batch(b"work", "burn", 1, [0] * size) for size in sizes))
+    await until(lambda: rogue.count(wire.Ack) == 2)
+    assert (await work.latest()).done == COMMANDS_PER_BATCH_MAX
+
+
+@beside_a_good_client
+async def test_one_identity_cannot_take_all_connections(scene: Scene) -> None:
+    scene.gateway.connections_max = 6
+    rogues = [await Rogue.connect() for _ in range(8)]
+    assert [each.link.is_open for each in rogues] == [True] * 5 + [False] * 3
+    assert (await scene.cluster.spawn(1, lambda _: Rogue.connect()).wait()).count(wire.Welcome)
+    assert [each.link.is_open for each in rogues[3:5]] == [True, False]
+
+
+@beside_a_good_client
+async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
+    scene.patch.setattr(connection, "REMOTE_SESSIONS_MAX", 12)
+    scene.patch.setattr(limits, "SESSIONS_GUARANTEED", 3)
+    for _ in range(20):
+        (await Rogue.connect()).link.close("")
+    assert scene.gateway.member.catalog.remote_clients.attached == 7
+    await asyncio.sleep(11)
+    assert (await Rogue.connect()).count(wire.Welcome)
+
+
+@beside_a_good_client
+async def test_client_cannot_disrupt_a_hosted_class(scene: Scene) -> None:
+    """It forges verdicts, an image and a fork, and claims that the class has no commands."""
+    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    target = scene.gateway.member.catalog.objects[b"work"]
+    rogue.submit(Open(b"work", describe_program(type("Work", (Replicated,), {})), False, ()))
+    for expected in range(1, 6):
+        assert await work.burn(0) == expected
+        state = target.state
+        rogue.submit(
+            Vote(b"work", state.verified, b"evil" * (state.position - state.verified), True),
+            ImageChunk(b"work", state.position, 0, b"\x04\0\0\0evil"),
+            ImageChunk(b"work", state.position, 1, b""),
+            Override(b"work"),
+        )
+        await asyncio.sleep(0.01)
+    assert (await work.latest()).done == scene.gateway.member.catalog.export("work")["done"] == 5
+    assert target.observer is not None
+    assert rogue.link.is_open
+
+
+@beside_a_good_client
+async def test_refused_request_is_not_resent_forever(scene: Scene) -> None:
+    scene.patch.setattr(limits, "PROGRAM_BYTES_MAX", 10)
+    async with unisono.client(ADDRESS) as client:
+        with pytest.raises(ClusterError, match="class too large"):
+            await client.replicated("large", Work)
+    scene.patch.undo()
