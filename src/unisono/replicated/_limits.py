@@ -23,6 +23,8 @@ COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
 BATCH_BYTES: Final = 64 * KIB
 """Argument size above which a batch accepts no more commands."""
+STRING_DISCOUNT: Final = 4
+"""How much less a string or bytes argument counts than a container, which takes longer to run."""
 BATCHES_IN_FLIGHT_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000

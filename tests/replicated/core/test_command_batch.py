@@ -9,7 +9,7 @@ from unisono._base.errors import UsageError, WireError
 from unisono.replicated import Replicated, command
 from unisono.replicated._core.command_batch import CommandBatch, check_runs, split_runs
 from unisono.replicated._core.plain_values import decode, encode
-from unisono.replicated._limits import BATCH_BYTES
+from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
 
 MISSING = object()
 
@@ -30,7 +30,8 @@ def test_calls_arrive_in_order_as_they_were_when_added() -> None:
 def test_batch_is_full_by_calls_or_by_bytes() -> None:
     batch = CommandBatch(calls_max=2)
     assert [batch.add("clear", (), None) for _ in range(2)] == [False, True]
-    for large in ("x" * BATCH_BYTES, b"x" * BATCH_BYTES, [b"x" * BATCH_BYTES]):
+    length = BATCH_BYTES * STRING_DISCOUNT
+    for large in ("x" * length, b"x" * length, [b"x" * BATCH_BYTES]):
         assert CommandBatch().add("put", (large,), None)
 
 

@@ -12,7 +12,7 @@ from msgspec import Raw
 
 from unisono._base.errors import WireError
 from unisono.replicated._core.plain_values import ATOMS, encode_plain
-from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX
+from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX, STRING_DISCOUNT
 
 Run: TypeAlias = list[Any]
 """`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
@@ -50,7 +50,7 @@ class CommandBatch:
         for each in arguments:
             kind = type(each)
             if kind is str or kind is bytes:
-                size += len(each)
+                size += len(each) // STRING_DISCOUNT
             elif kind not in ATOMS:
                 arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
                 size = COMMAND_BYTES + sum(map(len, arguments))
