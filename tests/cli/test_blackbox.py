@@ -12,7 +12,7 @@ import pytest
 
 from unisono._base.errors import UnisonoError
 from unisono._cli.blackbox import describe, newest_dump, request_dump, run
-from unisono._linux.process_identity import boot_id, start_ticks
+from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.formatting import NO_SIGNAL_MESSAGE
 from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry

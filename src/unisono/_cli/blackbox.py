@@ -23,7 +23,7 @@ from unisono._client.core import cs_error
 from unisono._client.daemon_status import find_process
 from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, find_instance
 from unisono._client.request import REQUEST_ID, call
-from unisono._linux.process_identity import boot_id, start_ticks
+from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory, list_dumps
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump

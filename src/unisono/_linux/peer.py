@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono._linux.credentials import peer_credentials
-from unisono._linux.process_identity import start_ticks
 from unisono._linux.syscalls import pidfd_open
+from unisono._os.process_identity import start_ticks
 
 SO_PEERSEC: Final = 31
 SO_PEERGROUPS: Final = 59

@@ -33,7 +33,10 @@ if TYPE_CHECKING:
         restore_backup,
     )
     from unisono.replicated._admin.status import StoreMember, StoreStatus
-    from unisono.replicated._aio.locks import Barrier, Leader, Leadership, Lock
+    from unisono.replicated._aio.barriers import Barrier
+    from unisono.replicated._aio.elections import Leader, Leadership
+    from unisono.replicated._aio.lock_admin import LockHolder, LockInfo
+    from unisono.replicated._aio.locks import Lock
     from unisono.replicated._core.catalog import ObjectInfo
     from unisono.replicated._core.collection_types import Counter, Queue, Set
     from unisono.replicated._core.keys.dictionary import Dict
@@ -54,7 +57,10 @@ else:
             ),
             "unisono.replicated._admin.status": ("StoreMember", "StoreStatus"),
             "unisono.replicated._core.catalog": ("ObjectInfo",),
-            "unisono.replicated._aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
+            "unisono.replicated._aio.barriers": ("Barrier",),
+            "unisono.replicated._aio.elections": ("Leader", "Leadership"),
+            "unisono.replicated._aio.lock_admin": ("LockHolder", "LockInfo"),
+            "unisono.replicated._aio.locks": ("Lock",),
             "unisono._base.errors": (
                 "Compacted",
                 "Diverged",
@@ -83,6 +89,8 @@ __all__ = [
     "Leadership",
     "LeaseExpired",
     "Lock",
+    "LockHolder",
+    "LockInfo",
     "LockLost",
     "ObjectInfo",
     "Put",

@@ -9,8 +9,6 @@ OPERATIONS_BYTES_MAX: Final = 4 * MIB
 """Maximum total size of one replica's pending operations. Further writers wait."""
 READ_ROUNDS_MAX: Final = 1_024
 """Maximum number of one replica's reads that await confirmation. Further ones use the log."""
-BARRIERS_REMEMBERED_MAX: Final = 10_000
-"""Number of barriers whose generation is remembered. The least recently opened is discarded."""
 WRITERS_REMEMBERED_MAX: Final = 1_024
 """Number of clients whose uncollected results an object keeps. The least recent is discarded."""
 
@@ -37,8 +35,29 @@ CHANGES_UNREAD_MAX: Final = 100_000
 """Maximum number of unread changes per `changes()` iterator before it fails."""
 SESSIONS_MAX: Final = 1_024
 """Number of clients whose last request is remembered. The longest absent is discarded."""
+
+# -- locks -----------------------------------------------------------------------------------------
 LOCK_REQUESTS_MAX: Final = 50_000
-"""Maximum number of locks that one member holds or awaits. Further requests are rejected."""
+"""Maximum number of locks that one process holds or awaits. Further requests are rejected."""
+LOCK_NAME_CHARS_MAX: Final = 1_024
+LEADER_VALUE_BYTES_MAX: Final = 2 * KIB
+LOCK_COMMANDS_PER_BATCH_MAX: Final = 128
+"""Even with the longest names and values, so many commands fit into one operation."""
+PERMITS_MAX: Final = 2**31
+LEASE_SECONDS_MAX: Final = 1e15
+"""A bound that only keeps the sums of durations finite."""
+LOCK_PAGE_ROWS: Final = 256
+"""Number of locks that one query returns. A lock with a long name or many holders counts more."""
+HOLDERS_LISTED_MAX: Final = 4_096
+PARTIES_REMEMBERED_MAX: Final = 50_000
+"""Number of parties that have passed a barrier without confirming it. The oldest is discarded."""
+REMOTE_LEASE_SECONDS_MAX: Final = 300.0
+"""Maximum lease plus grace period of a remote client, since the longest sets the lock delay."""
+REMOTE_LOCK_BYTES_MAX: Final = 8 * MIB
+"""Maximum size of one remote client's tickets: about 20,000, which still fit into one frame."""
+REMOTE_LOCK_BYTES_TOTAL_MAX: Final = 128 * MIB
+REMOTE_LOCK_BYTES_MODEST: Final = 8 * KIB
+"""Size of its tickets up to which a remote client may use the second half of that total."""
 
 QUOTA_BYTES: Final = 1_024 * MIB
 """The default for the memory that all objects of a cluster may occupy on each member."""

@@ -11,7 +11,8 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono.replicated._aio.leases import Coordinator
+from unisono.replicated._aio.coordinator import Coordinator
+from unisono.replicated._aio.leases import Request
 from unisono.replicated._aio.member import Member
 
 _FINISHED: Final = "unisono.lock/finished"
@@ -34,9 +35,8 @@ async def wait_until_dispensable(member: Member, timeout: float | None) -> None:
             coordinator = await member.locks.try_open()
         if coordinator is None:
             return
-        table = coordinator.table
         async with asyncio.timeout(timeout or coordinator.lease):
-            await table.arrive(_FINISHED, 0, _PARTIES)
+            await _announce(member, coordinator, _FINISHED)
         while not member.locks.lacks_majority:
             async with asyncio.timeout(coordinator.lease):
                 if await _try_to_leave(member, coordinator):
@@ -45,32 +45,42 @@ async def wait_until_dispensable(member: Member, timeout: float | None) -> None:
             await asyncio.sleep(random.uniform(1, 2) * _POLL_SECONDS)
 
 
+async def _announce(member: Member, coordinator: Coordinator, name: str) -> Request:
+    """Arrive at a barrier, and wait until that is committed or there is no majority."""
+    request = coordinator.arrive(name, _PARTIES)
+    while not (request.is_queued or request.end_reason or member.locks.lacks_majority):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_POLL_SECONDS):
+                await request.wait()
+    return request
+
+
 async def _try_to_leave(member: Member, coordinator: Coordinator) -> bool:
     """Announce the departure and then check it, so that two members cannot rely on each other."""
-    table = coordinator.table
     while member.driver.core.view is None:
         if member.locks.lacks_majority:
             return True
         await asyncio.sleep(_POLL_SECONDS)
     if _is_needed(member, coordinator):
         return False
-    await table.arrive(_LEAVING, 0, _PARTIES)
+    leaving = await _announce(member, coordinator, _LEAVING)
     if not _is_needed(member, coordinator):
         return True
-    await table.depart(_LEAVING, 0)
+    leaving.release()
+    await coordinator.wait_for_release(leaving, coordinator.lease)
     return False
 
 
 def _is_needed(member: Member, coordinator: Coordinator) -> bool:
-    view, table = member.driver.core.view, coordinator.table
+    view, table = member.driver.core.view, member.catalog.locks
     if view is None:
         return True
-    others = {each.client.hex(): each.member for each in view.record.participants}
+    others = {each.client: each.member for each in view.record.participants}
     me = others.pop(coordinator.client, None)
     configuration = view.record.configuration
     if all(voter.id != me for voter in configuration.voters):
         return False
-    staying = {each for key, each in others.items() if not table.is_waiting(_LEAVING, 0, key)}
-    is_anyone_busy = not all(table.is_waiting(_FINISHED, 0, key) for key in others)
+    staying = {each for key, each in others.items() if key not in table.list_parties(_LEAVING)}
+    is_anyone_busy = bool(others.keys() - table.list_parties(_FINISHED))
     has_lagging = bool(view.record.lagging)  # it may be a member that is still joining
     return (is_anyone_busy or has_lagging) and not configuration.has_majority(staying)

@@ -28,9 +28,10 @@ from unisono._client.remote.dial import dialer
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager
-from unisono._linux.lease_host import ProcessIdentity, lease_host
+from unisono._linux.process_table import process_table
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._os.entropy import source as entropy
+from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.wall_clock import clock as wall_clock
 from unisono.ais._client.aio.backend import opener as ais_opener
 from unisono.replicated._aio.store import store_factory
@@ -655,7 +656,8 @@ class Cluster:
         context.run(dialer.set, partial(self._clients.dial, process))
         context.run(listener.set, partial(self._clients.listen, process))
         context.run(wall_clock.set, wall_time)
-        context.run(lease_host.set, self._create_host(process))
+        context.run(lease_host.set, host := self._create_host(process))
+        context.run(process_table.set, host)
         context.run(run_inline.set, True)
         if process is not None:
             context.run(store_factory.set, partial(self._disks[process.node].open_store, process))

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable, Mapping
 
-from unisono._linux.lease_host import LeaseHost, ProcessIdentity
+from unisono._linux.process_table import ProcessTable
+from unisono._os.lease_host import LeaseHost, ProcessIdentity
 from unisono.testing.process import ProcessState
 
 
-class SimulatedHost(LeaseHost):
+class SimulatedHost(LeaseHost, ProcessTable):
     """A node during one boot, as seen by one of its processes."""
 
     def __init__(
@@ -31,11 +32,11 @@ class SimulatedHost(LeaseHost):
 
     def is_running(self, process: ProcessIdentity) -> bool:
         """Return True if the process has not been killed."""
-        return any(
-            each.is_alive and (each.node, each.pid) == (self._node, process.pid)
+        return not self.has_exited(process.pid)
+
+    def has_exited(self, pid: int) -> bool:
+        """Return True if the process has been killed."""
+        return not any(
+            each.is_alive and (each.node, each.pid) == (self._node, pid)
             for each in self._processes.values()
         )
-
-    def has_exited(self, process: ProcessIdentity) -> bool:
-        """Return True if the process has been killed."""
-        return not self.is_running(process)

@@ -1,50 +1,42 @@
 """Real coordinators and lock tables on a model of the log, whose links the test controls.
 
-Unlike a ring, the model can delay each direction of each member's link by any amount.
+Unlike a ring, the model can delay each direction of each link by any amount.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from inspect import unwrap
-from itertools import count
+from contextvars import copy_context
+from functools import partial
 from types import SimpleNamespace
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, NoReturn, cast
 
-from unisono._linux.lease_host import LeaseHost, ProcessIdentity
-from unisono.replicated import Lock
-from unisono.replicated._aio.leases import Coordinator
-from unisono.replicated._core.coordination import Coordination
+from unisono._client.aio.object_api import ObjectApi
+from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
+from unisono.replicated._aio.lease_expiry import LeaseExpiry
+from unisono.replicated._aio.lock_client import LockClient
+from unisono.replicated._core.lock_messages import Notification
+from unisono.replicated._core.lock_table import LockTable
+from unisono.replicated._core.operations import Locking, decode_operation
+from unisono.replicated._core.remote_clients import REMOTE_ID_BYTES
+from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.configuration import TOKEN_GAP
+from unisono.replicated._protocol.log import Entry
 
 LEASE = 10.0
 LATENCY = 0.001
 
 
 class Operation(NamedTuple):
-    client: str
-    name: str
-    arguments: tuple[Any, ...]
-    result: asyncio.Future[Any] | None = None
+    """An entry of the model log. One without a client is a forced view."""
+
+    client: bytes = b""
+    data: bytes = b""
+    callback: CommitCallback | None = None
 
 
-def forced_view(index: int) -> Operation:
-    view = SimpleNamespace(is_forced=True)
-    return Operation("", "_on_view", (index, view))
-
-
-def execute(table: Coordination, index: int, operation: Operation, token_base: int = 0) -> Any:
-    """Run a command or hook as the entry at `index`."""
-    link = cast(Any, table._link)
-    link.context = SimpleNamespace(
-        writer=(1, 1), writer_name=operation.client, index=index, token_base=token_base
-    )
-    link.journal.open()
-    try:
-        return unwrap(getattr(Coordination, operation.name))(table, *operation.arguments)
-    finally:
-        link.journal.close()
-        link.context = None
+def forced_view(cluster: bytes = b"cluster") -> Any:
+    return SimpleNamespace(is_forced=True, configuration=SimpleNamespace(cluster=cluster))
 
 
 class SkewedHost(LeaseHost):
@@ -63,8 +55,9 @@ class SkewedHost(LeaseHost):
 
 class ModelLog:
     def __init__(self) -> None:
-        self.entries = [forced_view(1)]
+        self.entries = [Operation()]
         self.members: list[ModelMember] = []
+        self.process_count = 0
 
     def append(self, operation: Operation) -> None:
         self.entries.append(operation)
@@ -76,10 +69,11 @@ class ModelLog:
         kept = survivor.executed
         for member in self.members:
             member.is_connected &= member.executed <= kept
-            member.sent = 0
-            member.sending.schedule()
+            for process in member.processes.values():
+                process.sent = 0
+                process.sending.schedule()
         del self.entries[kept:]
-        self.append(forced_view(kept + 1))
+        self.append(Operation())
 
 
 class Link:
@@ -103,83 +97,153 @@ class Link:
         self._deliver()
 
 
-class ModelMember:
+class ModelProcess(ObjectApi):
+    """A user of locks. It is also its own `Session`, as far as locks need one."""
+
+    error = None
+    is_stopping = lacks_majority = False
+    node_id = 1
+
+    def __init__(self, member: "ModelMember", log: ModelLog, host: SkewedHost, size: int) -> None:
+        super().__init__()
+        log.process_count += 1
+        self.client = log.process_count.to_bytes(size)
+        self.host = host
+        self.member = member
+        self.sent = 0
+        self.sending = Link(self._send)
+        self.on_synced: list[object] = []
+        self.on_ended: list[object] = []
+        self.pending: deque[Operation] = deque()
+        self._log = log
+        self._context = copy_context()
+        self._context.run(lease_host.set, host)
+        self._locks = self._context.run(LockClient, cast(Any, self), self._query_timeout)
+        self.coordinator = self._locks._coordinator
+        member.processes[self.client] = self
+
+    async def _query_timeout(self) -> float:
+        return (LEASE - 2) / 2
+
+    async def _lock_client(self) -> LockClient:
+        return self._locks
+
+    async def _shared_session(self, *_: object, **__: object) -> NoReturn:
+        raise NotImplementedError
+
+    _mergeable_session = _shared_session
+
+    def subscribe(self, _subscriber: object) -> None:
+        pass
+
+    def explain_unavailability(self) -> str:
+        return "the link is stalled"
+
+    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
+        self.member.table.listeners[self.client] = lambda each: self.deliver(
+            partial(listener, each)
+        )
+
+    def deliver(self, event: Callable[[], object]) -> None:
+        event()
+
+    def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
+        self.pending.append(Operation(self.client, operations[0], callback))
+        self.sending.schedule()
+
+    def _send(self) -> None:
+        if self.member.is_connected:
+            logged = {id(each) for each in self._log.entries[self.member.executed :]}
+            for operation in [*self.pending][self.sent :]:
+                if id(operation) not in logged:
+                    self._log.append(operation)
+            self.sent = len(self.pending)
+
+
+class ModelMember(ModelProcess):
     """A member that starts by replaying the log."""
 
     def __init__(self, log: ModelLog, rate: float = 1.0, offset: float = 0.0) -> None:
-        self.client = f"{len(log.members):04}"
-        self.host = SkewedHost(rate, offset)
         self.is_connected = True
-        self.lacks_majority = False
-        self.executed = self.sent = self._token_base = 0
-        self.sending, self.receiving = Link(self._send), Link(self._receive)
-        self.table = Coordination()
-        self.table._link.driver = cast(Any, self)
-        self._log = log
-        self._pending: deque[Operation] = deque()
+        self.executed = self._token_base = 0
+        self.table = LockTable()
+        self.catalog = SimpleNamespace(locks=self.table)
+        self.processes: dict[bytes, ModelProcess] = {}
+        self.receiving = Link(self._receive)
+        super().__init__(self, log, SkewedHost(rate, offset), 16)
+        self.expiry = self._context.run(LeaseExpiry, cast(Any, self), self._locks.query_lease)
         self._receive()
         log.members.append(self)
-        self.coordinator = Coordinator(self.table, self, self.host, self.client, 1, LEASE, count(1))
-
-    def lock(self, name: str = "job", *, grace: float = 2.0, ttl: float | None = None) -> Lock:
-        async def get_client() -> Any:
-            return self
-
-        return Lock(get_client, name, ttl=ttl, lease=None, grace=grace)
-
-    async def open(self) -> Coordinator:
-        return self.coordinator
-
-    async def try_open(self) -> Coordinator:
-        return self.coordinator
-
-    def is_present(self, client: str) -> bool:
-        return True
-
-    def submit(self, name: str, arguments: tuple[Any, ...]) -> asyncio.Future[Any]:
-        result = asyncio.get_running_loop().create_future()
-        self._pending.append(Operation(self.client, name, arguments, result))
-        self.sending.schedule()
-        return result
-
-    def _send(self) -> None:
-        if self.is_connected:
-            logged = {id(each) for each in self._log.entries[self.executed :]}
-            for operation in [*self._pending][self.sent :]:
-                if id(operation) not in logged:
-                    self._log.append(operation)
-            self.sent = len(self._pending)
 
     def _receive(self) -> None:
-        for operation in self._log.entries[self.executed :] if self.is_connected else ():
+        for client, data, callback in (
+            self._log.entries[self.executed :] if self.is_connected else ()
+        ):
             self.executed += 1
-            self._token_base += TOKEN_GAP * (operation.name == "_on_view")
-            result = execute(self.table, self.executed, operation, self._token_base)
-            if operation.client == self.client and operation.result is not None:
-                self._pending.popleft()
-                self.sent = max(self.sent - 1, 0)
-                operation.result.set_result(result)
+            if not client:
+                self._token_base += TOKEN_GAP
+                self.table.start_view(self.executed, forced_view(), self.table.accounts)
+                continue
+            entry = Entry(self.executed, b"", client, 0, (1, 1), data)
+            self.table.apply(
+                entry, cast(Locking, decode_operation(data)).commands, self._token_base
+            )
+            if callback is not None and (process := self.processes.get(client)):
+                process.pending.popleft()
+                process.sent = max(process.sent - 1, 0)
+                process.deliver(partial(callback, None))
+
+
+class ModelClient(ModelProcess):
+    """A remote client, which has its own clock and hears from its member with a delay."""
+
+    def __init__(self, member: ModelMember, rate: float = 1.0, offset: float = 0.0) -> None:
+        self.receiving = Link(self._receive)
+        self._inbox: deque[Callable[[], object]] = deque()
+        super().__init__(member, member._log, SkewedHost(rate, offset), REMOTE_ID_BYTES)
+        member.table.report_standing(self.client)
+
+    def deliver(self, event: Callable[[], object]) -> None:
+        self._inbox.append(event)
+        self.receiving.schedule()
+
+    def _receive(self) -> None:
+        while self._inbox:
+            self._inbox.popleft()()
 
 
 class Exclusion:
-    """A resource that records overlapping holders, and fencing tokens that fail to increase."""
+    """A resource that records holders that must not overlap, and fencing tokens out of order."""
 
-    def __init__(self) -> None:
+    def __init__(self, permits: int = 1) -> None:
         self.tokens: list[int] = []
         self.violations: list[str] = []
-        self._inside: set[int] = set()
+        self.most_inside = 0
+        self._permits = permits
+        self._inside: dict[int, bool] = {}
+        self._last_exclusive = 0
 
-    async def hold(self, token: int, seconds: float, clean_up_seconds: float) -> None:
+    async def hold(
+        self, token: int, seconds: float, clean_up_seconds: float, *, shared: bool = False
+    ) -> None:
         """Use the resource. If cancelled, keep using it for `clean_up_seconds`."""
-        if self._inside or token <= max(self.tokens, default=0):
+        if shared:
+            is_valid = all(self._inside.values()) and token > self._last_exclusive
+        elif self._permits > 1:  # simultaneous holders may hear of their grants in any order
+            is_valid = len(self._inside) < self._permits
+        else:
+            is_valid = not self._inside and token > max(self.tokens, default=0)
+            self._last_exclusive = token
+        if not is_valid or token in self.tokens:
             now = asyncio.get_running_loop().time()
             self.violations.append(f"{token} at {now}: {self._inside} inside, after {self.tokens}")
         self.tokens.append(token)
-        self._inside.add(token)
+        self._inside[token] = shared
+        self.most_inside = max(self.most_inside, len(self._inside))
         try:
             await asyncio.sleep(seconds)
         except asyncio.CancelledError:
             await asyncio.sleep(clean_up_seconds)
             raise
         finally:
-            self._inside.discard(token)
+            self._inside.pop(token, None)

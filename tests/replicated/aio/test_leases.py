@@ -2,24 +2,31 @@
 
 import asyncio
 import sys
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from random import Random
+from types import FrameType
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from tests.replicated.aio.lease_model import (
     LEASE,
     Exclusion,
+    ModelClient,
     ModelLog,
     ModelMember,
-    Operation,
-    execute,
+    ModelProcess,
 )
-from unisono import UsageError
+from unisono import ClusterTimeout
 from unisono.replicated import LockLost
-from unisono.replicated._core.coordination import Coordination
+from unisono.replicated._aio import lease_expiry
+from unisono.replicated._aio.coordinator import Claim
+from unisono.replicated._aio.leases import LeaseSession
+from unisono.replicated._core.lock_messages import Break, Mode
+from unisono.replicated._core.lock_records import LockQueue
+from unisono.replicated._core.lock_table import LockTable
 from unisono.testing import Cluster
 
 GRACE = 3.0
@@ -29,59 +36,130 @@ def run(main: Coroutine[Any, Any, None]) -> None:
     Cluster(1, daemons=False).run(main, hours=1)
 
 
-async def contend(member: ModelMember, exclusion: Exclusion, random: Random) -> None:
+async def contend(process: ModelProcess, exclusion: Exclusion, kind: str, random: Random) -> None:
     while True:
+        shared, ttl = kind == "shared" and random.random() < 0.6, random.choice((None, None, 4.0))
+        lock = process.lock("job", shared=shared, grace=GRACE, ttl=ttl)
+        if kind == "semaphore":
+            lock = process.semaphore("job", 2, grace=GRACE, ttl=ttl)
         with suppress(LockLost):
-            lock = member.lock(grace=GRACE, ttl=random.choice((None, None, None, 4.0)))
             async with lock:
-                seconds = random.choice((0.1, LEASE / 2, 4 * LEASE))
-                await exclusion.hold(lock.token, seconds, 0.99 * GRACE / member.host.rate)
+                seconds, clean_up = random.choice((0.1, LEASE / 2, 4 * LEASE)), 0.99 * GRACE
+                await exclusion.hold(
+                    lock.token, seconds, clean_up / process.host.rate, shared=shared
+                )
 
 
-async def run_random_faults(seed: int) -> None:
-    random, log, exclusion = Random(seed), ModelLog(), Exclusion()
-    running: dict[ModelMember, asyncio.Task[None]] = {}
-    for _ in range(30):
-        while len(members := [each for each in running if each.is_connected]) < 3:
-            added = ModelMember(log, random.choice((1.0, 1.1)), random.uniform(0, 1e6))
-            running[added] = asyncio.create_task(contend(added, exclusion, random))
-        member, fault = random.choice(members), random.random()
-        if fault < 0.1:
-            member.is_connected = False
-            running.pop(member).cancel()
-        elif fault < 0.3:
-            member.receiving.stall(LEASE * 3)
-            await asyncio.sleep(random.uniform(0, LEASE * 3))
-            log.lose_entries(member)
-            member.receiving.stall(0)
-        else:
-            links = [member.sending, member.receiving]
-            for link in random.sample(links, random.randint(1, 2)):
-                link.stall(random.uniform(0, LEASE * 2.5))
-        await asyncio.sleep(random.uniform(0, LEASE))
+async def inject_fault(log: ModelLog, process: ModelMember | ModelClient, random: Random) -> None:
+    fault, member = random.random(), process.member
+    if fault < 0.1:
+        member.is_connected = False
+    elif fault < 0.25:
+        member.receiving.stall(LEASE * 3)
+        await asyncio.sleep(random.uniform(0, LEASE * 3))
+        log.lose_entries(member)
+        member.receiving.stall(0)
+    elif fault < 0.45:
+        with suppress(ClusterTimeout):
+            await process.break_lock("job")
+    else:
+        for link in random.sample([process.sending, process.receiving], random.randint(1, 2)):
+            link.stall(random.uniform(0, LEASE * 2.5))
+
+
+def run_random_faults(seed: int, kind: str) -> Exclusion:
+    """Let two members and a client of each contend, and return the resource."""
+    random, log, exclusion = Random(seed), ModelLog(), Exclusion(2 if kind == "semaphore" else 1)
+    running: dict[ModelMember | ModelClient, asyncio.Task[None]] = {}
+
+    async def main() -> None:
+        for _ in range(24):
+            while len(processes := [each for each in running if each.member.is_connected]) < 4:
+                member = ModelMember(log, random.choice((1.0, 1.1)), random.uniform(0, 1e6))
+                client = ModelClient(member, random.choice((1.0, 1.1)), random.uniform(0, 1e6))
+                for each in (member, client):
+                    running[each] = asyncio.create_task(contend(each, exclusion, kind, random))
+            await inject_fault(log, random.choice(processes), random)
+            await asyncio.sleep(random.uniform(0, LEASE))
+
+    run(main())
+    return exclusion
+
+
+KINDS = ("exclusive", "shared", "semaphore")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_holders_never_conflict_under_random_faults(kind: str) -> None:
+    exclusion = run_random_faults(0, kind)
     assert not exclusion.violations
     assert len(exclusion.tokens) >= 3
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_holders_never_overlap_under_random_faults(seed: int) -> None:
-    run(run_random_faults(seed))
+    assert (exclusion.most_inside > 1) == (kind != "exclusive")
 
 
 @pytest.mark.long
-def test_holders_never_overlap_for_many_seeds() -> None:
-    for seed in range(3, 40):
-        run(run_random_faults(seed))
+@pytest.mark.parametrize("kind", KINDS)
+def test_holders_never_conflict_for_many_seeds(kind: str) -> None:
+    for seed in range(1, 13):
+        assert not run_random_faults(seed, kind).violations, seed
+
+
+def _force_breaks(
+    table: LockTable, client: bytes, command: Any, real: Any = LockTable._administer
+) -> None:
+    real(table, client, replace(command, is_forced=True) if type(command) is Break else command)
+
+
+def _confirm_late(session: LeaseSession, _sent_at: float, real: Any = LeaseSession.confirm) -> None:
+    real(session, session.coordinator.now())
+
+
+def _admit_readers(queue: LockQueue, mode: Mode, real: Any = LockQueue.admits) -> bool:
+    return mode is Mode.SHARED or real(queue, mode)
+
+
+BUGS: dict[str, tuple[str, object, str, object]] = {
+    "break does not wait": ("exclusive", LockTable, "_administer", _force_breaks),
+    "lease counts from the commit": ("exclusive", LeaseSession, "confirm", _confirm_late),
+    "clock rates are ignored": ("exclusive", lease_expiry, "CLOCK_RATE_RATIO_MAX", 1.0),
+    "readers join a writer": ("shared", LockQueue, "admits", _admit_readers),
+    "a permit too many": ("semaphore", LockQueue, "admits", lambda self, _: len(self.holders) < 3),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS)
+def test_model_catches_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    kind, owner, attribute, replacement = BUGS[bug]
+    monkeypatch.setattr(owner, attribute, replacement)
+    assert any(run_random_faults(seed, kind).violations for seed in range(13))
+
+
+def test_paused_client_loses_its_lock_although_its_member_is_healthy() -> None:
+    async def main() -> None:
+        member = ModelMember(ModelLog())
+        client, loop = ModelClient(member), asyncio.get_running_loop()
+        lock = client.lock("job", grace=GRACE)
+        await lock.acquire()
+        client.sending.stall(1_000)
+        await lock.lost()
+        lost_at = loop.time()
+        await member.lock("job").acquire()
+        assert GRACE < loop.time() - lost_at < GRACE + 2
+
+    run(main())
 
 
 def test_suspended_holder_loses_lock_even_if_a_renewal_then_commits() -> None:
     async def main() -> None:
         member = ModelMember(ModelLog())
-        lock = member.lock()
+        lock = member.lock("job")
         await lock.acquire()
         member.host.offset += LEASE  # the event loop's clock does not count a suspension
         assert not lock.is_held
-        member.coordinator.request("lock/job", lock._acquired.session.terms, None, waits=True)
+        member.coordinator.request(
+            Claim("lock/job"), lock._acquired.session.terms, None, waits=True
+        )
         await asyncio.sleep(0.01)
         assert not lock.is_held
         assert "lease expired" in await lock.lost()
@@ -95,7 +173,7 @@ def test_grant_from_before_lost_entries_is_not_used() -> None:
     async def main() -> None:
         log = ModelLog()
         first, lagging, unknown = (ModelMember(log) for _ in range(3))
-        held, stale, newer = first.lock(), lagging.lock(), unknown.lock()
+        held, stale, newer = first.lock("job"), lagging.lock("job"), unknown.lock("job")
         await held.acquire()
         waiting = asyncio.create_task(stale.acquire())
         await asyncio.sleep(0.1)
@@ -123,9 +201,9 @@ def test_forced_view_delays_grants_but_keeps_known_holders() -> None:
         async with member.lock("kept") as kept:
             log.lose_entries(member)
             began = loop.time()
-            assert not await member.lock().acquire(wait=False)
+            assert not await member.lock("job").acquire(wait=False)
             await asyncio.sleep(5)
-            async with member.lock(grace=30):
+            async with member.lock("job", grace=30):
                 assert loop.time() - began == pytest.approx((LEASE + 30) * 1.1, abs=0.1)
                 assert kept.is_held
 
@@ -135,7 +213,7 @@ def test_forced_view_delays_grants_but_keeps_known_holders() -> None:
 def test_idle_member_sends_no_renewals() -> None:
     async def main() -> None:
         log = ModelLog()
-        async with ModelMember(log).lock():
+        async with ModelMember(log).lock("job"):
             await asyncio.sleep(LEASE)
         length = len(log.entries)
         await asyncio.sleep(10 * LEASE)
@@ -144,53 +222,45 @@ def test_idle_member_sends_no_renewals() -> None:
     run(main())
 
 
-def test_hand_over_cost_is_independent_of_waiters_and_other_locks() -> None:
-    def count_lines(crowd: int) -> int:
-        lines = 0
+def count_lines(crowd: int, action: Callable[[Any, Any], Coroutine[Any, Any, Any]]) -> int:
+    """Count the lines that `action` runs beside waiters and held locks of many clients."""
+    lines = 0
 
-        def trace(*_: object) -> Any:
-            nonlocal lines
-            lines += 1
-            return trace
+    def trace(frame: FrameType, *_: object) -> Any:
+        nonlocal lines
+        lines += frame.f_globals["__name__"].startswith("unisono.replicated")
+        return trace
 
-        async def main() -> None:
-            member = ModelMember(ModelLog())
-            holder = member.lock()
-            await holder.acquire()
-            waiters = [asyncio.create_task(member.lock().acquire()) for _ in range(crowd)]
-            await asyncio.gather(*(member.lock(f"other {n}").acquire() for n in range(crowd)))
-            await asyncio.sleep(0.01)
-            previous = sys.gettrace()
-            sys.settrace(trace)
-            try:
-                holder.release()
-                await waiters[0]
-            finally:
-                sys.settrace(previous)
+    async def main() -> None:
+        member = ModelMember(ModelLog())
+        holder = ModelClient(member).lock("job")
+        await holder.acquire()
+        waiters = [asyncio.create_task(ModelClient(member).lock("job").acquire())]
+        await asyncio.sleep(0.01)
+        clients = [ModelClient(member) for _ in range(crowd)]
+        waiters += [asyncio.create_task(each.lock("job").acquire()) for each in clients]
+        await asyncio.gather(*(member.lock(f"{n}").acquire() for n in range(3 * crowd)))
+        await asyncio.sleep(0.01)
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            await action(holder, waiters[0])
+        finally:
+            sys.settrace(previous)
 
-        run(main())
-        return lines
-
-    assert count_lines(200) < 1.1 * count_lines(5)
-
-
-def test_queue_stays_in_order_when_waiters_leave() -> None:
-    table, origin = Coordination(), ("", 1, 0)
-    for number in range(1, 7):
-        execute(table, number, Operation("a", "enter", ("job", number, True, 1, 1.0, origin)))
-    holders = []
-    for number in (3, 6, 1, 1, 2, 4, 5):
-        execute(table, 10, Operation("a", "leave", (number,)))
-        holder = table.find_holder("job")
-        holders.append(holder and (holder.ticket, holder.token))
-    first, second = ("a/1", 1), ("a/2", 10)
-    assert holders == [first, first, second, second, ("a/4", 11), ("a/5", 12), None]
-    assert (table._locks, table._requests, table._sessions) == ({}, {}, {})
+    run(main())
+    return lines
 
 
-@pytest.mark.parametrize(
-    ("seconds", "origin"), [(float("nan"), ("", 1, 0)), ("1", ("", 1, 0)), (1.0, ("", "1"))]
-)
-def test_malformed_request_is_rejected(seconds: object, origin: object) -> None:
-    with pytest.raises(UsageError, match="malformed lock request"):
-        execute(Coordination(), 1, Operation("a", "enter", ("job", 1, True, 1, seconds, origin)))
+async def hand_over(holder: Any, waiter: Any) -> None:
+    holder.release()
+    await waiter
+
+
+async def renew(holder: Any, _waiter: Any) -> None:
+    await holder.check()
+
+
+@pytest.mark.parametrize("action", [hand_over, renew])
+def test_cost_is_independent_of_sessions_waiters_and_held_locks(action: Any) -> None:
+    assert count_lines(100, action) == count_lines(3, action) > 100

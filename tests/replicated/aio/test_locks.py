@@ -18,9 +18,8 @@ from tests.replicated.aio.lease_model import Exclusion, SkewedHost
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
-from unisono._linux.lease_host import lease_host
+from unisono._os.lease_host import lease_host
 from unisono.replicated import Counter, Leadership, Lock, LockLost
-from unisono.replicated._core import coordination
 from unisono.testing import Cluster, Process
 
 FOREVER = 10_000
@@ -381,9 +380,7 @@ def test_lock_is_free_everywhere_once_its_block_has_ended() -> None:
             for holder, other in permutations(nodes, 2):
                 async with holder.lock("job"):
                     pass
-                assert (await (await holder._lock_client()).open()).table.find_holder(
-                    "lock/job"
-                ) is None
+                assert not (await holder._member()).catalog.locks.accounts
                 async with AsyncExitStack() as stack:
                     lock = other.lock("job")
                     assert await lock.acquire(wait=False)
@@ -546,7 +543,7 @@ def test_partitioned_leader_steps_down_a_grace_period_before_it_is_replaced() ->
     cluster.run(main(), hours=0.05)
     (_, first), (stepped_down_at, nobody), (_, follower) = seen[1][:3]
     _, (elected_at, second) = seen[2][:2]
-    assert (first.is_me, nobody, follower.is_me) == (True, (None, 0, False), False)
+    assert (first.is_me, nobody, follower.is_me) == (True, (None, 0, False, None), False)
     assert second.token > first.token
     assert elected_at - stepped_down_at > 5
 
@@ -597,22 +594,6 @@ def test_cancelled_waiter_does_not_count_at_barrier() -> None:
             await asyncio.gather(barrier.wait(), barrier.wait())
 
     cluster.run(main(), hours=0.05)
-
-
-def test_idle_barriers_are_discarded_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(coordination, "BARRIERS_REMEMBERED_MAX", 3)
-    cluster = Cluster(1)
-
-    async def main() -> None:
-        async with cluster.connect(1) as node:
-            waiting = asyncio.ensure_future(node.barrier("awaited", 2).wait())
-            for number in range(10):
-                await node.barrier(f"job {number}", 1).wait()
-            table = (await (await node._lock_client()).open()).table
-            assert [*table._barriers] == ["awaited", "job 8", "job 9"]
-            await asyncio.gather(waiting, node.barrier("awaited", 2).wait())
-
-    cluster.run(main(), hours=0.01)
 
 
 def test_barrier_waiter_rejoins_after_partition() -> None:

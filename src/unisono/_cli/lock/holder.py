@@ -15,7 +15,7 @@ from unisono._cli.lock import statuses
 from unisono._cli.lock.signals import FORWARDED, die_from, watch_signals
 from unisono._client.aio.node import Node
 from unisono._linux import guardian
-from unisono._linux.lease_host import lease_host
+from unisono._os.lease_host import lease_host
 from unisono._runtime.cli_arguments import EXIT_USAGE
 from unisono.replicated._aio.locks import Lock
 from unisono.replicated._aio.member import Member

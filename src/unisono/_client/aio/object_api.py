@@ -10,10 +10,13 @@ from unisono._base.limits import GRACE_SECONDS
 from unisono._client.member_options import reject_file_argument
 
 if TYPE_CHECKING:
+    from unisono.replicated._aio.barriers import Barrier
+    from unisono.replicated._aio.elections import Leader, Leadership
     from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.interfaces import OpenObject
+    from unisono.replicated._aio.lock_admin import LockInfo
     from unisono.replicated._aio.lock_client import LockClient
-    from unisono.replicated._aio.locks import Barrier, Leader, Lock
+    from unisono.replicated._aio.locks import Lock
     from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
     from unisono.replicated._aio.session import Session
     from unisono.replicated._core.replicated_object import Replicated
@@ -75,6 +78,7 @@ class ObjectApi(ABC):
         self,
         name: str,
         *,
+        shared: bool = False,
         ttl: float | None = None,
         lease: float | None = None,
         grace: float = GRACE_SECONDS,
@@ -85,6 +89,8 @@ class ObjectApi(ABC):
 
         Args:
             name: The name of the lock.
+            shared: Whether to hold the lock together with other shared holders. Requests are
+                granted in FIFO order, so a waiting exclusive request holds up later shared ones.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
             lease: How long the holder continues without a committed renewal, in seconds. The
                 default, derived from the ring's timeouts, outlasts the failure of another member.
@@ -98,15 +104,96 @@ class ObjectApi(ABC):
         """
         from unisono.replicated._aio.locks import Lock
 
-        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace)
+        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace, shared=shared)
+
+    def semaphore(
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl: float | None = None,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
+    ) -> Lock:
+        """Create a cluster-wide semaphore, of which `async with` acquires one permit.
+
+        Semaphores and locks share their names, and a lock counts as a semaphore with one permit.
+        Acquiring raises `UsageError` while the name is held or awaited with another number.
+
+        Args:
+            name: The name of the semaphore.
+            permits: The maximum number of simultaneous holders.
+            ttl: Maximum time for which a permit may be held, in seconds. None means no limit.
+            lease: How long a holder continues without a committed renewal, as for `lock`.
+            grace: The time that a holder has to stop after it has lost its permit, in seconds.
+
+        Returns:
+            A `Lock` that stands for one permit, not yet acquired.
+
+        Raises:
+            UsageError: If an argument is out of range.
+        """
+        from unisono.replicated._aio.locks import Lock
+
+        return Lock(self._lock_client, name, ttl=ttl, lease=lease, grace=grace, permits=permits)
+
+    async def locks(self, prefix: str = "") -> list[LockInfo]:
+        """List the locks and semaphores that are held or awaited, sorted by name.
+
+        The read is linearizable for each lock, but a long list is not an atomic snapshot.
+
+        Args:
+            prefix: The beginning of the names to list.
+
+        Returns:
+            The mode, the holders and the number of waiters of each lock.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease.
+            UsageError: If the node is not open.
+        """
+        from unisono.replicated._aio.lock_admin import list_locks
+
+        return await list_locks(self._lock_client, prefix)
+
+    async def break_lock(self, name: str, *, force: bool = False) -> bool:
+        """Take a lock or semaphore away from all of its current holders.
+
+        Each holder is told that it has lost the lock. The next one starts only when the holder has
+        released the lock or used up its grace period or, if it cannot be reached, when its lease
+        and grace period are over. The call does not wait for that. Waiters keep their places.
+
+        Args:
+            name: The name of the lock or semaphore.
+            force: Whether to pass the lock on immediately. The old holder may then still be running
+                beside the next, and only their fencing tokens tell them apart.
+
+        Returns:
+            False if the lock had no holder.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease. The lock may
+                still be broken later.
+            UsageError: If the node is not open.
+        """
+        from unisono.replicated._aio.lock_admin import break_lock
+
+        return await break_lock(self._lock_client, name, force=force)
 
     def leader(
-        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
+        self,
+        name: str,
+        value: object = None,
+        *,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
     ) -> Leader:
         """Create a leader election, to be entered with `async for`.
 
         Args:
             name: The name of the election.
+            value: What the others see as `Leadership.value` while the caller leads, such as its
+                address. It can be any value that a `Dict` accepts, up to 2 KiB.
             lease: How long the leader continues without a committed renewal, in seconds. The
                 default, derived from the ring's timeouts, outlasts the failure of another member.
             grace: The time that a leader has to stop after it has lost the lease, in seconds.
@@ -117,9 +204,41 @@ class ObjectApi(ABC):
         Raises:
             UsageError: If a duration is out of range.
         """
-        from unisono.replicated._aio.locks import Leader
+        from unisono.replicated._aio.elections import Leader
 
-        return Leader(self._lock_client, name, lease=lease, grace=grace)
+        return Leader(self._lock_client, name, lease=lease, grace=grace, value=value)
+
+    def observe_leader(self, name: str) -> Leader:
+        """Follow a leader election with `async for`, without being a candidate.
+
+        Args:
+            name: The name of the election.
+
+        Returns:
+            An asynchronous iterable that yields the leader once there is one, and then each change.
+        """
+        from unisono.replicated._aio.elections import Leader
+
+        return Leader(self._lock_client, name, lease=None, grace=GRACE_SECONDS, is_candidate=False)
+
+    async def current_leader(self, name: str) -> Leadership:
+        """Look up the leader of an election, with a linearizable read.
+
+        A leader that has failed is returned until its lease and grace period are over.
+
+        Args:
+            name: The name of the election.
+
+        Returns:
+            The result, whose `member` is None if there is no leader. Its `is_me` is always False.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease.
+            UsageError: If the node is not open.
+        """
+        from unisono.replicated._aio.elections import read_leader
+
+        return await read_leader(self._lock_client, name)
 
     def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.
@@ -131,7 +250,7 @@ class ObjectApi(ABC):
         Returns:
             The barrier. Call its `wait` method to wait for the other parties.
         """
-        from unisono.replicated._aio.locks import Barrier
+        from unisono.replicated._aio.barriers import Barrier
 
         return Barrier(self._lock_client, name, parties)
 

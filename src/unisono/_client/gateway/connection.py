@@ -14,6 +14,7 @@ from unisono._client.gateway.outbox import Outbox
 from unisono._client.gateway.vetting import vet
 from unisono._client.remote import wire
 from unisono._client.remote.link import Link
+from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._core.operations import Attach, Forward, encode_operation
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
@@ -38,6 +39,8 @@ class Connection:
         self._host = host
         self._session = host.member.session
         self._pid = pid
+        self._scope = ""
+        """The scope of the client's process ID, provided that the kernel has confirmed that ID."""
         self._is_attaching = False
         self._budget = Budget(limits.CONNECTION_SHARE)
         self._in_flight = self._bytes_in_flight = 0
@@ -128,6 +131,7 @@ class Connection:
             self.refuse(CsError.VERSION, f"the client speaks {versions}: upgrade the older one")
             return
         self.client, self.attempt = derive_client_id(hello.secret), hello.attempt
+        self._scope = hello.scope if hello.pid == self._pid else ""
         self._pid = self._pid or hello.pid
         self._send_status()
         self.attach()
@@ -265,6 +269,10 @@ class Connection:
         self._write()
         budget.charge(self._host.cpu_time() - started_at)
 
+    def on_lock_notification(self, notification: Notification) -> None:
+        """Queue a notification of the lock table."""
+        self._respond(wire.LockNotification(notification))
+
     def flush(self) -> None:
         """Write out of turn, because the client is waiting for a response."""
         if not self._outbox.has_snapshot:
@@ -333,3 +341,4 @@ class Connection:
         if self._session.catalog.remote_clients.find(self.client, self.attempt):
             self.identity.on_abandoned()
             self._host.member.orphans.add(self.client, self.attempt)
+            self._host.member.expiry.on_client_lost(self.client, self._scope, self._pid or 0)

@@ -25,7 +25,6 @@ from unisono._client.remote import wire
 from unisono._client.remote.link import SEND_FLAGS
 from unisono.replicated._aio.member import Member
 from unisono.replicated._core.catalog import Feed
-from unisono.replicated._core.coordination import LOCK_TABLE
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
 LIVENESS_INTERVAL_SECONDS: Final = 0.5
@@ -139,14 +138,15 @@ class Gateway(Feed):
         if previous := self._attached.get(connection.client):
             previous.close("the client has reconnected")
         self._attached[connection.client] = connection
+        locks = self._session.catalog.locks
+        locks.listeners[connection.client] = connection.on_lock_notification
+        locks.report_standing(connection.client)
 
     def add_follower(self, connection: Connection, name: bytes) -> None:
         """Pass an object's entries to `connection` from now on."""
         connection.identity.subscriptions += name not in connection.names
         connection.names.add(name)
         self._followers.setdefault(name, {})[connection] = None
-        if name == LOCK_TABLE:
-            self.member.locks.watch_leases()
 
     def remove_follower(self, connection: Connection, name: bytes) -> None:
         """Undo `add_follower`."""
@@ -163,6 +163,7 @@ class Gateway(Feed):
         del self.connections[connection], connection.identity.connections[connection]
         if self._attached.get(connection.client) is connection:
             del self._attached[connection.client]
+            del self._session.catalog.locks.listeners[connection.client]
         for name in [*connection.names]:
             self.remove_follower(connection, name)
 
@@ -197,6 +198,11 @@ class Gateway(Feed):
             for connection in followers:
                 connection.send(frame)
         if self.connections:
+            self._executing = entry.client, entry.number, self.cpu_time()
+
+    def on_locking(self, entry: Entry) -> None:
+        """Start measuring the CPU time of a client's commands for the lock table."""
+        if entry.client in self._attached:
             self._executing = entry.client, entry.number, self.cpu_time()
 
     def take_execution_time(self, client: bytes, number: int) -> float:

@@ -10,7 +10,6 @@ from unisono._client.gateway import limits
 from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._core.catalog import BUILTIN_TYPES
-from unisono.replicated._core.coordination import LOCK_TABLE, Coordination
 from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
 from unisono.replicated._core.program import describe_program, name_class
 
@@ -36,8 +35,6 @@ def _vet_open(operation: Open) -> Open:
     if (size := len(operation.program)) > limits.PROGRAM_BYTES_MAX:
         raise WireError(f"class too large: {size} bytes (maximum {limits.PROGRAM_BYTES_MAX})")
     builtin = name_class(operation.program) if operation.is_builtin else None
-    if (operation.name == LOCK_TABLE) != (builtin == Coordination.__name__):
-        raise WireError(f"the name {LOCK_TABLE.decode()!r} is reserved for the lock table")
     if builtin is None:
         return operation
     if builtin not in _BUILTIN_PROGRAMS:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import cycle
 from typing import Final
@@ -24,8 +24,10 @@ from unisono._client.remote.link import Link
 from unisono._client.remote.mirror import Mirror
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
+from unisono._os.lease_host import lease_host
 from unisono.replicated._aio.events import Synced
 from unisono.replicated._aio.session import LOG, Session
+from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._protocol import snapshot
 from unisono.replicated._protocol.client import Client, CommitCallback
@@ -92,6 +94,10 @@ class RemoteSession(Session):
         """Whether the session has been resumed, and all objects have been brought up to date."""
         self._is_resuming = False
         self._is_session_lost = False
+        self._on_lock_notification: Callable[[Notification], object] = lambda notification: None
+        self._early_notifications: list[Notification] = []
+        """Those that precede the `Welcome`, which may show that they come from another cluster."""
+        self._scope = lease_host.get().identify().scope
         self._is_idle = False
         self._is_stopping = False
 
@@ -150,6 +156,10 @@ class RemoteSession(Session):
         if self._welcome is not None and name in self._mirror.followed:
             self._send(wire.Unsubscribe(name))
         self._mirror.discard(name)
+
+    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
+        """Pass `listener` the lock table's notifications for this process."""
+        self._on_lock_notification = listener
 
     def _submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         if self._is_stopping:
@@ -250,7 +260,7 @@ class RemoteSession(Session):
         was_synced = self._progress
         self._link = link = Link(stream, self._on_input, self._on_closed)
         try:
-            self._send(wire.Hello(wire.VERSION, self._secret, attempt, os.getpid()))
+            self._send(wire.Hello(wire.VERSION, self._secret, attempt, os.getpid(), self._scope))
             await self._supervise(link)
         finally:
             link.close("the client was closed")
@@ -325,6 +335,10 @@ class RemoteSession(Session):
             case wire.ReadOk(number) if number in self._reads:
                 self._answers += 1
                 self._reads.pop(number)(None)
+            case wire.LockNotification(content) if self._welcome is None:
+                self._early_notifications.append(content)
+            case wire.LockNotification(content):
+                self._on_lock_notification(content)
             case wire.Status():
                 self._on_member_status(message)
             case wire.SnapshotChunk():
@@ -350,6 +364,8 @@ class RemoteSession(Session):
             )
             self._is_session_lost = True
         self._welcome = welcome
+        for notification in self._early_notifications:
+            self._on_lock_notification(notification)
         for name in [*self._mirror.followed]:
             self._send(wire.Subscribe(name))
 
@@ -391,6 +407,7 @@ class RemoteSession(Session):
         if not self.is_synced:  # otherwise the member deserves another attempt before it counts
             self._problems[self.address] = reason
         self._link = self._welcome = None
+        self._early_notifications = []
         self._is_attached = False
         self._mirror.restart()
         while self._reads:  # the log carries them over to the next connection

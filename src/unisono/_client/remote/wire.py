@@ -12,6 +12,7 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.limits import KIB, MIB
+from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._protocol import client
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
@@ -44,6 +45,8 @@ class Hello(_Message, frozen=True, tag=1):
     """The proof that the session is this client's own."""
     attempt: Number
     pid: Annotated[int, Meta(ge=0, lt=2**32)]
+    scope: Annotated[str, Meta(max_length=128)] = ""
+    """Where `pid` is valid, if the client's locks may be released as soon as it has exited."""
 
 
 class Subscribe(_Message, frozen=True, tag=2):
@@ -143,9 +146,23 @@ class ReadOk(_Message, frozen=True, tag=18):
     number: int
 
 
+class LockNotification(_Message, frozen=True, tag=30):
+    """A notification of the lock table. The client's `Standing` precedes the `Welcome`."""
+
+    content: Notification
+
+
 FromClient: TypeAlias = Hello | Read | Subscribe | Unsubscribe | Submit | Ping | Goodbye
 FromMember: TypeAlias = (
-    Refusal | Status | Welcome | SnapshotChunk | Applied | ViewStarted | Ack | ReadOk
+    Refusal
+    | Status
+    | Welcome
+    | SnapshotChunk
+    | Applied
+    | ViewStarted
+    | Ack
+    | ReadOk
+    | LockNotification
 )
 
 _encode: Final = msgpack.Encoder().encode

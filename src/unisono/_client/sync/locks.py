@@ -7,22 +7,23 @@ A thread cannot be cancelled, so the holder of a lock learns that it was lost on
 from __future__ import annotations
 
 from contextlib import suppress
+from threading import current_thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, LockLost
-from unisono.replicated._aio import locks
+from unisono.replicated._aio import barriers, locks
 
 if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
 
 
 class Lock:
-    """A cluster-wide mutual exclusion lock, created by `Node.lock`.
+    """A cluster-wide lock or one permit of a semaphore, created by `Node.lock` or `Node.semaphore`.
 
     Acquire the lock with `with` or `acquire`. It is a lease that a background thread renews. If
     renewals fail for a whole lease, for example during a partition, the lock is lost, and the next
-    holder starts no earlier than the lock's grace period after that. This assumes that no member's
+    holder starts no earlier than the lock's grace period after that. This assumes that no process's
     clock runs more than 10% faster than another's.
 
     The holder's thread cannot be interrupted, so test `is_held` or call `check` before each step,
@@ -55,21 +56,24 @@ class Lock:
         """Whether the lock has been acquired and its lease is still running. This never blocks."""
         return self._lock.is_held
 
-    def acquire(self, *, wait: bool = True) -> bool:
+    def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
         """Acquire the lock.
 
         Args:
             wait: If False, give up instead of waiting for another holder or for a majority.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
 
         Returns:
             True if the lock was acquired. The caller must then call `release`.
 
         Raises:
-            ClusterTimeout: If an enclosing `timeout` block expires.
+            ClusterTimeout: If `timeout` or an enclosing `timeout` block expires.
             ConnectionLost: If the node is closed.
-            UsageError: If this object is already holding or waiting for the lock.
+            UsageError: If this object is already holding or waiting for the lock, or the name is in
+                use with another number of permits.
         """
-        return self._loop.run(lambda: self._lock.acquire(wait=wait))
+        owner = current_thread()
+        return self._loop.run(lambda: self._lock._acquire_for(owner, wait=wait, timeout=timeout))
 
     def release(self) -> None:
         """Release the lock. This is harmless if it was lost or the node is closed.
@@ -103,7 +107,7 @@ class Lock:
         self._loop.run(self._lock.check)
 
     def __enter__(self) -> Self:
-        self._loop.run(self._lock._enter_block)
+        self._loop.run(self._lock._enter_block, current_thread())
         return self
 
     def __exit__(
@@ -138,7 +142,7 @@ class Barrier:
         >>> node.barrier("loaded", parties=1).wait()
     """
 
-    def __init__(self, loop: LoopThread, barrier: locks.Barrier) -> None:
+    def __init__(self, loop: LoopThread, barrier: barriers.Barrier) -> None:
         self._loop = loop
         self._barrier = barrier
 
@@ -148,5 +152,6 @@ class Barrier:
         Raises:
             ClusterTimeout: If an enclosing `timeout` block expires.
             ConnectionLost: If the node is closed.
+            UsageError: If the parties that are already waiting expect another number of parties.
         """
         self._loop.run(self._barrier.wait)

@@ -13,8 +13,9 @@ if TYPE_CHECKING:
     from unisono._client.aio.object_api import ObjectApi as AsyncioObjectApi
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._aio.elections import Leadership
     from unisono.replicated._aio.events import Watch
-    from unisono.replicated._aio.locks import Leadership
+    from unisono.replicated._aio.lock_admin import LockInfo
     from unisono.replicated._aio.objects import Writes
     from unisono.replicated._core.replicated_object import Replicated
 
@@ -77,6 +78,7 @@ class ObjectApi(ABC):
         self,
         name: str,
         *,
+        shared: bool = False,
         ttl: float | None = None,
         lease: float | None = None,
         grace: float = GRACE_SECONDS,
@@ -85,6 +87,8 @@ class ObjectApi(ABC):
 
         Args:
             name: The name of the lock.
+            shared: Whether to hold the lock together with other shared holders. Requests are
+                granted in FIFO order, so a waiting exclusive request holds up later shared ones.
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
             lease: How long the holder continues without a committed renewal, in seconds. The
                 default, derived from the ring's timeouts, outlasts the failure of another member.
@@ -99,15 +103,95 @@ class ObjectApi(ABC):
         from unisono._client.sync.locks import Lock
 
         loop, node = self._open_async_node()
-        return Lock(loop, node.lock(name, ttl=ttl, lease=lease, grace=grace))
+        return Lock(loop, node.lock(name, shared=shared, ttl=ttl, lease=lease, grace=grace))
+
+    def semaphore(
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl: float | None = None,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
+    ) -> Lock:
+        """Create a cluster-wide semaphore, of which `with` acquires one permit.
+
+        Semaphores and locks share their names, and a lock counts as a semaphore with one permit.
+        Acquiring raises `UsageError` while the name is held or awaited with another number.
+
+        Args:
+            name: The name of the semaphore.
+            permits: The maximum number of simultaneous holders.
+            ttl: Maximum time for which a permit may be held, in seconds. None means no limit.
+            lease: How long a holder continues without a committed renewal, as for `lock`.
+            grace: The time that a holder has to stop after it has lost its permit, in seconds.
+
+        Returns:
+            A `Lock` that stands for one permit, not yet acquired.
+
+        Raises:
+            UsageError: If an argument is out of range, or the node is not open.
+        """
+        from unisono._client.sync.locks import Lock
+
+        loop, node = self._open_async_node()
+        return Lock(loop, node.semaphore(name, permits, ttl=ttl, lease=lease, grace=grace))
+
+    def locks(self, prefix: str = "") -> list[LockInfo]:
+        """List the locks and semaphores that are held or awaited, sorted by name.
+
+        The read is linearizable for each lock, but a long list is not an atomic snapshot.
+
+        Args:
+            prefix: The beginning of the names to list.
+
+        Returns:
+            The mode, the holders and the number of waiters of each lock.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease.
+            UsageError: If the node is not open.
+        """
+        loop, node = self._open_async_node()
+        return loop.run(node.locks, prefix)
+
+    def break_lock(self, name: str, *, force: bool = False) -> bool:
+        """Take a lock or semaphore away from all of its current holders.
+
+        Each holder is told that it has lost the lock. The next one starts only when the holder has
+        released the lock or used up its grace period or, if it cannot be reached, when its lease
+        and grace period are over. The call does not wait for that. Waiters keep their places.
+
+        Args:
+            name: The name of the lock or semaphore.
+            force: Whether to pass the lock on immediately. The old holder may then still be running
+                beside the next, and only their fencing tokens tell them apart.
+
+        Returns:
+            False if the lock had no holder.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease. The lock may
+                still be broken later.
+            UsageError: If the node is not open.
+        """
+        loop, node = self._open_async_node()
+        return loop.run(lambda: node.break_lock(name, force=force))
 
     def leader(
-        self, name: str, *, lease: float | None = None, grace: float = GRACE_SECONDS
+        self,
+        name: str,
+        value: object = None,
+        *,
+        lease: float | None = None,
+        grace: float = GRACE_SECONDS,
     ) -> Iterator[Leadership]:
         """Create a leader election, to be entered with a `for` loop.
 
         Args:
             name: The name of the election.
+            value: What the others see as `Leadership.value` while the caller leads, such as its
+                address. It can be any value that a `Dict` accepts, up to 2 KiB.
             lease: How long the leader continues without a committed renewal, in seconds. The
                 default, derived from the ring's timeouts, outlasts the failure of another member.
             grace: The time that a leader has to stop after it has lost the lease, in seconds.
@@ -119,7 +203,37 @@ class ObjectApi(ABC):
             UsageError: If a duration is out of range, or the node is not open.
         """
         loop, node = self._open_async_node()
-        return loop.iterate(aiter(node.leader(name, lease=lease, grace=grace)))
+        return loop.iterate(aiter(node.leader(name, value, lease=lease, grace=grace)))
+
+    def observe_leader(self, name: str) -> Iterator[Leadership]:
+        """Follow a leader election with `for`, without being a candidate.
+
+        Args:
+            name: The name of the election.
+
+        Returns:
+            An iterator that yields the leader once there is one, and then each change.
+        """
+        loop, node = self._open_async_node()
+        return loop.iterate(aiter(node.observe_leader(name)))
+
+    def current_leader(self, name: str) -> Leadership:
+        """Look up the leader of an election, with a linearizable read.
+
+        A leader that has failed is returned until its lease and grace period are over.
+
+        Args:
+            name: The name of the election.
+
+        Returns:
+            The result, whose `member` is None if there is no leader. Its `is_me` is always False.
+
+        Raises:
+            ClusterTimeout: If the cluster does not answer within the default lease.
+            UsageError: If the node is not open.
+        """
+        loop, node = self._open_async_node()
+        return loop.run(node.current_leader, name)
 
     def barrier(self, name: str, parties: int) -> Barrier:
         """Create a cluster-wide barrier.

@@ -14,7 +14,9 @@ from unisono._runtime.blocking_calls import BlockingCalls
 MEMBER_MODULES: Final = (
     "unisono._engine.driver.secure_network",
     "unisono.replicated._admin.live",
-    "unisono.replicated._aio.locks",
+    "unisono.replicated._aio.barriers",
+    "unisono.replicated._aio.elections",
+    "unisono.replicated._aio.lock_admin",
     "unisono.replicated._aio.member",
     "unisono.replicated._aio.objects",
 )

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.ipc_interface import Credentials
-from unisono._linux.process_identity import start_ticks
+from unisono._os.process_identity import start_ticks
 
 SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  where libqb keeps its rings
 DIRECTORY_MODE: Final = 0o700

@@ -18,9 +18,9 @@ from unisono._base.errors import UsageError
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._linux.process_identity import boot_id, start_ticks
 from unisono._linux.sealed_memory import SealedMemory
 from unisono._os import forks
+from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES
 from unisono._runtime.blackbox.wire.ring import (
     CELL_LAYOUT,

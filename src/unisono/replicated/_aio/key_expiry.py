@@ -12,7 +12,7 @@ import asyncio
 from math import inf
 from typing import Any, Final
 
-from unisono._linux.lease_host import lease_host
+from unisono._os.lease_host import lease_host
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.catalog_object import CatalogObject

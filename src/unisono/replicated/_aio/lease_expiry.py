@@ -1,151 +1,186 @@
 """The other side of a lease: deciding when a silent holder can no longer be using its locks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from functools import partial
-from typing import Final, Protocol, TypeAlias
+from collections.abc import Awaitable, Callable, Sequence
+from heapq import heapify, heappop, heappush
+from typing import Final, NamedTuple
 
-from unisono._linux.lease_host import LeaseHost, ProcessIdentity
-from unisono.replicated._core.coordination import Coordination, SessionRecord
+from unisono._base.limits import GRACE_SECONDS
+from unisono._linux.process_table import process_table
+from unisono._os.lease_host import ProcessIdentity, lease_host
+from unisono.replicated._aio.leases import CLOCK_RATE_RATIO_MAX, TIMER_SECONDS_MIN
+from unisono.replicated._aio.lock_channel import LockChannel
+from unisono.replicated._aio.session import Session
+from unisono.replicated._core.lock_messages import EndDelay, Evict, Expire
+from unisono.replicated._core.lock_records import Key, SessionRecord
+from unisono.replicated._core.lock_table import Observer
 
-CLOCK_RATE_RATIO_MAX: Final = 1.1
-"""How much faster one member's clock may run than another's. Mutual exclusion depends on this."""
 EXIT_POLL_SECONDS: Final = 0.1
-"""The interval between checks whether an absent process on this host has exited."""
-RETRY_SECONDS: Final = 1.0
-TIMER_SECONDS_MIN: Final = 0.001
-
-Submit: TypeAlias = Callable[[Callable[[], Awaitable[object]], Callable[[object], object]], None]
-
-
-class Membership(Protocol):
-    """What a member knows about the current view."""
-
-    @property
-    def lacks_majority(self) -> bool:
-        """Whether no view can start."""
-        ...
-
-    def is_present(self, client: str) -> bool:
-        """Return True if a client takes part in the latest view."""
-        ...
+"""The interval between checks whether an absent member on this host has exited."""
+CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
+"""The pauses between such checks of a client. Its socket closes just before it has exited."""
+STALE_COUNTDOWNS_MAX: Final = 1_024
 
 
-@dataclass(slots=True)
-class _Countdown:
-    index: int
-    """The log index of the renewal or view whose age is being measured."""
-    started: float
-    seconds: float = 0.0
-    """The length of a lock delay, as last seen in the table."""
-    is_submitted: bool = False
+class _Countdown(NamedTuple):
+    renewed_at: int
+    due: float
 
 
-class LeaseExpiry:
-    """Expires silent sessions and ends lock delays. Every member runs one.
+class _Neighbour(NamedTuple):
+    """A member whose origin has this host's scope."""
+
+    node: int
+    pid: int
+    was_seen_running: bool
+
+
+class LeaseExpiry(Observer):
+    """Expires silent sessions and ends lock delays. Every member runs one, and no remote client.
 
     A countdown starts when this member first sees a renewal, which is after the holder sent it.
     Countdowns are not stored or transferred, so a member that has restarted begins afresh.
+    A renewal leaves the heap alone: an entry that comes up too early is pushed again.
     """
 
-    def __init__(
-        self,
-        table: Coordination,
-        submit: Submit,
-        membership: Membership,
-        host: LeaseHost,
-        node_id: int,
-        delay_seconds_min: float,
-    ) -> None:
-        self._table = table
-        self._submit = submit
-        self._membership = membership
-        self._host = host
-        self._node_id = node_id
-        self._scope = host.identify().scope
-        self._delay_seconds_min = delay_seconds_min
-        self._countdowns: dict[str, _Countdown] = {}
-        """By session ID. The lock delay has the empty ID."""
-        self._is_local: dict[str, bool] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = 0.0
-
-    def poll(self) -> None:
-        """Bring the countdowns up to date with the table, and act on those that have run out."""
-        table, now = self._table, self._host.now()
-        previous, self._countdowns = self._countdowns, {}
-        was_local, self._is_local = self._is_local, {}
-        for key, session in table.sessions():
-            self._is_local[key] = was_local[key] if key in was_local else self._runs_here(session)
-            self._countdowns[key] = countdown = _resume(previous.get(key), session.renewed_at, now)
-            seconds = 0.0 if self._has_exited(key, session, now) else session.seconds
-            self._run(countdown, seconds, now, partial(table.expire, key, session.renewed_at))
-        if delay := table.delay:
-            self._countdowns[""] = countdown = _resume(previous.get(""), delay.began_at, now)
-            if countdown.seconds != delay.seconds:  # a request with a longer lease has arrived
-                countdown.seconds, countdown.is_submitted = delay.seconds, False
-            seconds = max(delay.seconds, self._delay_seconds_min)
-            self._run(countdown, seconds, now, partial(table.end_delay, *delay))
+    def __init__(self, session: Session, query_lease: Callable[[], Awaitable[float]]) -> None:
+        """Start watching the table. `query_lease` returns the default lease."""
+        self._session = session
+        self._table = session.catalog.locks
+        self._channel = LockChannel(session)
+        self._query_lease = query_lease
+        self._loop = asyncio.get_running_loop()
+        self._now = lease_host.get().now
+        self._scope = lease_host.get().identify().scope
+        self._processes = process_table.get()
+        self._countdowns: dict[Key, _Countdown] = {}
+        self._heap: list[tuple[float, Key]] = []
+        """One entry for each countdown."""
+        self._neighbours: dict[bytes, _Neighbour] = {}
+        self._timers: dict[object, asyncio.TimerHandle] = {}
+        self._delay = 0, 0.0
+        """The log index of the last lock delay, and when this member first saw it."""
+        self._delay_task: asyncio.Task[None] | None = None
+        self._is_closed = False
+        self._table.observer = self
+        session.on_synced.append(self._poll_neighbours)
+        session.on_ended.append(self.close)
 
     def close(self) -> None:
         """Stop all countdowns."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._is_closed, self._table.observer = True, Observer()
+        for timer in self._timers.values():
+            timer.cancel()
+        if self._delay_task is not None:
+            self._delay_task.cancel()
 
-    def _runs_here(self, session: SessionRecord) -> bool:
-        """Return True if the session's process ID refers to this host's processes.
+    def _set_timer(self, key: object, seconds: float, callback: Callable[[], object]) -> None:
+        if timer := self._timers.pop(key, None):
+            timer.cancel()
+        if not (self._is_closed or self._session.is_stopping):
+            self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
 
-        The scope alone is not proof, because VMs cloned from a running one share its boot ID.
-        """
+    # -- sessions ----------------------------------------------------------------------------------
+
+    def on_renewal(self, session: SessionRecord) -> None:
+        """Restart a session's countdown."""
+        key = session.client, session.number
+        due = self._now() + session.seconds * CLOCK_RATE_RATIO_MAX
+        is_new = key not in self._countdowns
+        self._countdowns[key] = _Countdown(session.renewed_at, due)
+        if is_new:
+            heappush(self._heap, (due, key))
+            self._note_origin(session)
+            if len(self._heap) > 2 * len(self._table.sessions) + STALE_COUNTDOWNS_MAX:
+                self._discard_stale_countdowns()
+            if self._heap[0][1] == key:
+                self._set_timer("sessions", due - self._now(), self._expire_sessions)
+
+    def on_reset(self) -> None:
+        """Bring the countdowns up to date with the table."""
+        for key, session in self._table.sessions.items():
+            countdown = self._countdowns.get(key)
+            if countdown is None or countdown.renewed_at != session.renewed_at:
+                self.on_renewal(session)
+        began_at = self._table.counters.delayed_at
+        if began_at and began_at != self._delay[0]:
+            self._delay = began_at, self._now()
+            if self._delay_task is None or self._delay_task.done():
+                self._delay_task = self._loop.create_task(self._wait_out_delay())
+
+    def _discard_stale_countdowns(self) -> None:
+        sessions = self._table.sessions
+        self._countdowns = {key: each for key, each in self._countdowns.items() if key in sessions}
+        self._heap = [entry for entry in self._heap if entry[1] in sessions]
+        heapify(self._heap)
+
+    def _expire_sessions(self) -> None:
+        heap, now = self._heap, self._now()
+        while heap and heap[0][0] <= now:
+            _, key = heappop(heap)
+            renewed_at, due = self._countdowns[key]
+            if key in self._table.sessions and due > now:
+                heappush(heap, (due, key))
+                continue
+            del self._countdowns[key]
+            if key in self._table.sessions:
+                self._submit(Expire(*key, renewed_at))
+        if heap:
+            self._set_timer("sessions", heap[0][0] - now, self._expire_sessions)
+
+    def _submit(self, command: Expire | Evict) -> None:
+        if not self._session.is_stopping:
+            self._channel.send(command, lambda is_committed: is_committed or self._submit(command))
+
+    async def _wait_out_delay(self) -> None:
+        """End the lock delay once it outlasts the leases that lost entries may have granted."""
+        seconds_min = await self._query_lease() + GRACE_SECONDS
+        while (counters := self._table.counters).delayed_at and not self._session.is_stopping:
+            began_at, seen_at = self._delay
+            due = seen_at + max(counters.seconds_max, seconds_min) * CLOCK_RATE_RATIO_MAX
+            if due > self._now():
+                await asyncio.sleep(max(due - self._now(), TIMER_SECONDS_MIN))
+            else:
+                await self._channel.commit(EndDelay(began_at, counters.seconds_max))
+
+    # -- processes on this host --------------------------------------------------------------------
+
+    def _note_origin(self, session: SessionRecord) -> None:
         origin = ProcessIdentity(*session.origin)
-        if not self._scope or origin.scope != self._scope:
-            return False
-        return session.process[0] == self._node_id or self._host.is_running(origin)
+        if self._scope and origin.scope == self._scope and session.client not in self._neighbours:
+            is_running = self._processes.is_running(origin)
+            self._neighbours[session.client] = _Neighbour(session.node, origin.pid, is_running)
 
-    def _has_exited(self, key: str, session: SessionRecord, now: float) -> bool:
-        if not self._is_local[key] or self._membership.is_present(session.client):
-            return False
-        if self._host.has_exited(ProcessIdentity(*session.origin)):
-            return True
-        self._wake_at(now + EXIT_POLL_SECONDS, now)
-        return False
+    def _poll_neighbours(self) -> None:
+        """Evict the members that have left the view and exited.
 
-    def _run(
-        self,
-        countdown: _Countdown,
-        seconds: float,
-        now: float,
-        command: Callable[[], Awaitable[None]],
-    ) -> None:
-        due = countdown.started + seconds * CLOCK_RATE_RATIO_MAX
-        if due > now:
-            self._wake_at(due, now)
-        elif not countdown.is_submitted:
-            countdown.is_submitted = True
-            self._submit(command, partial(self._on_done, countdown))
+        The scope alone is not proof that a process ID refers to this host's processes, because VMs
+        cloned from a running one share its boot ID.
+        """
+        for client, neighbour in [*self._neighbours.items()]:
+            is_local = neighbour.was_seen_running or neighbour.node == self._session.node_id
+            if client in self._session.catalog.participants:
+                continue
+            if not is_local or client not in self._table.accounts:
+                del self._neighbours[client]
+            elif self._processes.has_exited(neighbour.pid):
+                del self._neighbours[client]
+                self._submit(Evict(client))
+            else:
+                self._set_timer("neighbours", EXIT_POLL_SECONDS, self._poll_neighbours)
 
-    def _on_done(self, countdown: _Countdown, result: object) -> None:
-        if isinstance(result, Exception):
-            now = self._host.now()
-            countdown.is_submitted = False
-            self._wake_at(now + RETRY_SECONDS, now)
+    def on_client_lost(self, client: bytes, scope: str, pid: int) -> None:
+        """Evict a remote client if its process has exited, or does so within a few seconds.
 
-    def _wake_at(self, due: float, now: float) -> None:
-        if self._timer is None or due < self._timer_due:
-            self.close()
-            self._timer_due = due
-            self._timer = asyncio.get_running_loop().call_later(
-                max(due - now, TIMER_SECONDS_MIN), self._on_timer
-            )
+        The client must have named the same `pid` as the kernel, or that may be the ID of a proxy.
+        """
+        if scope and scope == self._scope:
+            self._poll_client(client, pid, CLIENT_EXIT_POLLS_SECONDS)
 
-    def _on_timer(self) -> None:
-        self._timer = None
-        self.poll()
-
-
-def _resume(countdown: _Countdown | None, index: int, now: float) -> _Countdown:
-    """Return `countdown` if it measures the age of the entry at `index`, or else a new one."""
-    if countdown is not None and countdown.index == index:
-        return countdown
-    return _Countdown(index, now)
+    def _poll_client(self, client: bytes, pid: int, pauses: Sequence[float]) -> None:
+        if client in self._table.accounts and self._processes.has_exited(pid):
+            self._submit(Evict(client))
+        elif pauses:  # its last requests may still be in flight
+            self._set_timer(client, pauses[0], lambda: self._poll_client(client, pid, pauses[1:]))
+            return
+        self._timers.pop(client, None)

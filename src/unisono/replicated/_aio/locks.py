@@ -1,51 +1,41 @@
-"""Cluster-wide locks, leader election and barriers for asyncio.
+"""Cluster-wide locks and semaphores for asyncio.
 
-Locks and leadership are leases, which `unisono.replicated._aio.leases` implements. The replicated
-state is in `unisono.replicated._core.coordination`.
+Locks are leases, which `unisono.replicated._aio.leases` implements. The replicated state is in
+`unisono.replicated._core.lock_table`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from functools import partial
-from math import inf
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from types import TracebackType
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import Self, TypeAlias
 
 from unisono._base.errors import ClusterTimeout, LockLost, UsageError
-from unisono._base.ids import NodeId, Pid
-from unisono._base.values import Member
-from unisono.replicated._aio.leases import Coordinator, Request, Terms
+from unisono.replicated._aio.coordinator import Claim
+from unisono.replicated._aio.leases import LeasedRequest, Terms
+from unisono.replicated._aio.lock_checks import (
+    check_count,
+    check_name,
+    check_timing,
+    raise_if_rejected,
+)
 from unisono.replicated._aio.lock_client import LockClient
 from unisono.replicated._aio.loss_guard import LossGuard
+from unisono.replicated._aio.session import LOG
+from unisono.replicated._core.lock_messages import LOCKS, Mode, Renew
 
 GetClient: TypeAlias = Callable[[], Awaitable[LockClient]]
 
 
-def _check_name(name: object) -> str:
-    if not isinstance(name, str):
-        raise UsageError(f"name must be a string, got {name!r}")
-    return str.__str__(name)
-
-
-def _check_timing(*, lease: object, grace: object, ttl: object = None) -> None:
-    for argument, value in (("ttl", ttl), ("lease", lease)):
-        if value is not None and not (isinstance(value, int | float) and 0 < value < inf):
-            raise UsageError(
-                f"{argument} must be a positive number of seconds or None, got {value!r}"
-            )
-    if not (isinstance(grace, int | float) and 0 <= grace < inf):
-        raise UsageError(f"grace must be a non-negative number of seconds, got {grace!r}")
-
-
 class Lock:
-    """A cluster-wide mutex, created by `Node.lock`.
+    """A cluster-wide lock or one permit of a semaphore, created by `Node.lock` or `Node.semaphore`.
 
     Use it with `async with`. Waiters acquire the lock in FIFO order. The lock is a lease that the
     node renews in the background. If renewals fail for a whole lease, for example during a
     partition, the block is cancelled and raises `LockLost`. It then has the lock's grace period to
-    stop before the next holder starts. This assumes that no member's clock runs more than 10%
+    stop before the next holder starts. This assumes that no process's clock runs more than 10%
     faster than another's; wall clocks play no part.
 
     Cancellation cannot interrupt a computation or a suspended process. Test `is_held` or call
@@ -72,15 +62,19 @@ class Lock:
         ttl: float | None,
         lease: float | None,
         grace: float,
+        shared: bool = False,
+        permits: int = 1,
     ) -> None:
-        _check_timing(lease=lease, grace=grace, ttl=ttl)
+        check_timing(lease=lease, grace=grace, ttl=ttl)
         self._get_client = get_client
-        self._name = _check_name(name)
+        self._name = check_name(name)
+        mode = Mode.SHARED if shared else Mode.EXCLUSIVE
+        self._claim = Claim(LOCKS + self._name, mode, check_count("permits", permits))
         self._ttl = ttl
         self._lease = lease
         self._grace = grace
         self._is_acquiring = False
-        self._request: Request | None = None
+        self._request: LeasedRequest | None = None
         self._is_released = True
         self._was_refused = False
         """Whether the cluster, rather than a lack of answers, ended the last `acquire`."""
@@ -121,53 +115,73 @@ class Lock:
         Raises:
             ClusterTimeout: If the lock is not acquired within `timeout`.
             ClusterError: With code QUEUE_FULL, if the node has too many requests.
-            UsageError: If this object is already held or being acquired, or the node is closed.
+            UsageError: If this object is already held or being acquired, the name is in use with
+                another number of permits, or the node is closed.
             ConnectionLost: If the connection to the daemon is lost and not restored.
         """
+        return await self._acquire_for(asyncio.current_task(), wait=wait, timeout=timeout)
+
+    async def _acquire_for(self, owner: object, *, wait: bool, timeout: float | None) -> bool:
+        """Acquire the lock for a task or a thread."""
         if self._is_acquiring or not self._is_released:
             raise UsageError(
                 f"lock {self._name!r} is already in use: call node.lock() separately in each task"
             )
         self._is_acquiring, self._was_refused = True, False
-        scope = asyncio.timeout(timeout)
+        scope = None if timeout is None else asyncio.timeout(timeout)
         try:
-            async with scope:
-                return await self._acquire(wait=wait)
+            async with scope or nullcontext():
+                return await self._acquire(owner, wait=wait)
         except TimeoutError:
-            if not scope.expired():
+            if scope is None or not scope.expired():
                 raise
             message = f"lock {self._name!r} was not acquired within {timeout} seconds"
             raise ClusterTimeout(message) from None
         finally:
             self._is_acquiring = False
 
-    async def _acquire(self, *, wait: bool) -> bool:
+    async def _acquire(self, owner: object, *, wait: bool) -> bool:
         client = await self._get_client()
         coordinator = await (client.open() if wait else client.try_open())
-        if coordinator is None:
+        if coordinator is None or (not wait and coordinator.now() < coordinator.resumes_at):
             return False
         terms = Terms(self._lease or coordinator.lease, self._grace)
         while True:  # a waiter loses its place if its session expires
-            request = coordinator.request(f"lock/{self._name}", terms, self._ttl, waits=wait)
+            request = coordinator.request(self._claim, terms, self._ttl, waits=wait)
             try:
-                if not wait:
-                    await coordinator.wait_for_answer(request)
-                while wait and not (request.token or request.end_reason):
-                    await request.wait()
+                await (
+                    self._queue(request, owner) if wait else coordinator.wait_for_answer(request)
+                )
             except BaseException:
                 request.release()
                 raise
             request.session.check_deadline()
             if request.token and not request.end_reason:
+                request.owner, coordinator.owners[request.name, owner] = owner, request
                 self._request, self._is_released = request, False
                 return True
             request.release()
-            coordinator.raise_if_stopped()
-            if request.error is not None:
-                raise request.error
+            raise_if_rejected(request, "permits", self._claim.permits)
             if not wait:
-                self._was_refused = request.is_refused
+                self._was_refused = request.removal is not None
                 return False
+
+    async def _queue(self, request: LeasedRequest, owner: object) -> None:
+        """Wait for the grant, and warn if the waiter itself stands in the way."""
+        may_warn = self._claim.permits == 1
+        while not (request.token or request.end_reason):
+            if (
+                may_warn
+                and request.is_waiting
+                and (request.name, owner) in request.coordinator.owners
+            ):
+                may_warn = False
+                LOG.warning(
+                    "Possible deadlock: a task or thread is waiting for lock %r, which it has "
+                    "already acquired; locks are not reentrant",
+                    self._name,
+                )
+            await request.wait()
 
     def release(self) -> None:
         """Release the lock without waiting for the cluster to confirm it.
@@ -206,31 +220,30 @@ class Lock:
             UsageError: If the lock has not been acquired.
         """
         request = self._acquired
-        coordinator = request.session.coordinator
-        results: list[object] = []
+        results: list[bool] = []
 
-        def on_renewed(result: object) -> None:
-            results.append(result)
+        def on_renewed(is_committed: bool) -> None:
+            results.append(is_committed)
             request.changed.set()
 
         request.poll()
-        if not request.end_reason:
-            coordinator.submit(partial(coordinator.table.renew, request.session.number), on_renewed)
-        while not (results or request.end_reason):
-            await request.wait()
+        while not (request.end_reason or (results and results.pop())):
+            request.coordinator.channel.send(Renew(request.session.number), on_renewed)
+            while not (results or request.end_reason):
+                await request.wait()
         request.poll()
         if request.end_reason:
             raise LockLost(f"lost lock {self._name!r}: {request.end_reason}")
 
     @property
-    def _acquired(self) -> Request:
+    def _acquired(self) -> LeasedRequest:
         if self._request is None or self._is_released:
             raise UsageError(f"lock {self._name!r} is not held: acquire it first")
         return self._request
 
-    async def _enter_block(self) -> Request:
+    async def _enter_block(self, owner: object) -> LeasedRequest:
         """Acquire the lock for a block, which gets its grace period even if the node is closed."""
-        await self.acquire()
+        await self._acquire_for(owner, wait=True, timeout=None)
         request = self._acquired
         request.watchers += 1
         return request
@@ -243,11 +256,11 @@ class Lock:
         return self._request.end_reason
 
     async def _wait_for_release(self) -> None:
-        if self._request is not None:
-            await self._request.session.coordinator.wait_for_release(self._request)
+        if (request := self._request) is not None:
+            await request.coordinator.wait_for_release(request, request.session.terms.lease)
 
     async def __aenter__(self) -> Self:
-        request = await self._enter_block()
+        request = await self._enter_block(asyncio.current_task())
         self._guard = LossGuard()
         request.on_loss = self._guard.cancel
         return self
@@ -269,136 +282,3 @@ class Lock:
             raise LockLost(f"lost lock {self._name!r}: {loss}")
         if error is None or isinstance(error, Exception):
             await self._wait_for_release()
-
-
-class Leadership(NamedTuple):
-    """The current result of a leader election, as yielded by `Leader`.
-
-    Example:
-        >>> async for leadership in node.leader("scheduler"):
-        ...     print(leadership.member.node_id, leadership.is_me)
-        ...     break
-        1 True
-    """
-
-    member: Member | None
-    """The leader, or None if there is none or this process is partitioned."""
-    token: int
-    """The fencing token, which increases with each new leader, or 0 if there is none."""
-    is_me: bool
-    """Whether the candidate that received this value is the leader."""
-
-
-_NO_LEADER: Final = Leadership(None, 0, False)
-
-
-class Leader:
-    """A continuous leader election, created by `Node.leader`.
-
-    Iterating with `async for` makes the caller a candidate. The iterator yields a `Leadership` once
-    there is a leader, and again after each change. The longest-standing candidate leads until it
-    leaves the loop, closes its node or cannot renew its lease.
-
-    A leader that loses its lease receives a value whose `is_me` is False, and has the grace period
-    to stop before the next leader starts. Keep the body of the loop short, since that value cannot
-    arrive while it runs. As for `Lock`, no member's clock may run more than 10% faster than
-    another's.
-
-    Example:
-        >>> async for leadership in node.leader("scheduler"):
-        ...     if leadership.is_me:
-        ...         print("elected")
-        ...         break
-        elected
-    """
-
-    def __init__(
-        self, get_client: GetClient, name: str, *, lease: float | None, grace: float
-    ) -> None:
-        _check_timing(lease=lease, grace=grace)
-        self._get_client = get_client
-        self._name = f"leader/{_check_name(name)}"
-        self._lease = lease
-        self._grace = grace
-
-    def __aiter__(self) -> AsyncGenerator[Leadership, None]:
-        return self._campaign()
-
-    async def _campaign(self) -> AsyncGenerator[Leadership, None]:
-        coordinator = await (await self._get_client()).open()
-        terms = Terms(self._lease or coordinator.lease, self._grace)
-        reported = _NO_LEADER
-        while True:
-            request = coordinator.request(self._name, terms, None, waits=True)
-            coordinator.follow(request)
-            try:
-                while not request.end_reason:
-                    if (current := _find_leader(request)) != reported:
-                        reported = current
-                        yield current
-                    elif not request.end_reason:
-                        await request.wait()
-            except BaseException:
-                request.release()
-                raise
-            if reported.is_me:  # the lost request is released after its grace period
-                reported = _NO_LEADER
-                yield reported
-            if request.error is not None:
-                raise request.error
-
-
-def _find_leader(request: Request) -> Leadership:
-    """Return the leader, as far as the candidate that made `request` can vouch for it."""
-    session = request.session
-    request.poll()
-    holder = session.coordinator.table.find_holder(request.name)
-    if holder is None or not session.is_running or request.end_reason:
-        return _NO_LEADER
-    if session.coordinator.is_unusable(holder.ticket):
-        return _NO_LEADER
-    node, pid = holder.process
-    return Leadership(Member(NodeId(node), Pid(pid)), holder.token, holder.ticket == request.ticket)
-
-
-class Barrier:
-    """A cluster-wide, reusable barrier, created by `Node.barrier`.
-
-    Example:
-        >>> barrier = node.barrier("loaded", 2)
-        >>> await asyncio.gather(barrier.wait(), barrier.wait())
-        [None, None]
-    """
-
-    def __init__(self, get_client: GetClient, name: str, parties: int) -> None:
-        if parties < 1:
-            raise UsageError(f"parties must be at least 1, got {parties}")
-        self._get_client = get_client
-        self._name = _check_name(name)
-        self._parties = parties
-
-    async def wait(self) -> None:
-        """Wait until `parties` tasks in the cluster are waiting, then release them all.
-
-        A task that is cancelled no longer counts as waiting.
-
-        Raises:
-            ConnectionLost: If the connection to the daemon is lost and not restored.
-            UsageError: If the node is closed.
-        """
-        coordinator = await (await self._get_client()).open()
-        table, number = coordinator.table, next(coordinator.numbers)
-        try:
-            while True:  # a party is dropped while it is partitioned
-                generation = await table.arrive(self._name, number, self._parties)
-                await table.until(partial(self._is_over, coordinator, number, generation))
-                if table.generation(self._name) >= generation:
-                    return
-        except BaseException:
-            coordinator.submit(partial(table.depart, self._name, number), lambda result: None)
-            raise
-
-    def _is_over(self, coordinator: Coordinator, number: int, generation: int) -> bool:
-        table = coordinator.table
-        has_opened = table.generation(self._name) >= generation
-        return has_opened or not table.is_waiting(self._name, number, coordinator.client)

@@ -13,6 +13,7 @@ from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono.replicated._aio.driver import LOG, ReplicaDriver
 from unisono.replicated._aio.interfaces import MemberHost
 from unisono.replicated._aio.key_expiry import KeyExpiry
+from unisono.replicated._aio.lease_expiry import LeaseExpiry
 from unisono.replicated._aio.lock_client import LockClient
 from unisono.replicated._aio.member_session import MemberSession, Service
 from unisono.replicated._aio.orphans import OrphanReaper
@@ -42,6 +43,7 @@ class Member:
         self.namespace = namespace
         self.session: MemberSession
         self.locks: LockClient
+        self.expiry: LeaseExpiry
         self.orphans: OrphanReaper
         self.mergeable_sessions: dict[bytes, MemberSession] = {}
         """The replicas of the open `writes="always"` objects, by log name."""
@@ -83,7 +85,8 @@ class Member:
         size = voters or await self._node._count_nodes()
         log = log_name(self.namespace)
         self.session = self._create_session(log, size, None)
-        self.locks = LockClient(self.session, self._node._failure_detection_seconds)
+        self.locks = LockClient(self.session, self.failure_detection_seconds)
+        self.expiry = LeaseExpiry(self.session, self.locks.query_lease)
         self.orphans = OrphanReaper(self.session)
         self._key_expiry = KeyExpiry(self.session)
         await self.session.start(self._node, log, self._create_admin_socket())
@@ -92,8 +95,6 @@ class Member:
     def change_host(self, node: MemberHost) -> None:
         """Continue on another node, after the previous one has closed `locks`."""
         self._node = node
-        self.locks = LockClient(self.session, node._failure_detection_seconds)
-        self.locks.watch_leases()
 
     def _create_admin_socket(self) -> Service | None:
         if self.data_dir is None or run_inline.get():  # simulations have no real sockets

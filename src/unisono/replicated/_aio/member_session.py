@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import TypeAlias
 
@@ -13,6 +14,7 @@ from unisono.replicated._aio.interfaces import GroupProvider, Store
 from unisono.replicated._aio.session import LOG, Session
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.history import History
+from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.settings import ReplicaSettings
 
@@ -75,6 +77,10 @@ class MemberSession(Session):
 
     def unfollow(self, name: bytes) -> None:
         """Do nothing, since a member has all objects."""
+
+    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
+        """Pass `listener` the lock table's notifications for this process."""
+        self.catalog.locks.listeners[self.client] = listener
 
     def _on_status(self) -> None:
         if self.is_stopping:

@@ -19,6 +19,7 @@ from unisono._base.limits import KIB
 from unisono._base.values import Gap, Ring, View
 from unisono.replicated._aio.events import Synced, Waiting
 from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._core.operations import ImageChunk, encode_operation
 from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.snapshot import cut_into_chunks
@@ -54,6 +55,7 @@ class Session(ABC):
         self.is_mergeable = False
         self.on_synced: list[Callable[[], object]] = []
         """Called whenever the session has caught up, even if there are no subscribers."""
+        self.on_ended: list[Callable[[], object]] = []
         self.batch_numbers = count(1)
         self.refused: set[bytes] = set()
         """The objects that the quota has kept this process from opening."""
@@ -107,6 +109,10 @@ class Session(ABC):
         """Undo `follow`."""
 
     @abstractmethod
+    def listen_to_locks(self, listener: Callable[[Notification], object]) -> None:
+        """Pass `listener` the lock table's notifications for this process."""
+
+    @abstractmethod
     async def close(self) -> None:
         """End the session. This is idempotent."""
 
@@ -158,6 +164,8 @@ class Session(ABC):
     def _end(self, reason: Exception) -> None:
         if self._end_reason is None:
             self._end_reason = reason
+            for callback in self.on_ended:
+                callback()
             self._on_status()
 
     # -- events ------------------------------------------------------------------------------------

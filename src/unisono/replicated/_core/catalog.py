@@ -19,9 +19,9 @@ from unisono.replicated._core.command_machine import (
     decode_runs,
     read_attributes,
 )
-from unisono.replicated._core.coordination import LOCK_TABLE, Coordination, may_have_lost_entries
 from unisono.replicated._core.history import Calls, Fork, History, Step, decode_step
 from unisono.replicated._core.keys.dictionary import Dict
+from unisono.replicated._core.lock_table import LockTable, Row, decode_rows
 from unisono.replicated._core.memory import RECORD_OVERHEAD_BYTES
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
@@ -32,6 +32,7 @@ from unisono.replicated._core.operations import (
     Detach,
     Forward,
     ImageChunk,
+    Locking,
     Open,
     Operation,
     Override,
@@ -52,7 +53,7 @@ from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
 BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
-    cls.__name__: cls for cls in (Counter, Dict, Queue, Set, Coordination)
+    cls.__name__: cls for cls in (Counter, Dict, Queue, Set)
 }
 PENDING_KEY: Final = "<pending commands>"
 """The key under which `export` lists the commands that it cannot execute."""
@@ -64,6 +65,7 @@ _HEADER: Final = b"H"
 _OBJECT: Final = b"O"
 _IMAGE: Final = b"I"
 _STEP: Final = b"S"
+_LOCKS: Final = b"L"
 
 _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
     Counter: lambda counter: counter.value,
@@ -96,12 +98,14 @@ class ObjectInfo(NamedTuple):
     """The number of processes that have it open."""
 
 
-class _Header(Struct, frozen=True, array_like=True):
+class _Format(Struct, frozen=True, array_like=True):
     format: int
+
+
+class _Header(_Format, frozen=True):
     token_base: int
     clients: dict[bytes, ProcessId]
     participants: tuple[bytes, ...]
-    lossy_view: tuple[int, ViewRecord] | None = None
     remote_clients: dict[bytes, RemoteClient] = {}
     quota_bytes: int | None = None
 
@@ -111,6 +115,9 @@ class Feed:
 
     def on_operation(self, name: bytes, entry: Entry) -> None:
         """Handle an entry that has been applied to the object `name`."""
+
+    def on_locking(self, entry: Entry) -> None:
+        """Handle an entry that is about to be applied to the lock table, which has no mirrors."""
 
     def on_view(self, index: int, view: ViewRecord) -> None:
         """Handle a view record."""
@@ -135,6 +142,7 @@ class Catalog:
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
         self.remote_clients = RemoteClients()
+        self.locks = LockTable()
         self.feed = Feed()
         self.malformed_operations = 0
         self.on_image_request: Callable[[bytes, History], object] = lambda name, history: None
@@ -151,8 +159,6 @@ class Catalog:
         self._clients: dict[bytes, ProcessId] = {}
         """The participants, and the former ones whose processes are still in the group."""
         self._token_base = 0
-        self._lossy_view: tuple[int, ViewRecord] | None = None
-        """The index and record of the last view that may have lost entries."""
         self._mergeable_class = mergeable_class
 
     def has_older_holders(self, target: CatalogObject, client: bytes) -> bool:
@@ -201,6 +207,10 @@ class Catalog:
             self.malformed_operations += 1
 
     def _execute(self, entry: Entry, operation: Operation, *, is_full: bool = False) -> None:
+        if type(operation) is Locking:  # the lock table has quotas of its own
+            self.feed.on_locking(entry)
+            self.locks.apply(entry, operation.commands, self._token_base)
+            return
         if self.quota_bytes is not None and self.used_bytes >= self.quota_bytes:
             is_full, entry = True, replace(entry, data=encode_operation(AtQuota(entry.data)))
         # Mirrors must see an operation even if it turns out to be malformed halfway through.
@@ -228,17 +238,16 @@ class Catalog:
             target.observer.on_applied()
 
     def _takes_memory(self, client: bytes, operation: Open) -> bool:
-        """Return True if the quota applies. Locks and members' objects have to keep working."""
+        """Return True if the quota applies. Members' objects have to keep working."""
         target = self.objects.get(operation.name)
-        if target is None:
-            return operation.name != LOCK_TABLE or not operation.is_builtin
-        return is_remote(client) and target.history is not None
+        return target is None or (is_remote(client) and target.history is not None)
 
     def _detach(self, entry: Entry, operation: Detach) -> None:
         if not self.remote_clients.detach(operation):
             return
         client = operation.client
         self.feed.on_client(client)
+        self.locks.drop_parties(client)
         for name, target in self.objects.items():
             if client in target.state.holders or client in target.state.writers:
                 close = Close(name)
@@ -257,8 +266,6 @@ class Catalog:
             if history is not None:
                 sizes = (RECORD_OVERHEAD_BYTES + len(record) for record in operation.image)
                 state.footprint.image_bytes = sum(sizes)
-            if machine and machine.cls is Coordination and self._lossy_view:
-                machine.start_view(*self._lossy_view)  # an earlier lock table may have been lost
         if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
             target.state.add_holder(client, operation.program)
             target.execute(target.state.update_enabled())
@@ -302,11 +309,10 @@ class Catalog:
         """Execute a view record, in all objects or `only` in some."""
         self.feed.on_view(index, view)
         self._token_base = view.configuration.token_base
-        if may_have_lost_entries(index, view):
-            self._lossy_view = index, view
         self.participants = tuple(each.client for each in view.participants)
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
+        self.locks.start_view(index, view, self._clients)
         for name, target in self.objects.items():
             if only is not None and name not in only:
                 continue
@@ -330,7 +336,8 @@ class Catalog:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call. The records are encoded as they are consumed."""
-        return self._snapshot(self.objects.values(), self.remote_clients.rows, self.quota_bytes)
+        objects = self._snapshot(self.objects.values(), self.remote_clients.rows, self.quota_bytes)
+        return chain(objects, (_LOCKS + record for record in self.locks.snapshot()))
 
     def snapshot_of(self, name: bytes) -> Iterator[bytes]:
         """Return a snapshot of one object, which need not exist, for a mirror."""
@@ -339,15 +346,7 @@ class Catalog:
     def _snapshot(
         self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient], quota: int | None
     ) -> Iterator[bytes]:
-        header = _Header(
-            FORMAT,
-            self._token_base,
-            self._clients,
-            self.participants,
-            self._lossy_view,
-            remote,
-            quota,
-        )
+        header = _Header(FORMAT, self._token_base, self._clients, self.participants, remote, quota)
         return chain([_HEADER + msgpack.encode(header)], *map(_snapshot_object, objects))
 
     def begin_restore(self, only: bytes | None = None) -> "CatalogReceiver":
@@ -356,13 +355,17 @@ class Catalog:
         return CatalogReceiver(partial(self._restore, only), classes)
 
     def _restore(
-        self, only: bytes | None, header: _Header, objects: dict[bytes, CatalogObject]
+        self,
+        only: bytes | None,
+        header: _Header,
+        objects: dict[bytes, CatalogObject],
+        locks: list[Row],
     ) -> None:
         self.feed.on_replaced()
         self.remote_clients = RemoteClients(header.remote_clients)
         self._token_base, self._clients = header.token_base, header.clients
-        self.participants, self._lossy_view = header.participants, header.lossy_view
-        self.quota_bytes = header.quota_bytes
+        self.participants, self.quota_bytes = header.participants, header.quota_bytes
+        self.locks.load(locks)
         previous, self.objects = self.objects, objects
         for name, target in previous.items():
             if only not in (None, name):
@@ -381,7 +384,9 @@ class Catalog:
             receiver.add(record)
         receiver.finish()
 
-    def _merge(self, header: _Header, objects: dict[bytes, CatalogObject]) -> None:
+    def _merge(
+        self, header: _Header, objects: dict[bytes, CatalogObject], _locks: list[Row]
+    ) -> None:
         assert self._mergeable_class is not None
         self._clients = header.clients | self._clients
         for name, other in objects.items():
@@ -448,7 +453,7 @@ class CatalogReceiver:
 
     def __init__(
         self,
-        install: Callable[[_Header, dict[bytes, CatalogObject]], None],
+        install: Callable[[_Header, dict[bytes, CatalogObject], list[Row]], None],
         classes: dict[bytes, type[Replicated]],
     ) -> None:
         self._install = install
@@ -456,6 +461,7 @@ class CatalogReceiver:
         self._replay: _Replay | None = None
         self._header = _Header(FORMAT, 0, {}, ())
         self.objects: dict[bytes, CatalogObject] = {}
+        self._locks: list[Row] = []
         self._history: History | None = None
         self._image: Loader | list[bytes] = []
 
@@ -475,17 +481,15 @@ class CatalogReceiver:
                     self._replay.feed(step)
             elif tag == _OBJECT:
                 self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
+            elif tag == _LOCKS:
+                self._locks += decode_rows(body)
             elif tag == _HEADER:
+                _check_format(msgpack.decode(body, type=_Format).format)
                 self._header = msgpack.decode(body, type=_Header)
             else:
                 raise WireError(f"unexpected snapshot record of type {tag!r}")
         except DecodeError as error:
             raise WireError(f"malformed snapshot record: {error}") from error
-        if self._header.format != FORMAT:
-            raise StorageError(
-                f"the objects are stored in format {self._header.format}, but this release reads "
-                f"format {FORMAT}: use the release of Unisono that wrote them"
-            )
 
     def _begin_object(self, state: ObjectState, image_position: int) -> None:
         machine = _create_builtin(state)
@@ -500,7 +504,7 @@ class CatalogReceiver:
 
     def finish(self) -> None:
         """Install the objects."""
-        self._install(self._header, self.objects)
+        self._install(self._header, self.objects, self._locks)
 
 
 class _Replay:
@@ -527,6 +531,14 @@ class _Replay:
             else:
                 machine.execute(item)
             self._target.replayed = machine
+
+
+def _check_format(found: int) -> None:
+    if found != FORMAT:
+        raise StorageError(
+            f"the objects are stored in format {found}, but this release reads format {FORMAT}: "
+            "use the release of Unisono that wrote them"
+        )
 
 
 def is_builtin(cls: type[Replicated]) -> bool:

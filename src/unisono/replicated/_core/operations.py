@@ -4,6 +4,8 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
+from unisono.replicated._core.lock_messages import Commands
+
 
 class _Operation(Struct, frozen=True, array_like=True, gc=False):
     name: bytes
@@ -88,6 +90,12 @@ class AtQuota(Struct, frozen=True, array_like=True, gc=False, tag=13):
     data: bytes
 
 
+class Locking(_Operation, frozen=True, tag=20):
+    """Commands for the lock table, which has no name."""
+
+    commands: Commands
+
+
 class _OnBehalf(Struct, frozen=True, array_like=True, gc=False):
     client: bytes
     """The remote client for which a member has submitted the operation."""
@@ -116,7 +124,9 @@ class Forward(_OnBehalf, frozen=True, tag=10):
     """An encoded `Operation`, or empty for a read barrier."""
 
 
-Operation: TypeAlias = Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick
+Operation: TypeAlias = (
+    Batch | Open | Close | Vote | RequestImage | ImageChunk | Override | Tick | Locking
+)
 ClientOperation: TypeAlias = Attach | Detach | Forward
 
 encode_operation: Final = msgpack.Encoder().encode

@@ -7,20 +7,21 @@ import subprocess
 import pytest
 
 from unisono._linux import syscalls
-from unisono._linux.lease_host import LeaseHost, ProcessIdentity
-from unisono._linux.process_identity import start_ticks
+from unisono._linux.process_table import ProcessTable
+from unisono._os.lease_host import LeaseHost, ProcessIdentity
+from unisono._os.process_identity import start_ticks
 
 
 def test_process_has_exited_as_a_zombie_and_once_reaped() -> None:
-    host = LeaseHost()
+    host = ProcessTable()
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        process = ProcessIdentity(host.identify().scope, child.pid, start_ticks(child.pid))
-        assert (host.is_running(process), host.has_exited(process)) == (True, False)
+        process = ProcessIdentity(LeaseHost().identify().scope, child.pid, start_ticks(child.pid))
+        assert (host.is_running(process), host.has_exited(child.pid)) == (True, False)
         assert not host.is_running(process._replace(start_ticks=process.start_ticks + 1))
         child.kill()
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        assert (host.is_running(process), host.has_exited(process)) == (False, True)
-    assert host.has_exited(process)
+        assert (host.is_running(process), host.has_exited(child.pid)) == (False, True)
+    assert host.has_exited(child.pid)
 
 
 def test_failed_check_is_not_proof_of_exit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,5 +29,4 @@ def test_failed_check_is_not_proof_of_exit(monkeypatch: pytest.MonkeyPatch) -> N
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(syscalls, "pidfd_open", fail)
-    host = LeaseHost()
-    assert not host.has_exited(host.identify())
+    assert not ProcessTable().has_exited(os.getpid())

@@ -1,0 +1,120 @@
+"""Locks of remote clients, with real members and sockets."""
+
+import asyncio
+import sys
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.client.remote.lab import members
+from unisono import blocking
+from unisono.replicated import LockLost
+
+HOLDER = """
+import sys
+from unisono import blocking
+with blocking.client(sys.argv[1]) as client, client.lock("job", lease=250):
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+
+async def test_lock_calls_survive_a_cut_at_each_stage(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        node = cluster.nodes[0]
+        for stage in range(0, 12, 2):
+            lock = client.lock("job")
+            calls = asyncio.gather(
+                lock.acquire(), client.barrier("loaded", 2).wait(), client.current_leader("boss")
+            )
+            party = asyncio.create_task(node.barrier("loaded", 2).wait())
+            for _ in range(stage):
+                await asyncio.sleep(0)
+            cluster.disconnect_clients()
+            await asyncio.gather(calls, party)
+            (info,) = await client.locks()
+            assert ([each.token for each in info.holders], info.waiters) == ([lock.token], 0)
+            lock.release()
+
+
+async def test_client_hears_of_a_break_after_reconnecting(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        for force in (False, True):
+            lock = client.lock("job")
+            await lock.acquire()
+            cluster.disconnect_clients()
+            assert await cluster.nodes[0].break_lock("job", force=force)
+            with pytest.raises(LockLost, match="broken"):
+                await lock.check()
+            lock.release()
+
+
+@pytest.mark.long
+async def test_killed_local_client_frees_its_lock_long_before_its_lease_ends(
+    tmp_path: Path,
+) -> None:
+    async with members(tmp_path) as cluster:
+        pipe = asyncio.subprocess.PIPE
+        holder = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", HOLDER, *cluster.addresses, stdin=pipe, stdout=pipe
+        )
+        try:
+            assert holder.stdout is not None
+            assert await holder.stdout.readline()
+            cluster.disconnect_clients()
+            await asyncio.sleep(0.1)
+            assert not await cluster.nodes[0].lock("job").acquire(wait=False), "it is still running"
+            while not cluster.gateways[0]._attached:
+                await asyncio.sleep(0.01)
+        finally:
+            holder.kill()
+            await holder.communicate()
+        await cluster.nodes[0].lock("job").acquire()
+
+
+@pytest.mark.long
+async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with (
+        members(tmp_path) as cluster,
+        unisono.client(*cluster.addresses) as first,
+        unisono.client(*cluster.addresses) as second,
+    ):
+        held = first.lock("job", lease=60)
+        await held.acquire()
+        token, waiter = held.token, second.lock("job", lease=60)
+        waiting = asyncio.create_task(waiter.acquire())
+        while not (await second.locks())[0].waiters:
+            pass
+        await cluster.stop()
+        await cluster.start(0)
+        assert "restarted without its data" in await held.lost()
+        assert any("may already hold the lock" in each for each in caplog.messages)
+        while not (locks := await second.locks()):
+            pass
+        assert locks[0].holders[0].token > token
+        await second.locks()
+        assert not waiting.done(), "the old holder is in its grace period"
+        (await (await second._lock_client()).open()).resumes_at = 0
+        await second.lock("renews the lease", lease=60).acquire()
+        assert await waiting
+
+
+async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:
+    def use(address: str) -> None:
+        with blocking.client(address) as client:
+            with client.lock("job", shared=True), client.semaphore("gpu", 2):
+                assert [each.mode for each in client.locks()] == ["semaphore", "shared"]
+                with pytest.raises(unisono.ClusterTimeout):
+                    client.lock("job").acquire(timeout=0.01)
+            with pytest.raises(LockLost, match="broken"), client.lock("job"):
+                client.break_lock("job")
+            for elected in client.leader("boss", "here"):
+                assert elected.value == client.current_leader("boss").value == "here"
+                assert next(client.observe_leader("boss")).token == elected.token
+                break
+
+    async with members(tmp_path) as cluster:
+        await asyncio.to_thread(use, cluster.addresses[0])
