@@ -11,8 +11,9 @@ from zipfile import ZipFile
 import pytest
 
 from unisono._cli import main as umbrella
+from unisono._cli.member import command as member_command
 from unisono._cli.metrics import command as metrics_command
-from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR
+from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR, member_socket
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
 from unisono._linux.listen_socket import parse_loopback
@@ -213,6 +214,19 @@ def test_ais_unit_matches_the_daemon_and_its_user():
     users = (PACKAGING / "sysusers" / "unisono-aisd.conf").read_text().splitlines()
     assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
     assert statuses_without_restart(service) == PERMANENT_FAILURE_STATUSES
+
+
+def test_member_unit_matches_the_command_and_its_user():
+    service = read_unit("unisono-member.service")["Service"]
+    text = (PACKAGING / "systemd" / "unisono-member.service").read_text()
+    options = member_command.parse([], dict(re.findall("(?m)^Environment=(.+?)=(.+)", text)))
+    assert (service["ExecStart"], service["Type"]) == ("unisono member", "notify")
+    assert options.data_dir == Path("/var/lib", service["StateDirectory"])
+    socket = member_socket(None, options.namespace)
+    assert options.serve == [f"unix:{socket}"]
+    assert socket.parent == Path("/run", service["RuntimeDirectory"])
+    users = (PACKAGING / "sysusers" / "unisono-member.conf").read_text().splitlines()
+    assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
 
 
 def test_metrics_unit_matches_the_command_and_its_user():

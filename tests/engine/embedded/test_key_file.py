@@ -10,8 +10,9 @@ from threading import Barrier
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._base.errors import ConfigError
-from unisono._engine.embedded.key_file import KEY_BYTES, ensure_key_file
+from unisono._base.errors import ConfigError, UsageError
+from unisono._engine.driver.key_files import read_authkey
+from unisono._engine.embedded.key_file import KEY_BYTES, choose_key, ensure_key_file
 from unisono._linux import key_file
 
 STARTERS = 8
@@ -63,3 +64,34 @@ def test_group_readable_key_is_accepted_only_if_owned_by_root(
             else pytest.raises(ConfigError, match="accessible to other users")
         ):
             key_file._check(found, Path("shop.key"))
+
+
+def test_mounted_secret_is_accepted_with_fs_group_or_else_explained(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def check(mode: int, group: int) -> None:
+        found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, 0, group, 256, 0, 0, 0))
+        key_file._check(found, Path("shop.key"), is_read_only=True)
+
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(os, "getgroups", lambda: [2000])
+    check(0o440, 2000)
+    for mode, group in ((0o440, 3000), (0o644, 2000)):
+        with pytest.raises(ConfigError, match="defaultMode: 0400"):
+            check(mode, group)
+
+
+def test_hex_key_is_the_same_in_a_file_an_argument_and_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digits = "0123456789abcdef" * 4
+    key_file.write_key_file(tmp_path / "key", f"{digits}\n".encode(), replace=False)
+    monkeypatch.setenv("UNISONO_KEY", digits.upper())
+    assert read_authkey(tmp_path / "key") == choose_key(digits, None) == choose_key(None, None)
+    assert choose_key(digits[::-1], None) != choose_key(digits, None)
+    assert choose_key(None, tmp_path / "key") == b""
+    for weak in (digits[1:], "z" * 64, ""):
+        with pytest.raises(UsageError, match="64 hexadecimal digits"):
+            choose_key(weak, None)
+    with pytest.raises(UsageError, match="not both"):
+        choose_key(digits, tmp_path / "key")

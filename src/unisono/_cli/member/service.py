@@ -38,11 +38,14 @@ def serve(options: argparse.Namespace) -> int:
     """Run the member until it is stopped, and return the exit status."""
     raise_descriptor_limit()
     start_logging(as_json=options.json)
+    service = None
     try:
-        asyncio.run(_Service(options, import_classes(options.classes or ())).run())
+        service = _Service(options, import_classes(options.classes or ()))
+        asyncio.run(service.run())
     except (UnisonoError, OSError) as error:
         LOG.error("%s", error)
-        return EXIT_USAGE if isinstance(error, UsageError) else EXIT_FAILED
+        # Later errors, such as a name that does not resolve, may be gone after a restart.
+        return EXIT_USAGE if isinstance(error, UsageError) and service is None else EXIT_FAILED
     return 0
 
 
@@ -71,6 +74,7 @@ class _Service:
         self._classes = classes
         self._notifier = Notifier(os.environ)
         self._addresses, self._python_call = _choose_addresses(options)
+        self._node = self._create_node()
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -108,7 +112,7 @@ class _Service:
             probe = None
             if options.probe:
                 probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
-            node = await stack.enter_async_context(self._create_node())
+            node = await stack.enter_async_context(self._node)
             serving = node.serve(
                 *self._addresses,
                 users=options.allow_user or (),
@@ -118,8 +122,8 @@ class _Service:
             )
             gateway = await stack.enter_async_context(serving)
             store = options.data_dir
-            if store is None and self._addresses[0].startswith(UNIX):
-                store = Path(self._addresses[0].removeprefix(UNIX) + ".store")
+            if store is None and (local := [*filter(_is_local, self._addresses)]):
+                store = Path(local[0].removeprefix(UNIX) + ".store")
                 stack.enter_context(_private_directory(store))
                 admin = AdminServer(store, partial(execute_request, gateway.member))
                 await stack.enter_async_context(admin.run())
@@ -175,6 +179,10 @@ async def _host(node: Node, name: str, cls: type[Replicated], health: Health) ->
     raise UnisonoError(f"the hosted object {name!r} has failed")
 
 
+def _is_local(address: str) -> bool:
+    return address.startswith(UNIX)
+
+
 def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     """Return where to serve clients, and the Python expression that connects to the member."""
     addresses: list[str] = options.serve or []
@@ -183,9 +191,9 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         path = member_socket(instance, options.namespace)
         if instance is None:
             make_instance_directory(path.parent)
-        return [f"{UNIX}{path}", *addresses], "unisono.connect()"
+        return [*dict.fromkeys([f"{UNIX}{path}", *addresses])], "unisono.connect()"
     if addresses:
-        credentials = "" if addresses[0].startswith(UNIX) else ", credentials=FILE"
+        credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
         return addresses, f"unisono.client({addresses[0]!r}{credentials})"
     path = private_socket()
     path.parent.mkdir(mode=0o700, exist_ok=True)

@@ -49,7 +49,9 @@ def client(
     Raises:
         UsageError: If an address is invalid, or needs credentials and there are none.
     """
-    members = members or default_members()
+    if not members:
+        members, owner = default_members()
+        member_uid = owner if member_uid is None else member_uid
     dial = Dialer(credentials or os.environ.get(CREDENTIALS_VARIABLE) or None, member_uid)
     for address in members:
         dial.check(address)

@@ -16,10 +16,13 @@ def private_socket() -> Path:
     return Path(f"/tmp/unisono-member-{os.geteuid()}", "member.sock")  # noqa: S108  # both ends check the owner
 
 
-def default_members() -> tuple[str, ...]:
-    """Return the addresses in the environment, or else that of the user's own member."""
+def default_members() -> tuple[tuple[str, ...], int | None]:
+    """Return the addresses in the environment, or else that of the user's own member.
+
+    The second item is the user that must own the socket, since anyone could create it in /tmp.
+    """
     if members := os.environ.get(MEMBERS_VARIABLE, "").replace(",", " ").split():
-        return tuple(members)
+        return tuple(members), None
     if not hasattr(os, "geteuid"):
         raise UsageError(f"no address given: pass those of the members, or set {MEMBERS_VARIABLE}")
-    return (f"unix:{private_socket()}",)
+    return (f"unix:{private_socket()}",), os.geteuid()

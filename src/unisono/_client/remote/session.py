@@ -143,6 +143,8 @@ class RemoteSession(Session):
 
     def follow(self, name: bytes) -> None:
         """Subscribe to an object. Raises UsageError if it exceeds a limit."""
+        if name in self._mirror.followed:
+            return
         if len(self._mirror.followed) >= wire.SUBSCRIPTIONS_MAX:
             raise UsageError(f"too many open objects (maximum {wire.SUBSCRIPTIONS_MAX})")
         if len(name) > wire.NAME_BYTES_MAX:

@@ -2,6 +2,7 @@
 
 import json
 from base64 import b64encode
+from datetime import date, time
 from math import isfinite
 from typing import Any, Final
 
@@ -28,5 +29,10 @@ def _convert(value: Any) -> Any:
             return {key: _convert(each) for key, each in value.items()}
         case dict():
             return {"$items": [*map(_convert, value.items())]}
-        case _:
+        case set() | frozenset():
+            return {"$set": sorted(map(_convert, value), key=json.dumps)}
+        case None | str() | int() | float():
             return value
+        case _:
+            text = value.isoformat() if isinstance(value, date | time) else str(value)
+            return {f"${type(value).__name__.lower()}": text}

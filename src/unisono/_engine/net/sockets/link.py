@@ -11,6 +11,8 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
 from typing import TypeAlias
 
 from unisono._base.ids import NodeId
@@ -38,6 +40,7 @@ from unisono._linux.sockets import (
     family_of,
     never_fragment,
     socket_address,
+    source_address_for,
     udp_header_bytes,
     udp_max_payload,
 )
@@ -256,17 +259,24 @@ class Link:
     def _measure(self) -> int:
         """Return the largest UDP payload that the interface accepts, or the last known one."""
         try:
+            self._interface = self._interface or self._find_interface()
             if not self._interface:
-                entry = interface_of(self._local)
-                if entry is None:
-                    return self.max_payload
-                self._interface = entry.interface
+                return self.max_payload
             mtu_bytes = interface_mtu(self._socket, self._interface)
         except OSError:  # the interface is gone; the address may reappear on another one
             self._interface = ""
             return self.max_payload
         self._mtu_bytes = mtu_bytes
         return udp_max_payload(self._family, mtu_bytes)
+
+    def _find_interface(self) -> str:
+        """Return the socket's interface, or for a wildcard the narrowest that leads to a peer."""
+        sources: set[str | None] = {self._local}
+        if ip_address(self._local).is_unspecified:
+            sources = {*map(source_address_for, self._peers.hosts)}
+        entries = filter(None, map(interface_of, filter(None, sources)))
+        names = [entry.interface for entry in entries]
+        return min(names, key=partial(interface_mtu, self._socket), default="")
 
     def _is_too_large(self, size: int) -> bool:
         self._check_mtu()

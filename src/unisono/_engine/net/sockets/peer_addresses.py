@@ -65,6 +65,11 @@ class PeerAddresses:
         """Return the node that sends from `source`, or None if it is unknown."""
         return self._hosts.identify(source) or self._by_port.get((source[0], source[1]))
 
+    @property
+    def hosts(self) -> list[str]:
+        """The distinct addresses of the peers."""
+        return [*self._counts]
+
     def count_at(self, host: str) -> int:
         """Return the number of nodes at `host`, an address in the kernel's text form."""
         return self._counts[host.partition("%")[0]]

@@ -1,0 +1,1 @@
+"""`unisono get`, `set`, `delete` and `watch`, which use the keys of a replicated `Dict`."""

@@ -1,0 +1,66 @@
+"""`unisono get`: print a value, or all keys with a prefix."""
+
+import argparse
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from unisono._cli.client_command import Call, run_client
+from unisono._cli.keys import common
+from unisono._runtime.cli_arguments import CommandParser
+from unisono._runtime.printable import printable
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = common.create_parser(
+        "get",
+        "Print the value of KEY in a replicated Dict. The read is linearizable. Strings and bytes "
+        "are printed as they are, and other values as JSON. With --prefix, or without KEY, print "
+        "one line for each key, in sorted order, with a tab before the value.",
+        {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key or Dict"},
+    )
+    parser.add_argument("key", nargs="?", type=common.parse_text, metavar="KEY", help="the key")
+    parser.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run the command and return the exit status."""
+    options = parser().parse_intermixed_args(arguments)
+    return run_client("get", options, partial(_get, options))
+
+
+async def _get(options: argparse.Namespace, call: Call) -> int:
+    table = await common.open_existing(call, options.dict)
+    if table is None:
+        return common.decline("get", options, f"there is no object named {options.dict!r}")
+    call.limit.reschedule(None)  # the reader of the output may be slow
+    if options.prefix or options.key is None:
+        entries = table.prefix(options.key or "")
+        if options.json:
+            records = [each._asdict() | {"ttl": table.ttl(each.key)} for each in entries]
+            common.print_record(revision=table.revision, entries=records)
+        else:
+            for each in entries:
+                print(f"{common.format_value(each.key)}\t{common.format_value(each.value)}")
+    elif (entry := table.entry(options.key)) is None:
+        return common.decline("get", options, f"{options.dict!r} has no key {options.key!r}")
+    elif options.json:
+        common.print_record(**entry._asdict(), ttl=table.ttl(entry.key))
+    else:
+        _print_value(entry.value)
+    return 0
+
+
+def _print_value(value: Any) -> None:
+    """Print a value exactly, unless it could send control sequences to a terminal."""
+    if not isinstance(value, str | bytes):
+        print(common.format_value(value))
+    elif not sys.stdout.isatty():
+        sys.stdout.buffer.write(value if isinstance(value, bytes) else f"{value}\n".encode())
+    elif isinstance(value, str):
+        print("\n".join(map(printable, value.split("\n"))))
+    else:
+        print(common.format_value(value))

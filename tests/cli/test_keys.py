@@ -1,0 +1,123 @@
+"""Tests of `unisono get`, `set`, `delete` and `watch`."""
+
+import io
+import json
+import shlex
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import TypeAlias
+
+import pytest
+
+from tests.cli.member_process import Member, member
+from unisono import blocking
+from unisono._cli.keys import delete, get, watch
+from unisono._cli.keys import set as set_key
+from unisono._cli.member import ready
+from unisono.replicated import Dict
+
+Run: TypeAlias = Callable[[str], tuple[int, str]]
+COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "run-a-member.md"
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    with member("--serve", f"unix:{tmp_path_factory.mktemp('keys')}/member.sock") as running:
+        yield running
+
+
+@pytest.fixture
+def run(
+    running: Member, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> Run:
+    """Return a function that runs a command line, and returns its exit status and output."""
+    monkeypatch.setenv("UNISONO_MEMBERS", running.address)
+
+    def run(line: str) -> tuple[int, str]:
+        name, *arguments = shlex.split(line)
+        status = COMMANDS[name].run(["--timeout", "60", *arguments])
+        return status, capsysbinary.readouterr().out.decode(errors="surrogateescape")
+
+    return run
+
+
+def test_documented_session(run: Run) -> None:
+    session = PAGE.read_text().partition("## Read and write from the shell")[2].split("```")[1]
+    steps = session.split("$ unisono ")[1:]
+    assert len(steps) > 3
+    for line, _, output in (step.partition("\n") for step in steps):
+        assert run(line) == (0, output)
+
+
+def test_revisions_make_writes_conditional(run: Run) -> None:
+    revision = json.loads(run("set cas a 1 --revision 0 --json")[1])["revision"]
+    assert run("set cas a 2 --revision 0") == (1, "")
+    assert run(f"set cas a 3 --revision {revision}") == (0, "")
+    assert run(f"delete cas a --revision {revision}") == (1, "")
+    entry = json.loads(run("get cas a --json")[1])
+    assert (entry["value"], entry["created"]) == ("3", revision)
+    assert run(f"delete cas a --revision {entry['revision']}") == (0, "")
+    assert run("get cas a") == (1, "")
+
+
+def test_prefixes_select_the_same_keys_for_all_commands(run: Run) -> None:
+    for key in ("jobs/b", "jobs", "jobs/a", "old/jobs/c"):
+        run(f"set tree {key} 'x\ty'")
+    assert run("get tree jobs/ --prefix") == (0, 'jobs/a\t"x\\ty"\njobs/b\t"x\\ty"\n')
+    assert run("delete tree jobs/ --prefix --json") == (0, '{"deleted": 2}\n')
+    listing = json.loads(run("get tree --json")[1])
+    assert [each["key"] for each in listing["entries"]] == ["jobs", "old/jobs/c"]
+    lines = run("watch tree jobs/ --prefix --after 0 --count 4")[1].splitlines()
+    assert [line.split()[1] for line in lines] == ["put", "put", "delete", "delete"]
+    assert json.loads(run("watch tree jobs --after 0 --count 1 --json")[1])["key"] == "jobs"
+
+
+def test_watch_reports_an_expiry(run: Run) -> None:
+    revision = json.loads(run("set short a 1 --ttl 0.01 --json")[1])["revision"]
+    assert run(f"watch short a --after {revision} --count 1") == (0, f"{revision + 1}\texpire\ta\n")
+    assert run("watch short a --after 1") == (3, "")
+
+
+def test_values_that_json_lacks_are_tagged(run: Run) -> None:
+    with blocking.client() as client:
+        client.replicated("typed", Dict).set(
+            "a", [datetime(2030, 1, 2, tzinfo=UTC), Decimal("1.10")]
+        )
+    expected = [{"$datetime": "2030-01-02T00:00:00+00:00"}, {"$decimal": "1.10"}]
+    assert json.loads(run("get typed a")[1]) == expected
+
+
+def test_bytes_pass_through_unchanged(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\0\n")))
+    assert run("set files a - --type bytes") == (0, "")
+    assert run("get files a") == (0, "\udcff\0\n")
+    with pytest.raises(SystemExit, match="2"):
+        run("set files a '{' --type json")
+
+
+def test_reading_creates_no_dict(run: Run) -> None:
+    for line in ("get absent", "delete absent a", "get absent"):
+        assert run(line) == (1, "")
+
+
+def test_timeout_tells_whether_the_change_was_sent(
+    run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    assert run(f"set frozen a 1 --members unix:{tmp_path}/absent --timeout 0.1") == (69, "")
+    send = set_key._set
+
+    async def time_out_while_sending(options, value, call):
+        call.limit.reschedule(None)
+        table = await call.client.replicated(options.dict, Dict)
+        monkeypatch.setattr(type(call.client), "replicated", lambda *_: opened(table))
+        call.limit.reschedule(0)
+        return await send(options, value, call)
+
+    async def opened(table):
+        return table
+
+    monkeypatch.setattr(set_key, "_set", time_out_while_sending)
+    assert run("set frozen a 1") == (75, "")

@@ -1,0 +1,281 @@
+"""Tests of `unisono member` and `unisono ready`."""
+
+import asyncio
+import json
+import os
+import re
+import resource
+import signal
+import socket
+import stat
+import subprocess
+import sys
+from contextlib import AsyncExitStack, ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.cli.member_process import SECONDS_MAX, command, member
+from tests.engine.embedded.cluster import unique_addresses
+from tests.sam.trees import wait_until
+from tests.support.cases import in_one_test
+from unisono import blocking
+from unisono._cli.member.command import parse
+from unisono._cli.member.health import Health
+from unisono._cli.member.service import import_classes
+from unisono.replicated import Counter, Dict
+from unisono.replicated._aio.driver import ReplicaDriver
+from unisono.testing import Cluster
+
+KEY = "0123456789abcdef" * 4
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "how-to"
+STOCK = """
+from unisono.replicated import Replicated, command
+
+class Stock(Replicated):
+    def __init__(self):
+        self.count = 0
+
+    @command
+    def add(self):
+        self.count += 1
+"""
+
+
+@pytest.fixture(autouse=True)
+def _private_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    for name in ("UNISONO_MEMBERS", "UNISONO_INSTANCE", "UNISONO_KEY"):
+        monkeypatch.delenv(name, raising=False)
+
+
+# -- options ---------------------------------------------------------------------------------------
+
+
+def test_command_line_overrides_the_environment() -> None:
+    environment = {
+        "UNISONO_KEY": KEY,
+        "UNISONO_MEMBER_NAME": "shop",
+        "UNISONO_MEMBER_PEERS": "a:1,b:1 c:1",
+        "UNISONO_MEMBER_SERVE": "unix:old",
+        "UNISONO_MEMBER_CLASS": "stock=shop:Stock",
+        "UNISONO_MEMBER_JSON": "true",
+        "UNISONO_MEMBER_DAEMON": "no",
+    }
+    options = parse(["--serve", "unix:new"], environment)
+    assert (options.name, options.peers) == ("shop", ["a:1", "b:1", "c:1"])
+    assert (options.serve, options.classes) == (["unix:new"], [("stock", "shop:Stock")])
+    assert options.json and not options.daemon
+
+
+@in_one_test(
+    ("arguments", "environment"),
+    [
+        ("--daemon --peers a:1", {}),
+        ("--instance here", {}),
+        ("--peers a:1 b:1", {}),
+        ("--class Stock", {}),
+        ("", {"UNISONO_MEMBER_SIZE": "many"}),
+        ("", {"UNISONO_MEMBER_DAEMON": "perhaps"}),
+    ],
+)
+def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        parse(arguments.split(), environment)
+
+
+def test_unusable_classes_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend("")
+    with pytest.raises(unisono.UsageError, match="cannot import absent:Stock"):
+        import_classes([("stock", "absent:Stock")])
+    with pytest.raises(unisono.UsageError, match="not a subclass"):
+        import_classes([("stock", "pathlib:Path")])
+
+
+@in_one_test("page", ["containers.md", "run-a-member.md"])
+def test_documented_variables_are_valid(page: str) -> None:
+    for block in re.findall(r"```(?:yaml|sh)\n(.*?)```", (DOCS / page).read_text(), re.DOTALL):
+        pattern = r'(UNISONO_MEMBER_\w+)(?:=|: |, value: )"?([^"}\n]+)'
+        environment = dict(re.findall(pattern, block))
+        options = parse([], environment | {"UNISONO_KEY": KEY})
+        for name in environment:
+            assert getattr(options, name.removeprefix("UNISONO_MEMBER_").lower()), name
+
+
+# -- a single member -------------------------------------------------------------------------------
+
+
+def test_development_member_is_found_without_an_address(tmp_path: Path) -> None:
+    directory = tmp_path / "unisono-member"
+    with member() as running:
+        assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+        with blocking.client() as client, client.lock("job"):
+            client.replicated("config", Dict).set("a", 1)
+        assert "config" in command("store", "objects", running.info["store"]).stdout
+        assert "another server is listening" in command("member").stderr
+        soft, hard = resource.prlimit(running.process.pid, resource.RLIMIT_NOFILE)
+        assert soft == hard
+        status, log = running.stop()
+    assert status == 0
+    assert {json.loads(line)["level"] for line in log.splitlines()} == {"info"}
+    assert not any(directory.iterdir())
+
+
+def test_socket_directory_that_others_can_write_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "unisono-member").mkdir()
+    (tmp_path / "unisono-member").chmod(0o777)
+    result = command("member")
+    assert result.returncode == 1
+    assert "writable by other users" in result.stderr
+
+
+def test_development_member_of_another_user_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    with member():
+        monkeypatch.setattr(os, "geteuid", lambda: 54_321)
+        with pytest.raises(unisono.ClusterError, match="the socket belongs to user"):
+            blocking.client().open()
+
+
+def test_service_manager_is_notified(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.settimeout(SECONDS_MAX)
+        variables = {"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "30000000"}
+        with member(env=os.environ | variables) as running:
+            assert manager.recv(1000).startswith(b"READY=1")
+            for expected in (b"STATUS=ready", b"WATCHDOG=1"):
+                while manager.recv(1000) != expected:
+                    pass
+            running.process.terminate()
+            while manager.recv(1000) != b"STOPPING=1":
+                pass
+            assert running.wait()[0] == 0
+
+
+def test_member_exits_with_an_error_if_its_replica_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    poll = ReplicaDriver.poll
+
+    def poll_until_broken(driver: ReplicaDriver) -> None:
+        if (tmp_path / "broken").exists():
+            raise RuntimeError("injected")
+        poll(driver)
+
+    monkeypatch.setattr(ReplicaDriver, "poll", poll_until_broken)
+    with member("--probe", "127.0.0.1:0") as running:
+        (tmp_path / "broken").touch()
+        with suppress(OSError):  # the member may exit first
+            assert running.probe("/readyz")[0] == 503
+        status, log = running.wait()
+    assert status == 1
+    assert "the replica has failed: injected" in log
+
+
+@pytest.mark.long
+def test_member_exits_only_when_idle() -> None:
+    with member("--exit-when-idle", "0.5") as running:
+        running.process.send_signal(signal.SIGSTOP)
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(running.address.removeprefix("unix:"))
+            running.process.send_signal(signal.SIGCONT)
+            with pytest.raises(subprocess.TimeoutExpired):
+                running.process.wait(1)
+        assert running.wait()[0] == 0
+
+
+@pytest.mark.long
+def test_hosted_class_is_stored_and_a_different_one_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(STOCK)
+    arguments = ("--data-dir", "data", "--probe", "127.0.0.1:0", "--class")
+    with member(*arguments, "stock=shop:Stock", cwd=tmp_path) as running:
+        wait_until(lambda: running.probe("/readyz")[0] == 200)
+        assert "Stock" in command("store", "objects", tmp_path / "data").stdout
+        with blocking.client() as client:
+            client.replicated("visits", Counter).add()
+        assert running.stop()[0] == 0
+    result = command("member", *arguments, "visits=shop:Stock", cwd=tmp_path)
+    assert result.returncode == 1
+    assert "cannot open 'visits'" in result.stderr
+
+
+# -- readiness -------------------------------------------------------------------------------------
+
+
+def test_member_is_not_ready_as_soon_as_it_cannot_commit() -> None:
+    """Right after the partition, the member still believes that it is in a view."""
+    cluster = Cluster(3)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            nodes = [unisono.connect(cluster.process(each), voters=3) for each in cluster.nodes]
+            for node in nodes:
+                await stack.enter_async_context(node)
+            await nodes[0].replicated("visits", Counter)
+            health = Health(await nodes[0]._shared_session())
+            stack.callback(asyncio.create_task(health.run()).cancel)
+            assert await asyncio.gather(health.find_problem(), health.find_problem()) == ["", ""]
+            cluster.partition([1], [2, 3])
+            assert not health.known_problem
+            assert await health.find_problem()
+            cluster.heal()
+            await asyncio.sleep(30)
+            assert not await health.find_problem()
+
+    cluster.run(main())
+
+
+@pytest.mark.long
+def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -> None:
+    peers = unique_addresses(2)
+    with ExitStack() as stack:
+        members = []
+        for index, peer in enumerate(peers):
+            arguments = ("--listen", peer, "--peers", *peers, "--probe", "127.0.0.1:0")
+            serve = ("--serve", f"unix:{tmp_path}/{index}.sock")
+            environment = os.environ | {"UNISONO_KEY": KEY}
+            members.append(stack.enter_context(member(*arguments, *serve, env=environment)))
+        first, second = members
+        target = ("--members", first.address)
+        assert command("ready", *target, "--timeout", "60").stdout == "ready\n"
+        second.process.kill()
+        second.process.wait()
+        assert (first.probe("/readyz")[0], first.probe("/livez")[0]) == (503, 200)
+        assert command("ready", *target, "--timeout", "0.3").returncode == 1
+        assert command("ready", *target, "--timeout", "60", "--live").returncode == 0
+        for arguments in (("get", "config"), ("set", "config", "a", "1"), ("watch", "config")):
+            assert command(*arguments, *target, "--timeout", "0.2").returncode == 69
+
+
+# -- on top of a daemon ----------------------------------------------------------------------------
+
+
+@pytest.mark.long
+def test_programs_become_clients_of_the_member_on_their_daemon(instance: Path) -> None:
+    selection = ("--instance", instance, "--namespace", "shop")
+    with member("--daemon", *selection) as running:
+        with blocking.connect(instance, namespace="shop") as node, node.lock("job"):
+            node.replicated("config", Dict).set("a", "1")
+            assert [each.pid for each in node.members("unisono/shop")] == [running.process.pid]
+            assert command("lock", "job", "-n", *selection, "--", "true").returncode == 1
+        assert command("lock", "job", "-w", "60", *selection, "--", "true").returncode == 0
+        assert command("get", "config", "a", *selection).stdout == "1\n"
+
+
+def test_blocking_connections_share_a_replica_across_threads(instance: Path) -> None:
+    with blocking.connect(instance) as second:
+        with blocking.connect(instance) as first, first.lock("refresh"):
+            first.replicated("config", Dict).set("a", 1)
+            config, lock = second.replicated("config", Dict), second.lock("report")
+            assert lock.acquire()
+        config.set("b", 2)
+        lock.check()
+        assert (config["a"], config["b"]) == (1, 2)
+
+
+@pytest.mark.long
+def test_run_starts_members_for_short_scripts() -> None:
+    tool = f"{sys.executable} -m unisono"
+    script = f"{tool} set config a 1 --timeout 60 && {tool} get config a --timeout 60"
+    assert command("run", "--tolerant", "2", "sh", "-c", script).stdout == "1\n"

@@ -1,0 +1,64 @@
+"""Tests of what an embedded member needs in containers and during development."""
+
+import asyncio
+
+import pytest
+
+import unisono
+from tests.engine.embedded.cluster import unique_addresses
+from unisono._base.errors import ConfigError
+from unisono._engine.embedded import names, running_member
+from unisono._engine.embedded.addresses import Peer
+from unisono._engine.embedded.peer_table import PeerTable
+from unisono.replicated import Counter
+
+KEY = "0123456789abcdef" * 4
+
+
+def locate(peers: list[str], listen: str | None, advertise: str | None) -> tuple[str, object]:
+    table = PeerTable.parse(peers, listen, advertise, None)
+    addresses = {peer: (peer.host,) for peer in table.hosts}
+    table.locate(addresses)
+    (own,) = (each for each in table.nodes(addresses) if each.node_id == table.node_id)
+    return table.local_name, own.bind
+
+
+def test_member_is_named_after_the_advertised_address_and_binds_another() -> None:
+    peers = ["203.0.113.1:7001", "203.0.113.2:7001"]
+    assert locate(peers, "0.0.0.0:7000", peers[1]) == (peers[1], Peer("0.0.0.0", 7000))
+    assert locate(peers, None, peers[0]) == (peers[0], Peer("0.0.0.0", 7001))
+    assert locate([], None, "[2001:db8::1]:7001") == ("[2001:db8::1]:7001", Peer("::", 7001))
+
+
+def test_wildcard_needs_a_local_peer_with_the_same_port() -> None:
+    peers = ["127.0.0.1:7000", "127.0.0.1:7001"]
+    assert locate(peers, "0.0.0.0:7001", None) == (peers[1], Peer("0.0.0.0", 7001))
+    for others in ([], peers, ["203.0.113.1:7002"]):
+        with pytest.raises(unisono.UsageError, match="`advertise`"):
+            locate(others, "0.0.0.0:7002", None)
+
+
+async def test_members_without_an_address_are_separate_clusters() -> None:
+    async with unisono.embedded("dev") as one, unisono.embedded("dev") as two:
+        for node in (one, two):
+            assert await (await node.replicated("visits", Counter)).add() == 1
+
+
+async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    (address,) = unique_addresses(1)
+    host, _, port = address.partition(":")
+    answers = iter([["203.0.113.1"], ["203.0.113.1"]])
+    monkeypatch.setattr(names, "look_up", lambda *_: next(answers, [host]))
+    monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
+    async with (
+        asyncio.timeout(60),
+        unisono.embedded("shop", peers=[f"shop:{port}"], size=3, key=KEY),
+    ):
+        assert next(answers, None) is None
+
+
+async def test_address_in_use_suggests_a_shared_member() -> None:
+    (address,) = unique_addresses(1)
+    async with unisono.embedded("shop", listen=address):
+        with pytest.raises(ConfigError, match=r"already in use.*unisono\.shared"):
+            await unisono.embedded("shop", listen=address).open()
