@@ -19,15 +19,15 @@ from unisono._client.discovery import member_socket
 from unisono._client.sharing.process_replica import ProcessReplica
 
 if TYPE_CHECKING:
-    from unisono._client.aio.node import Node
     from unisono._client.aio.watched_socket import Socket
     from unisono._client.remote.client import Client
+    from unisono._client.sharing.interfaces import SharingNode
 
 
 class ReplicaAccess:
     """One open node's use of a replica."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: SharingNode) -> None:
         self.client: Client | None = None
         self._node = node
         self._lock = asyncio.Lock()
@@ -45,7 +45,7 @@ class ReplicaAccess:
                 self.client = client
             return self.client
 
-    async def find_owner(self) -> Node:
+    async def find_owner(self) -> SharingNode:
         """Return the node that runs this process's replica, which by default is this one.
 
         Raises:

@@ -17,8 +17,8 @@ from weakref import WeakValueDictionary
 from unisono._base.errors import ConnectionLost, UnisonoError
 
 if TYPE_CHECKING:
-    from unisono._client.aio.node import Node
     from unisono._client.aio.watched_socket import Socket
+    from unisono._client.sharing.interfaces import SharingNode
 
 RETRY_SECONDS: Final = 0.01
 
@@ -29,7 +29,7 @@ _replicas: Final[WeakValueDictionary[Hashable, ProcessReplica]] = WeakValueDicti
 class ProcessReplica:
     """A node that runs a replica, and the number of nodes that use it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: SharingNode) -> None:
         self.node = node
         self.loop = asyncio.get_running_loop()
         self._users = 1
@@ -41,7 +41,7 @@ class ProcessReplica:
         self._close_gateway: Callable[[], object] = lambda: None
 
     @classmethod
-    async def enter(cls, key: Hashable, node: Node) -> ProcessReplica:
+    async def enter(cls, key: Hashable, node: SharingNode) -> ProcessReplica:
         """Become a user of the replica `key`. If there is none, `node` is to run it."""
         while True:
             with _lock:
@@ -117,7 +117,7 @@ class ProcessReplica:
 
     # -- outliving the first node ------------------------------------------------------------------
 
-    def keep_running(self, successor: Node) -> None:
+    def keep_running(self, successor: SharingNode) -> None:
         """Let `successor` run the replica until `stop` is called or the event loop ends."""
         self.node = successor
         self._keeper = self.loop.create_task(self._keep())
