@@ -217,7 +217,7 @@ def test_member_is_not_ready_as_soon_as_it_cannot_commit() -> None:
             stack.callback(asyncio.create_task(health.run()).cancel)
             assert await asyncio.gather(health.find_problem(), health.find_problem()) == ["", ""]
             cluster.partition([1], [2, 3])
-            assert not health.known_problem
+            assert not health.explain()
             assert await health.find_problem()
             cluster.heal()
             await asyncio.sleep(30)

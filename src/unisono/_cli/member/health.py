@@ -29,9 +29,8 @@ class Health:
         self._next_commit: asyncio.Future[None] | None = None
         self._is_wanted = asyncio.Event()
 
-    @property
-    def known_problem(self) -> str:
-        """Why the member is not ready, as far as it knows without trying to commit."""
+    def explain(self) -> str:
+        """Return why the member is not ready, as far as it knows without trying to commit."""
         if not self._session.is_synced:
             return self._session.explain_unavailability() or str(self._session.error)
         return f"still opening {', '.join(sorted(self.unopened))}" if self.unopened else ""
@@ -49,13 +48,13 @@ class Health:
 
     async def find_problem(self) -> str:
         """Return why the member is not ready, or "" after a commit that began after this call."""
-        if problem := self.known_problem:
+        if problem := self.explain():
             return problem
         if self._next_commit is None:
             self._next_commit = asyncio.get_running_loop().create_future()
             self._is_wanted.set()
         done, _ = await asyncio.wait([self._next_commit], timeout=COMMIT_SECONDS_MAX)
-        return self.known_problem or ("" if done else f"no commit within {COMMIT_SECONDS_MAX} s")
+        return self.explain() or ("" if done else f"no commit within {COMMIT_SECONDS_MAX} s")
 
     async def respond(self, request: Request) -> Response:
         """Answer an HTTP request."""

@@ -158,7 +158,7 @@ class _Service:
         # Waiting for a majority would block `systemctl start` on the first node.
         notifier.ready(status)
         while not session.has_ended:
-            if (current := health.known_problem or "ready") != status:
+            if (current := health.explain() or "ready") != status:
                 notifier.status(status := current)
             if notifier.watchdog_seconds is not None:
                 notifier.alive()

@@ -94,7 +94,7 @@ class ProcessReplica:
 
         is_accepted = False
         try:
-            if self._has_ended:
+            if self.has_ended:
                 return
             member = await self.node._start_member()
             name = await self.node._cluster_name()
