@@ -16,6 +16,7 @@ from bench.objects import LIBRARIES, SECONDS_MAX, Etcd, Programs, process, read_
 from bench.processes import cpu_seconds, resident_mb
 
 ROOT: Final = Path(__file__).parents[2]
+MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 BASELINE: Final = "807397e9"
 REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
@@ -61,10 +62,12 @@ class Lab:
         self._key.touch(0o600)
         self._key.write_bytes(secrets.token_bytes(256))
 
-    def _start(self, command: list[Any], *paths: Path, **variables: str) -> Process:
+    def _start(
+        self, command: list[Any], *paths: Path, errors: int | None = None, **variables: str
+    ) -> Process:
         search_path = os.pathsep.join(map(str, (*paths, ROOT)))
         environment = {**os.environ, "PYTHONPATH": search_path, **variables}
-        return self._stack.enter_context(process(command, environment))
+        return self._stack.enter_context(process(command, environment, errors))
 
     def _start_worker(self, module: str, function: str, path: Path, **options: Any) -> Process:
         arguments = [module, function, json.dumps(options, default=str)]
@@ -102,13 +105,15 @@ class Lab:
         """Start three standalone members and a client of the first one."""
         peers, members = _free_addresses(), []
         served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
+        MEMBER_LOG.parent.mkdir(exist_ok=True)
+        log = self._stack.enter_context(MEMBER_LOG.open("a"))
         unisono = [sys.executable, "-m", "unisono"]
         cluster = ["--name", "applications", "--key-file", self._key]
         for peer, address in zip(peers, served, strict=True):
             command = [*unisono, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
             command += ["--data-dir", self._directory / peer] if self._is_durable else []
-            members.append(self._start(command, ROOT / "src"))
+            members.append(self._start(command, ROOT / "src", errors=log.fileno()))
         options: dict[str, Any] = {"members": served[:1], "timeout": SECONDS_MAX}
         if tls:
             options["credentials"] = file = self._directory / "credentials"
