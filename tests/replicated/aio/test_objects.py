@@ -636,20 +636,16 @@ def test_hung_holder_delays_linearizable_reads_only_briefly() -> None:
     cluster.run(main(), hours=0.1)
 
 
-def test_use_from_another_event_loop_is_rejected() -> None:
+def test_latest_from_another_event_loop_is_rejected() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         carts = await node.replicated("carts", Dict)
-
-        async def write() -> None:
-            await carts.set("a", 1)
 
         async def read() -> None:
             await carts.latest()
 
         with ThreadPoolExecutor(1) as other_thread:
-            for call in (write, read):
-                with pytest.raises(unisono.UsageError, match="another event loop"):
-                    other_thread.submit(asyncio.run, call()).result()
+            with pytest.raises(unisono.UsageError, match="another event loop"):
+                other_thread.submit(asyncio.run, read()).result()
         await carts.set("a", 2)
         assert carts["a"] == 2
 

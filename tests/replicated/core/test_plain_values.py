@@ -119,7 +119,6 @@ def nest_tuples(depth: int) -> bytes:
 
 
 def test_malformed_input_raises_wire_error() -> None:
-    timestamp = b"\xd6\xff\0\0\0\0"
     for data in [
         b"",
         b"\xc1",  # a reserved type
@@ -127,13 +126,13 @@ def test_malformed_input_raises_wire_error() -> None:
         b"\xa1\xff",  # invalid UTF-8
         b"\xd4\x03\xff",
         b"\xdd\xff\xff\xff\xff",  # a truncated array
-        b"\xd4\x09\x00",  # an unknown extension type
+        b"\xd4\x7f\x00",  # an unknown extension type
         b"\xd4\x01\x80",  # a tuple that contains a map
         b"\x81\x80\x00",  # unhashable keys
         b"\x81\xd5\x01\x91\x90\x00",
-        timestamp,
-        b"\x81" + timestamp + b"\x00",
-        b"\x92\x00\x81\x00" + timestamp,
+        b"\xd7\x0520260102",  # a date in a form that the encoder does not write
+        b"\xd6\x09SNAN",
+        b"\xd4\x07\x00",  # a truncated timedelta
         b"\xc7\x0c\xff" + b"\0" * 4 + b"\x7f" * 8,  # a timestamp beyond the year 9999
         b"\x91" * DECODED_DEPTH_MAX + b"\x90",
         b"\x91" * 100_000 + b"\x00",
