@@ -1,9 +1,13 @@
 """No sequence of operations that a gateway lets through may stop a member or split the members."""
 
 from contextlib import suppress
-from itertools import count
+from decimal import Decimal
+from enum import EnumType
+from itertools import chain, count
+from collections.abc import Sequence
+from uuid import UUID
 from random import Random
-from typing import Any, get_args
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import pytest
 from msgspec import msgpack, structs
@@ -15,7 +19,8 @@ from unisono._client.gateway.vetting import vet
 from unisono.replicated._core import operations
 from unisono.replicated._core.catalog import BUILTIN_TYPES, Catalog
 from unisono.replicated._core.command_machine import CommandMachine
-from unisono.replicated._core.operations import Attach, Batch, Detach, Forward, Open
+from unisono.replicated._core.lock_messages import Commands
+from unisono.replicated._core.operations import Attach, Batch, Detach, Forward, Locking, Open
 from unisono.replicated._core.plain_values import encode, pack
 from unisono.replicated._core.program import Parameter, Program, describe_program, find_commands
 from unisono.replicated._protocol.configuration import Configuration
@@ -25,9 +30,22 @@ MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]
 CLASSES: dict[bytes, Any] = {name.encode(): cls for name, cls in BUILTIN_TYPES.items()}
 CLASSES |= {b"hosted": Sum, b"own": Sum}
-INTEGERS = [0, 0, 1, 1, 2, 3, 1_000, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1]
-ATOMS: list[Any] = [*INTEGERS, 2**70, None, None, True, False, 0.5, float("nan"), float("inf")]
-ATOMS += ["", "a", "a", "b", "\ud800", b"", b"a", b"\x01", b"\x01", b"\xa1a", b"\xc1", b"\x91" * 99]
+TYPICAL: dict[type, list[Any]] = {
+    int: [0, 1, 1, 2, 3],
+    bool: [False, True],
+    float: [0.5],
+    str: ["a", "b", "lock/a", "leader/a", "barrier/a"],
+    bytes: [b"\x01", b"\xa1a", b"\xc0"],
+}
+EXTREME: dict[type, list[Any]] = {
+    int: [-1, 2**31, 2**63 - 2, -(2**63), 2**64 - 1],
+    bool: [],
+    float: [float("nan"), float("inf")],
+    str: ["", "\U0010ffff"],
+    bytes: [b"", b"\xc1", b"\x91" * 99],
+}
+KEYS = ["a", "a", "a", "b", "b", 1, None, 2**70, "\ud800", (1, ("a",)), UUID(int=1), Decimal("NaN")]
+ATOMS = [*KEYS * 3, *chain(*TYPICAL.values(), *EXTREME.values())]
 
 
 class Host:
@@ -74,59 +92,62 @@ class Fuzzer:
             return random.choice(ATOMS)
         items = [self.value(depth - 1) for _ in range(random.choice((0, 1, 1, 2, 2, 3, 4)))]
         deep: Any = []
-        for _ in range(random.choice((0, 27, 28, 29)) if depth == 2 else 0):
+        for _ in range(random.choice((0, 29, 30, 31, 32)) if depth == 2 else 0):
             deep = [deep]
-        return random.choice((items, items, tuple(items), dict(enumerate(items)), deep))
+        return random.choice((items, items, tuple(items), dict(zip("abcd", items, strict=False)), deep))
 
     def run_of(self, cls: Any) -> list[Any]:
-        name, function = self.random.choice([*find_commands(cls).items()])
-        width = max(0, function.__code__.co_argcount - 1 - self.random.choice((0, 0, 0, 1)))
-        calls = self.random.choice((1, 1, 3))
-        return [name, width, [pack(self.value()) for _ in range(calls * (width or 1))]]
+        """Return calls of one command, with arguments that mostly have the declared types."""
+        random = self.random
+        name, function = random.choice([*find_commands(cls).items()])
+        kinds = [kind for key, kind in get_type_hints(function).items() if key != "return"]
+        kinds = kinds[: len(kinds) - (random.random() < 0.2)]
+        columns = (kinds or [None]) * random.choice((1, 1, 3))
+        values = [self.field(each if random.random() < 0.85 else Any) for each in columns]
+        return [name, len(kinds), [pack(each, 40) for each in values]]
 
     def field(self, annotation: Any) -> Any:
         """Return a value that has a fair chance of passing as `annotation`."""
-        random, origin, parts = (
-            self.random,
-            getattr(annotation, "__origin__", 0),
-            get_args(annotation),
-        )
-        if annotation in (int, bool, bytes, str, float):
-            return random.choice(
-                [
-                    each
-                    for each in ATOMS
-                    if type(each) is annotation and each not in (2**70, "\ud800")
-                ]
-            )
-        if hasattr(annotation, "__struct_fields__"):
-            return annotation(*(self.field(each.type) for each in structs.fields(annotation)))
-        if hasattr(annotation, "_fields"):
-            return [*map(self.field, annotation.__annotations__.values())]
-        if hasattr(annotation, "__metadata__"):
-            return self.field(origin)
-        if origin is list or (origin is tuple and ... in parts):
-            return [self.field(parts[0]) for _ in range(random.randrange(4))]
-        if origin is tuple:
-            return [*map(self.field, parts)]
-        return self.field(random.choice(parts)) if parts else None
+        random, origin, parts = self.random, get_origin(annotation), get_args(annotation)
+        size = range(random.choice((0, 1, 1, 2, 2, 3)))
+        if annotation is Any:
+            found = self.value()
+        elif annotation in TYPICAL:
+            found = random.choice(TYPICAL[annotation] * 4 + EXTREME[annotation])
+        elif hasattr(annotation, "__struct_fields__"):
+            found = annotation(*(self.field(each.type) for each in structs.fields(annotation)))
+        elif origin is Annotated:
+            found = self.field(parts[0])
+        elif origin is dict:
+            found = {random.choice(KEYS): self.field(parts[1]) for _ in size}
+        elif origin in (list, Sequence) or ... in parts:
+            found = [self.field(parts[0]) for _ in size]
+        elif origin is tuple:
+            found = [*map(self.field, parts)]
+        elif isinstance(annotation, EnumType):
+            found = random.choice([*annotation])
+        else:
+            found = self.field(random.choice(parts)) if parts else None
+        return found
 
     def operation(self) -> Any:
         random = self.random
         name, cls = random.choice([*CLASSES.items()])
-        match random.randrange(8):
+        match random.randrange(12):
             case 0:
                 return self.open(name, cls)
             case 1:
                 commands = {random.choice(("add", "x")): (Parameter("a", self.field(bytes)),)}
                 program = Program(cls.__name__, self.field(int | None), False, commands)
                 return Open(name, msgpack.encode(program), self.field(bool), (self.field(bytes),))
-            case 2 | 3 | 4:
+            case 2 | 3:
+                return Locking(b"", self.field(Commands))
+            case 4 | 5 | 6:
                 kind = random.choice(get_args(operations.Operation))
                 forged = self.field(kind)
                 return structs.replace(forged, name=name) if hasattr(forged, "name") else forged
         runs = encode([self.run_of(cls) for _ in range(random.randint(1, 4))])
-        return Batch(name, None, self.field(int), self.field(int), 0, self.field(int), runs)
+        return Batch(name, cls._version, self.field(int), self.field(int), 0, self.field(int), runs)
 
     def step(self) -> None:
         client = self.random.choice(CLIENTS)
@@ -158,17 +179,19 @@ class Fuzzer:
         self.replicas[1].describe()
 
 
-def fuzz(seed: int) -> None:
+def fuzz(seed: int) -> Catalog:
     fuzzer = Fuzzer(seed)
     for _ in range(6):
         for _ in range(50):
             fuzzer.step()
         fuzzer.transfer_state()
+    return fuzzer.replicas[0]
 
 
 @pytest.mark.parametrize("seed", one_in(8, range(8)))
 def test_members_survive_arbitrary_operations(seed: int) -> None:
-    fuzz(seed)
+    objects = fuzz(seed).objects
+    assert all(objects[name.encode()].state.written for name in BUILTIN_TYPES)
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._core.catalog import BUILTIN_TYPES
 from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
-from unisono.replicated._core.program import describe_program, name_class
+from unisono.replicated._core.program import decode_program, describe_program
 
 _BUILTIN_PROGRAMS: Final = {name: describe_program(cls) for name, cls in BUILTIN_TYPES.items()}
 
@@ -34,10 +34,11 @@ def vet(data: bytes) -> bytes:
 def _vet_open(operation: Open) -> Open:
     if (size := len(operation.program)) > limits.PROGRAM_BYTES_MAX:
         raise WireError(f"class too large: {size} bytes (maximum {limits.PROGRAM_BYTES_MAX})")
-    builtin = name_class(operation.program) if operation.is_builtin else None
+    builtin = decode_program(operation.program) if operation.is_builtin else None
     if builtin is None:
         return operation
-    if builtin not in _BUILTIN_PROGRAMS:
-        raise WireError("the member lacks one of the client's built-in types: upgrade the member")
+    cls = BUILTIN_TYPES.get(builtin.name)
+    if cls is None or cls._version != builtin.version:
+        raise WireError("the client's built-in types differ: use the same release of Unisono")
     # Members execute their own class. A client of another release compares it with its own.
-    return Open(operation.name, _BUILTIN_PROGRAMS[builtin], is_builtin=True, image=())
+    return Open(operation.name, _BUILTIN_PROGRAMS[builtin.name], is_builtin=True, image=())

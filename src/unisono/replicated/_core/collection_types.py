@@ -66,6 +66,8 @@ class Set(ObservedRemoveMap, version=1):
 
 
 _tickets: Final = count(1)
+AMOUNT_MAX: Final = 2**256
+"""Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
 class Queue(Replicated, version=2):
@@ -218,6 +220,8 @@ class Counter(Replicated, version=1):
         for amount in amounts:
             if type(amount) is not int:
                 raise UsageError(f"amount must be an int, got {amount!r}")
+        if not -AMOUNT_MAX <= min(amounts) <= max(amounts) <= AMOUNT_MAX:
+            raise UsageError("amount must be between -2**256 and 2**256")
         before, *values = accumulate(amounts, initial=self._value)
         if self._by_writer is not None:
             context = self._context
@@ -232,7 +236,7 @@ class Counter(Replicated, version=1):
         """Add `amount`, which may be negative, and return the new value.
 
         Raises:
-            UsageError: If `amount` is not an int.
+            UsageError: If `amount` is not an int, or its magnitude exceeds 2**256.
         """
         return self._add_all([amount])[0]
 

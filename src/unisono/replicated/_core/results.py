@@ -5,6 +5,7 @@ A caller that was disconnected while its commands ran therefore gets them with t
 
 import builtins
 import sys
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from unisono._base import errors
@@ -94,15 +95,17 @@ class Results:
                 self._put(client, number, unpacked)
 
 
-def _measure(results: list[Any]) -> int:
-    """Estimate the size of a built-in type's results, which hold values only in encoded form."""
+def _measure(results: Sequence[Any]) -> int:
+    """Estimate the size of a built-in type's results."""
     size = _RESULT_BYTES * len(results)
     if not _SMALL_TYPES.issuperset(map(type, results)):
         for each in results:
             if type(each) is bytes or type(each) is str:
                 size += len(each)
-            elif type(each) is list:
+            elif type(each) is list or type(each) is tuple:
                 size += _measure(each)
+            elif type(each) is dict:
+                size += _measure([*each, *each.values()])
             elif type(each) is Failure:
                 size += _FAILURE_BYTES
     return size
