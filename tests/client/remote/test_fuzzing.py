@@ -1,13 +1,13 @@
 """No sequence of operations that a gateway lets through may stop a member or split the members."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
 from enum import EnumType
 from itertools import chain, count
-from collections.abc import Sequence
-from uuid import UUID
 from random import Random
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
+from uuid import UUID
 
 import pytest
 from msgspec import msgpack, structs
@@ -94,7 +94,9 @@ class Fuzzer:
         deep: Any = []
         for _ in range(random.choice((0, 29, 30, 31, 32)) if depth == 2 else 0):
             deep = [deep]
-        return random.choice((items, items, tuple(items), dict(zip("abcd", items, strict=False)), deep))
+        return random.choice(
+            (items, items, tuple(items), dict(zip("abcd", items, strict=False)), deep)
+        )
 
     def run_of(self, cls: Any) -> list[Any]:
         """Return calls of one command, with arguments that mostly have the declared types."""

@@ -105,6 +105,8 @@ class Queue(Replicated, version=2):
     @command
     def take(self, count: int = 1) -> list[Any]:
         """Remove and return up to `count` items from the front, without waiting for more."""
+        if type(count) is not int:
+            raise UsageError(f"count must be an int, got {type(count).__name__}")
         end = min(self._first + count, self._next)
         taken = [self._items.pop(number) for number in range(self._first, end)]
         self._first += len(taken)
@@ -219,7 +221,7 @@ class Counter(Replicated, version=1):
     def _add_all(self, amounts: list[int]) -> list[int]:
         for amount in amounts:
             if type(amount) is not int:
-                raise UsageError(f"amount must be an int, got {amount!r}")
+                raise UsageError(f"amount must be an int, got {type(amount).__name__}")
         if not -AMOUNT_MAX <= min(amounts) <= max(amounts) <= AMOUNT_MAX:
             raise UsageError("amount must be between -2**256 and 2**256")
         before, *values = accumulate(amounts, initial=self._value)
