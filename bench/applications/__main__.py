@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from bench.applications import report
 from bench.applications.systems import BASELINE, ROOT, Lab, Measurement, System
-from bench.applications.workloads import HAND_OVER, MEMORY, ROWS, Row
+from bench.applications.workloads import HAND_OVER, ROWS, Row
 from bench.objects import Programs
 from bench.ring import RESULTS, run_metadata
 
@@ -42,7 +42,7 @@ def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: i
     """Measure the systems alternately, and return their median figures and CPU times."""
     names = [name for name in systems if not (row.relative_to and name == BASELINE)]
     runs: dict[str, list[Measurement]] = {name: [] for name in names}
-    for _ in range(1 if row is MEMORY or row.relative_to else repeats):
+    for _ in range(repeats if row.is_repeated else 1):
         for name in names:
             runs[name].append(systems[name].measure(row, seconds))
         names.reverse()

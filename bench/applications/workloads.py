@@ -4,7 +4,7 @@ import asyncio
 import statistics
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from itertools import count
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -57,6 +57,7 @@ class Row(NamedTuple):
     target: float | None = None
     relative_to: str | None = None
     """The row that `target` refers to. The baseline, which would take minutes, then sits out."""
+    is_repeated: bool = True
 
 
 def record(n: int) -> dict[str, Any]:
@@ -151,23 +152,26 @@ async def _cancel(tasks: Iterable["asyncio.Task[None]"]) -> None:
 
 async def hand_over_beside(held: int, store: Store, seconds: float) -> Sample:
     """Measure `hand_over` with ten waiters while `held` other locks are held."""
-    release, prefix = asyncio.Event(), next(_lock_numbers)
+    prefix = next(_lock_numbers)
 
-    async def hold(n: int, acquired: asyncio.Event) -> None:
+    async def hold(n: int, acquired: asyncio.Barrier, release: asyncio.Event) -> None:
         async with store.lock(f"held-{prefix}-{n}"):
-            acquired.set()
+            await acquired.wait()
             await release.wait()
 
-    async with asyncio.TaskGroup() as tasks:
+    async def take_some(start: int, stack: AsyncExitStack) -> None:
+        """Acquire some locks. All of them at once would block the event loop for too long."""
+        acquired, release = asyncio.Barrier(TASKS + 1), asyncio.Event()
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        stack.callback(release.set)
+        for n in range(start, start + TASKS):
+            tasks.create_task(hold(n, acquired, release))
+        await acquired.wait()
+
+    async with AsyncExitStack() as stack:
         for start in range(0, held, TASKS):
-            events = {n: asyncio.Event() for n in range(start, start + TASKS)}
-            for n, event in events.items():
-                tasks.create_task(hold(n, event))
-            for event in events.values():
-                await event.wait()
-        sample = await hand_over(10, store, seconds)
-        release.set()
-    return sample
+            await take_some(start, stack)
+        return await hand_over(10, store, seconds)
 
 
 async def fill(store: Store, _seconds: float) -> Sample:
@@ -185,7 +189,7 @@ def _latency(name: str, call: Call, target: float | None = None) -> Row:
     return Row(name, "µs", partial(latency, call), target)
 
 
-MEMORY: Final = Row("memory per record", "B", fill, 0.3)
+MEMORY: Final = Row("memory per record", "B", fill, 0.3, is_repeated=False)
 HAND_OVER: Final = Row("lock hand-over, 10 waiters", "µs", partial(hand_over, 10))
 ROWS: Final = (
     _latency("one write", lambda store, _: store.set("k", "x" * 100)),
@@ -206,5 +210,6 @@ ROWS: Final = (
         partial(hand_over_beside, 10_000),
         1.5,
         HAND_OVER.name,
+        is_repeated=False,
     ),
 )
