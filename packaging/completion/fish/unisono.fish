@@ -50,7 +50,7 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
+set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
 set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --commit --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover --failover-timeout --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --nodes --output --peers --probe --profile --random-file --restart --revision --revoked-file --seconds --seed --seeds --serial-device --serial-params --serve --shrink --since --size --stack --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
@@ -168,6 +168,16 @@ complete -c unisono -n '_shtab_unisono_using lock' -l voters -x -d 'with a daemo
 complete -c unisono -n '_shtab_unisono_using lock' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
 complete -c unisono -n '_shtab_unisono_using lock' -s v -l verbose -d 'also report normal progress on stderr'
 complete -c unisono -n '_shtab_unisono_using lock' -l json -d 'report all events on stderr, one JSON object per line'
+complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a locks -d 'list locks, or break one'
+complete -c unisono -n '_shtab_unisono_using locks' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using locks' -l break -d 'break the lock NAME'
+complete -c unisono -n '_shtab_unisono_using locks' -l force -d 'with --break, pass the lock on immediately, even if its holder is still running'
+complete -c unisono -n '_shtab_unisono_using locks' -l members -x -d 'unix:PATH or HOST:PORT of one or more members (default: $UNISONO_MEMBERS, or the member of $UNISONO_INSTANCE, the current user'"'"'s own, or that of the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using locks' -l credentials -xka "(__fish_complete_path (commandline -ct))" -d 'file from `unisono credentials`, for HOST:PORT (default: $UNISONO_CREDENTIALS)'
+complete -c unisono -n '_shtab_unisono_using locks' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using locks' -l namespace -x -d 'namespace that the members must serve; it selects among those on top of a daemon'
+complete -c unisono -n '_shtab_unisono_using locks' -l timeout -x -d 'how long to wait for a member and a majority (default: 10)'
+complete -c unisono -n '_shtab_unisono_using locks' -l json -d 'print JSON'
 complete -c unisono -n '_shtab_unisono_using; and test $_shtab_unisono_npos -eq 0' -a status -d 'show members, links, groups and rates'
 complete -c unisono -n '_shtab_unisono_using status' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using status' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'

@@ -38,6 +38,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "send": Command("send messages to a group", module=".send"),
     "listen": Command("print the messages and membership changes of a group", module=".listen"),
     "lock": Command("run a command on one node at a time", module=".lock.command"),
+    "locks": Command("list locks, or break one", module=".lock.listing"),
     "status": Command("show members, links, groups and rates", module=".status"),
     "view": Command("show the cluster in a web browser", module=".watch.view"),
     "doctor": Command("check this host's daemons and suggest fixes", module=".doctor.command"),

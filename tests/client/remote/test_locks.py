@@ -1,15 +1,20 @@
-"""Locks of remote clients, with real members and sockets."""
+"""Locks of remote clients, with real and simulated members."""
 
 import asyncio
 import sys
+from contextlib import suppress
 from pathlib import Path
+from random import Random
 
 import pytest
 
 import unisono
 from tests.client.remote.lab import members
+from tests.client.remote.simulation import Members
+from tests.replicated.aio.lease_model import Exclusion
 from unisono import blocking
 from unisono.replicated import LockLost
+from unisono.testing import Cluster
 
 HOLDER = """
 import sys
@@ -91,7 +96,6 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         await cluster.stop()
         await cluster.start(0)
         assert "restarted without its data" in await held.lost()
-        assert any("may already hold the lock" in each for each in caplog.messages)
         while not (locks := await second.locks()):
             pass
         assert locks[0].holders[0].token > token
@@ -100,6 +104,71 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         (await (await second._lock_client()).open()).resumes_at = 0
         await second.lock("renews the lease", lease=60).acquire()
         assert await waiting
+    assert any("may already hold the lock" in each for each in caplog.messages)
+
+
+def test_client_keeps_its_lock_when_its_member_loses_power() -> None:
+    cluster = Cluster(3)
+    servers = Members(cluster)
+
+    async def main() -> None:
+        servers.start()
+        await servers.wait_until_synced()
+        async with unisono.client(*servers.addresses) as client, client.lock("job") as lock:
+            cluster.power_off(1)
+            await asyncio.sleep(30)
+            await lock.check()
+            assert not await servers.nodes[2].lock("job").acquire(wait=False)
+
+    cluster.run(main(), hours=0.05)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 9))]
+)
+def test_readers_and_writers_never_conflict_under_random_faults(seed: int) -> None:
+    cluster, random, resource = Cluster(3, seed=seed), Random(seed), Exclusion()
+    servers = Members(cluster)
+
+    async def contend(address: str) -> None:
+        async with unisono.client(address, *servers.addresses[: random.choice((0, 3))]) as client:
+            while True:
+                shared = random.random() < 0.5
+                with suppress(LockLost, unisono.ClusterTimeout):
+                    async with client.lock("job", shared=shared, lease=3, grace=1) as lock:
+                        await resource.hold(
+                            lock.token, random.choice((0.2, 6)), 0.99, shared=shared
+                        )
+                    if random.random() < 0.2:
+                        await asyncio.sleep(0.1)
+                        await client.break_lock("job")
+
+    async def main() -> None:
+        servers.start()
+        await servers.wait_until_synced()
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(contend(each)) for each in servers.addresses]
+            for _ in range(4):
+                await asyncio.sleep(random.uniform(1, 3))
+                node, *others = random.sample(cluster.nodes, 3)
+                cluster.break_client_connections()
+                if random.random() < 0.5:
+                    servers.kill(node)
+                    servers.start(node)
+                else:
+                    cluster.partition([node], others)
+                await asyncio.sleep(random.uniform(0, 8))
+                cluster.heal()
+                await servers.wait_until_synced()
+            grants = len(resource.tokens)
+            while len(resource.tokens) < grants + 3:
+                await asyncio.sleep(0.5)
+            for task in tasks:
+                task.cancel()
+
+    cluster.run(main(), hours=0.1)
+    assert not resource.violations
 
 
 async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:

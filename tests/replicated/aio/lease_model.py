@@ -33,6 +33,7 @@ class Operation(NamedTuple):
     client: bytes = b""
     data: bytes = b""
     callback: CommitCallback | None = None
+    token_base: int = 0
 
 
 def forced_view(cluster: bytes = b"cluster") -> Any:
@@ -57,7 +58,7 @@ class ModelLog:
     def __init__(self) -> None:
         self.entries = [Operation()]
         self.members: list[ModelMember] = []
-        self.process_count = 0
+        self.process_count = self._token_base = 0
 
     def append(self, operation: Operation) -> None:
         self.entries.append(operation)
@@ -73,7 +74,8 @@ class ModelLog:
                 process.sent = 0
                 process.sending.schedule()
         del self.entries[kept:]
-        self.append(Operation())
+        self._token_base += TOKEN_GAP  # the real protocol takes it from the wall clock
+        self.append(Operation(token_base=self._token_base))
 
 
 class Link:
@@ -176,12 +178,12 @@ class ModelMember(ModelProcess):
         log.members.append(self)
 
     def _receive(self) -> None:
-        for client, data, callback in (
+        for client, data, callback, token_base in (
             self._log.entries[self.executed :] if self.is_connected else ()
         ):
             self.executed += 1
             if not client:
-                self._token_base += TOKEN_GAP
+                self._token_base = token_base
                 self.table.start_view(self.executed, forced_view(), self.table.accounts)
                 continue
             entry = Entry(self.executed, b"", client, 0, (1, 1), data)

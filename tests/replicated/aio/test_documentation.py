@@ -99,6 +99,29 @@ def test_custom_class_sample_works(names: dict[str, Any]) -> None:
     cluster.run(main())
 
 
+def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster, page = Cluster(1), PAGE.with_name("use-locks.md").read_text()
+    names: dict[str, Any] = {}
+    exec("".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)), names)  # noqa: S102  # trusted
+
+    async def main() -> None:
+        async with cluster.connect(1) as node:
+            lock = node.lock("jobs/1")
+            await lock.acquire()
+            for name in ("read_prices", "render", "clear_jobs"):
+                await names[name](node)
+            assert not lock.is_held
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(
+                    asyncio.gather(names["campaign"](node), names["route"](node)), 1
+                )
+
+    cluster.run(main())
+    output = capsys.readouterr().out
+    for text in ("jobs/1 exclusive", "I lead", "send requests to http://10.0.0.1:8000"):
+        assert text in output
+
+
 def test_lock_leader_and_changes_samples_work(
     names: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:

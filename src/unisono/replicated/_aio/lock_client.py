@@ -35,6 +35,7 @@ class LockClient:
         self._coordinator = Coordinator(session, lease_host.get(), lambda: self.lacks_majority)
         session.listen_to_locks(self._coordinator.on_notification)
         session.on_synced.append(self._on_synced)
+        forks.watch(self)
 
     def on_started(self) -> None:
         """Start the time in which to find the other members, now that the store has been loaded."""
@@ -57,7 +58,6 @@ class LockClient:
                 coordinator.lease = coordinator.lease or await self.query_lease()
             coordinator.raise_if_stopped()
             self._session.subscribe(self)
-            forks.watch(self)
         return coordinator
 
     async def try_open(self) -> Coordinator | None:
