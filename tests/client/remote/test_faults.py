@@ -14,7 +14,6 @@ from tests.replicated.aio.conftest import small_chunks as small_chunks  # noqa: 
 from tests.replicated.aio.linearizability import History, is_linearizable
 from tests.replicated.aio.models import step_counter, step_register
 from tests.replicated.aio.workload import KEYS, Sum, call_counter, call_register
-from tests.support.cases import one_in
 from unisono import ConnectionLost
 from unisono._client.gateway.server import Gateway
 from unisono._client.remote.mirror import Mirror
@@ -134,7 +133,8 @@ def check(seed: int, faults: int = 4) -> int:
     return sum(len(each.calls) for each in run.histories.values())
 
 
-@pytest.mark.parametrize("seed", one_in(4, range(4)))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
 def test_clients_are_linearizable_under_faults(seed: int) -> None:
     assert check(seed) > 50
 

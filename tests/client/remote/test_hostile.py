@@ -191,6 +191,20 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
 
 
 @beside_a_good_client
+async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> None:
+    files, slow = await scene.client.replicated("files", Dict), await Rogue.connect()
+    slow.send(wire.Subscribe(b"files"))
+    slow.link.set_reading(is_reading=False)
+    for _round in range(10):
+        assert await time_of(files.set("a", bytes(100_000))) < 0.1
+    while slow.count(wire.Applied) < 10:  # this takes longer than a client may be silent
+        await asyncio.sleep(3)
+        slow.link._read()
+    assert len(scene.gateway.connections) == 2
+
+
+@pytest.mark.long
+@beside_a_good_client
 async def test_unread_pings_take_no_memory(scene: Scene) -> None:
     rogue = await Rogue.connect()
     rogue.link.set_reading(is_reading=False)

@@ -13,7 +13,7 @@ from unisono.replicated import Counter, Dict, Queue
 from unisono.testing import Cluster
 
 
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_open_objects_survive_an_empty_restart(size: int, caplog: pytest.LogCaptureFixture) -> None:
     """A command that was sent has an unknown outcome. One issued during the outage succeeds."""
     cluster = Cluster(size)
@@ -65,6 +65,7 @@ def test_durable_restart_is_transparent(tmp_path: Path, caplog: pytest.LogCaptur
     assert "lost" not in caplog.text
 
 
+@pytest.mark.long
 def test_client_leaves_a_member_whose_daemon_hangs() -> None:
     """That member answers pings, and never learns that the others have continued without it."""
     cluster = Cluster(3)

@@ -20,6 +20,7 @@ from unisono._base.errors import (
 from unisono._client.remote import wire
 from unisono._client.remote.cluster_pin import ClusterPin
 from unisono._client.remote.dial import Dial
+from unisono._client.remote.failover import IDLE_TICKS, TICK_SECONDS, MemberMonitor
 from unisono._client.remote.link import Link
 from unisono._client.remote.mirror import Mirror
 from unisono._os import forks
@@ -28,20 +29,11 @@ from unisono._os.lease_host import lease_host
 from unisono.replicated._aio.events import Synced
 from unisono.replicated._aio.session import LOG, Session
 from unisono.replicated._core.lock_messages import Notification
+from unisono.replicated._core.operations import Open, decode_operation
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._protocol import snapshot
 from unisono.replicated._protocol.client import Client, CommitCallback
 
-TICK_SECONDS: Final = 0.25
-"""The unit of the timeouts below. Ticks do not pass while this process is blocked or paused."""
-IDLE_TICKS: Final = 8
-"""The interval between pings while no request is outstanding."""
-FAILOVER_TICKS: Final = 4
-"""How long a member may be silent or unable to commit, if there is another one to try."""
-SILENT_TICKS_MAX: Final = 40
-"""How long the only member may be silent before the connection is replaced."""
-STALLED_TICKS_MAX: Final = 40
-"""How long a member that reports no problem may leave a request unanswered, if there is another."""
 DIAL_SECONDS_MAX: Final = 2.0
 TIMEOUT_FACTOR_MAX: Final = 8
 """The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
@@ -49,6 +41,10 @@ RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 1.0
 GOODBYE_SECONDS_MAX: Final = 1.0
 _PERMANENT: Final = frozenset({CsError.ACCESS, CsError.SECURITY, CsError.VERSION})
+
+
+def _is_open(operation: bytes) -> bool:
+    return bool(operation) and type(decode_operation(operation)) is Open
 
 
 class _Refused(Exception):
@@ -270,28 +266,22 @@ class RemoteSession(Session):
 
     async def _supervise(self, link: Link) -> None:
         """Ping the member while it is quiet, and close the link if it stays so or cannot commit."""
-        has_alternative = len(self._addresses) > 1
-        silent_ticks = unavailable_ticks = stalled_ticks = 0
+        monitor = MemberMonitor(self._timeout_factor, has_alternative=len(self._addresses) > 1)
         while link.is_open:
             version, answers = link.core.version, self._answers
-            self._is_idle = self.is_synced and not (self._is_waiting or silent_ticks)
+            self._is_idle = self.is_synced and not (self._is_waiting or monitor.silent_ticks)
             self._wake.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK_SECONDS * (IDLE_TICKS if self._is_idle else 1)):
                     await self._wake.wait()
                 continue
-            silent_ticks = silent_ticks + 1 if version == link.core.version else 0
-            unavailable_ticks = unavailable_ticks + 1 if self.status.problem else 0
+            is_silent = version == link.core.version
             is_stalled = answers == self._answers and (self._is_waiting or not self._welcome)
-            stalled_ticks = stalled_ticks + 1 if is_stalled else 0
-            failover_ticks = FAILOVER_TICKS * self._timeout_factor
-            if silent_ticks > (failover_ticks if has_alternative else SILENT_TICKS_MAX):
-                link.close("no answer")
-            elif has_alternative and unavailable_ticks > FAILOVER_TICKS:
-                link.close(self.status.problem)
-            elif has_alternative and stalled_ticks > STALLED_TICKS_MAX * self._timeout_factor:
-                link.close("the member does not execute requests")
-            elif silent_ticks <= 1:  # the member needs heartbeats even while it is sending
+            if reason := monitor.tick(
+                self.status.problem, is_silent=is_silent, is_stalled=is_stalled
+            ):
+                link.close(reason)
+            elif monitor.silent_ticks <= 1:  # the member needs heartbeats even while it is sending
                 self._send(wire.Ping())
 
     # -- messages ----------------------------------------------------------------------------------
@@ -384,7 +374,9 @@ class RemoteSession(Session):
         self._on_status()
         # The handles have just reopened whatever the cluster had closed or lost. That has to come
         # before their commands, which may take new numbers since no earlier copy can be executed.
-        requests.pending.rotate(-waiting)
+        added = [requests.pending.pop() for _ in range(len(requests.pending) - waiting)]
+        requests.pending.extendleft(each for each in added if _is_open(each[0]))
+        requests.pending.extend(each for each in reversed(added) if not _is_open(each[0]))
         self._is_resuming = False
         self._send_requests()
 
