@@ -8,7 +8,8 @@
     curl -b jar http://127.0.0.1:8002/
 
 Requires aiohttp. The processes form their own cluster, without a daemon or a database, and
-sessions survive the failure of any one of them.
+sessions survive the failure of any one of them. A session expires when it has not been used for
+`--idle` seconds.
 """
 
 import argparse
@@ -23,40 +24,45 @@ from unisono.replicated import Dict
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 COOKIE = "session"
+TOKEN_CHARS_MAX = 64
 
 
 class Service:
     """HTTP request handlers. `sessions` maps session tokens to user names."""
 
-    def __init__(self, sessions: Dict) -> None:
+    def __init__(self, sessions: Dict[str, str], idle_seconds: float) -> None:
         self.sessions = sessions
+        self.idle_seconds = idle_seconds
 
     async def login(self, request: web.Request) -> web.Response:
         name = str((await request.post()).get("name", ""))
         if not name:
             raise web.HTTPBadRequest(text="name is missing\n")
         token = secrets.token_urlsafe()
-        await self.sessions.set(token, name)  # returns once a majority has the write
+        # This returns once a majority has the write.
+        await self.sessions.set(token, name, ttl=self.idle_seconds)
         response = web.Response(text=f"hello {name}\n")
         response.set_cookie(COOKIE, token, httponly=True, samesite="Lax")
         return response
 
     async def show(self, request: web.Request) -> web.Response:
-        # Avoid a stale read: the user may have just logged out through another process.
-        sessions = await self.sessions.latest()
-        name = sessions.get(request.cookies.get(COOKIE))
+        sessions, token = self.sessions, request.cookies.get(COOKIE, "")[:TOKEN_CHARS_MAX]
+        # Prolong the session. Like any command, this also brings the local replica up to date, so
+        # the read notices a logout through another process.
+        await sessions.expire(token, self.idle_seconds)
+        name = sessions.get(token)
         if name is None:
             raise web.HTTPUnauthorized(text="log in first\n")
         return web.Response(text=f"you are {name}, one of {len(sessions)}\n")
 
     async def logout(self, request: web.Request) -> web.Response:
-        await self.sessions.delete(request.cookies.get(COOKIE))
+        await self.sessions.delete(request.cookies.get(COOKIE, "")[:TOKEN_CHARS_MAX])
         return web.Response(text="bye\n")
 
 
-async def serve(listen: str, peers: list[str], key_file: str, port: int) -> None:
+async def serve(listen: str, peers: list[str], key_file: str, port: int, idle: float) -> None:
     async with unisono.embedded("web", listen=listen, peers=peers, key_file=key_file) as node:
-        service = Service(await node.replicated("sessions", Dict))
+        service = Service(await node.replicated("sessions", Dict[str, str]), idle)
         app = web.Application()
         app.add_routes(
             [
@@ -81,9 +87,18 @@ if __name__ == "__main__":
     parser.add_argument("--peers", nargs="+", default=PEERS, help="addresses of all processes")
     parser.add_argument("--key-file", default="web.key", help="shared key; created if missing")
     parser.add_argument("--http", type=int, default=8001, help="HTTP port")
+    parser.add_argument("--idle", type=float, default=1800, help="seconds until a session expires")
     arguments = parser.parse_args()
     try:
-        asyncio.run(serve(arguments.listen, arguments.peers, arguments.key_file, arguments.http))
+        asyncio.run(
+            serve(
+                arguments.listen,
+                arguments.peers,
+                arguments.key_file,
+                arguments.http,
+                arguments.idle,
+            )
+        )
     except KeyboardInterrupt:
         sys.exit(130)
     except unisono.UnisonoError as error:

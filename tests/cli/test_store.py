@@ -59,6 +59,16 @@ def read_files(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
+def test_quota_is_shown_and_changed(store: Store, node: blocking.Node, data_dir: Path) -> None:
+    assert "of 1,024.0 MiB" in store("quota", data_dir).out
+    changed = json.loads(store("quota", data_dir, "--set", 2, "--json").out)
+    assert changed == node.store.quota()._asdict()
+    assert changed["bytes_max"] == 2 * 2**20
+    with pytest.raises(blocking.UsageError, match="the quota must be from"):
+        node.store.set_quota(5)
+    assert "no member is running" in store("quota", data_dir.parent).err
+
+
 def test_live_and_offline_inspection_agree(
     store: Store, node: blocking.Node, data_dir: Path, tmp_path: Path
 ) -> None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
         read_object,
         restore_backup,
     )
+    from unisono.replicated._admin.quota import MemoryQuota
     from unisono.replicated._admin.status import StoreMember, StoreStatus
     from unisono.replicated._aio.barriers import Barrier
     from unisono.replicated._aio.elections import Leader, Leadership
@@ -55,6 +56,7 @@ else:
                 "read_object",
                 "restore_backup",
             ),
+            "unisono.replicated._admin.quota": ("MemoryQuota",),
             "unisono.replicated._admin.status": ("StoreMember", "StoreStatus"),
             "unisono.replicated._core.catalog": ("ObjectInfo",),
             "unisono.replicated._aio.barriers": ("Barrier",),
@@ -92,6 +94,7 @@ __all__ = [
     "LockHolder",
     "LockInfo",
     "LockLost",
+    "MemoryQuota",
     "ObjectInfo",
     "Put",
     "Queue",

@@ -61,6 +61,8 @@ REMOTE_LOCK_BYTES_MODEST: Final = 8 * KIB
 
 QUOTA_BYTES: Final = 1_024 * MIB
 """The default for the memory that all objects of a cluster may occupy on each member."""
+QUOTA_BYTES_MIN: Final = MIB
+QUOTA_BYTES_MAX: Final = 2**50
 OBJECT_BYTES: Final = 64 * KIB
 """What an empty object counts against the quota. It also bounds the work of a view change."""
 RESULT_BYTES_MAX: Final = 32 * MIB
@@ -70,11 +72,11 @@ RESULT_BYTES_MAX: Final = 32 * MIB
 KEY_BYTES_MAX: Final = 4 * KIB
 KEYS_PER_COMMAND_MAX: Final = 10_000
 """Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
-KEYS_PER_BATCH_MAX: Final = KEYS_PER_COMMAND_MAX + BATCH_BYTES // 2
-"""More keys than a well-formed batch can name, since each takes at least two bytes."""
 KEYS_PER_STEP_MAX: Final = 2_000
 """Number of keys that a small log entry may remove, in about 10 ms, and that a lease may have."""
-LEASES_MAX: Final = 100_000
+KEYS_PER_BATCH_MAX: Final = KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + BATCH_BYTES // 2
+"""More than a well-formed batch can name. A key takes two bytes, and an expiry counts twice."""
+LEASES_MAX: Final = 20_000
 TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB
 """Size of the latest changes that a Dict keeps for watches."""

@@ -7,9 +7,10 @@ import pytest
 
 import unisono
 from tests.replicated.aio.linearizability import Call, History, is_linearizable
-from tests.replicated.aio.models import step_counter, step_register
+from tests.replicated.aio.models import step_accounts, step_counter, step_register
 from tests.replicated.aio.workload import (
     Sum,
+    call_accounts,
     call_counter,
     call_register,
     disable_safe_delivery,
@@ -48,6 +49,25 @@ def check_user_class(seed: int, *, pause_seconds: float = 1.0) -> int:
 @pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
 def test_dict_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
     assert check_dict(seed, pause_seconds=pause_seconds) > 50
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+def test_transactions_are_linearizable_under_faults(seed: int) -> None:
+    history, replicas = run(seed, Dict, call_accounts)
+    assert {call.result for call in history.calls if call.name == "transact"} == {False, True}
+    assert is_linearizable(history.calls, step_accounts, (None, None)), history.calls
+    assert all(copy.prefix("") == replicas[0].prefix("") for copy in replicas)
+
+
+@pytest.mark.long
+def test_checker_detects_ignored_requirements(monkeypatch: pytest.MonkeyPatch) -> None:
+    transaction = Dict.transaction
+    monkeypatch.setattr(
+        Dict, "transaction", lambda self, **options: transaction(self, **options | {"require": {}})
+    )
+    history, _ = run(0, Dict, call_accounts)
+    assert not is_linearizable(history.calls, step_accounts, (None, None))
 
 
 @pytest.mark.parametrize(("seed", "pause_seconds"), RUNS[1:])

@@ -99,6 +99,29 @@ async def call_register(carts: Dict, history: History, random: Random, value: in
         history.end(call, await carts.pop(key))
 
 
+async def call_accounts(items: Dict, history: History, random: Random, value: int) -> None:
+    """Read the keys 0 and 1, or write them on the condition that a stale read is still current."""
+    if random.random() < 0.3:
+        call = history.begin("", "read")
+        await items.latest()
+        history.end(call, (items.get(0), items.get(1)))
+        return
+    entries = {key: items.entry(key) for key in random.choice([(0,), (1,), (0, 1)])}
+    seen = {key: entry and entry.value for key, entry in entries.items()}
+    revisions = {key: entry.revision if entry else 0 for key, entry in entries.items()}
+    written = {key: random.choice((value, value, None)) for key in random.sample((0, 1), len(seen))}
+    await asyncio.sleep(random.random() / 5)
+    call = history.begin("", "transact", seen, written)
+    put = {key: each for key, each in written.items() if each is not None}
+    if len(put) == 1 and put.keys() == written.keys() == seen.keys():
+        (key,) = put
+        revision = await items.compare_and_set(key, value, revision=revisions[key])
+    else:
+        deleted = written.keys() - put.keys()
+        revision = await items.transaction(require=revisions, put=put, delete=deleted)
+    history.end(call, revision is not None)
+
+
 async def call_counter(counter: Counter, history: History, random: Random, _value: int) -> None:
     """Make one random call on the counter."""
     if random.random() < 0.5:

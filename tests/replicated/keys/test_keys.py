@@ -2,12 +2,18 @@
 
 import asyncio
 import math
+import re
 from collections.abc import Awaitable, Callable
+from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import unisono
+from tests.client.remote.lab import members
+from tests.replicated.aio.test_documentation import run_async_code
+from unisono import blocking
 from unisono.replicated import Change, Compacted, Dict, LeaseExpired, Put, QuotaExceeded
 from unisono.replicated._core.keys import commands, history, table
 from unisono.testing import Cluster, Process
@@ -142,7 +148,7 @@ def test_large_removals_take_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> N
 
     async def work(items: Dict, _node: unisono.Node) -> None:
         async def fill(ttl: float) -> int:
-            await items.transaction(put={f"k{number}": Put(0, ttl) for number in range(10)})
+            await asyncio.gather(*(items.set(f"k{number}", 0, ttl=ttl) for number in range(10)))
             return items.revision
 
         start = await fill(1)
@@ -220,6 +226,39 @@ def test_replace_compares_values_and_changes_are_decoded() -> None:
             ("setdefault", 5),
             ("pop", 5),
         ]
+
+    run_alone(work)
+
+
+async def test_blocking_client_uses_leases_and_watches(tmp_path: Path) -> None:
+    def use(address: str) -> list[tuple[str, Any]]:
+        with blocking.client(address) as client:
+            items = client.replicated("items", Dict[str, int])
+            events = items.watch("a")
+            with items.keep_alive(60) as lease:
+                items.set("a", 1, lease=lease)
+                assert (items.increment("a"), dict(items.items())) == (2, {"a": 2})
+            items.set("a", 3, ttl=0)
+            return [(event.kind, event.value) for event in islice(events, 5)]
+
+    async with members(tmp_path) as cluster:
+        seen = await asyncio.to_thread(use, cluster.addresses[0])
+    assert seen == [("put", 1), ("put", 2), ("delete", None), ("put", 3), ("expire", None)]
+
+
+def test_how_to_samples_work() -> None:
+    page = Path(__file__).parents[3] / "docs" / "how-to" / "keys-and-leases.md"
+    code = "".join(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL))
+
+    async def work(_items: Dict, node: unisono.Node) -> None:
+        names = await run_async_code(code.replace('"items"', '"samples"'), {"node": node})
+        shown: list[list[str]] = []
+        items = names["items"]
+        task = asyncio.create_task(names["follow"](items, lambda keys: shown.append([*keys])))
+        await items.set("workers/bob", "", ttl=1)
+        await asyncio.sleep(2)
+        task.cancel()
+        assert shown == [["workers/bob"], []]
 
     run_alone(work)
 

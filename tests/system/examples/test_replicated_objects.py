@@ -2,6 +2,7 @@
 
 import re
 import signal
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -51,6 +52,18 @@ def test_session_service_keeps_sessions_when_a_process_is_killed(
         assert fetch(two, cookie)[0] == "you are ann, one of 1\n"
         assert fetch(f"{three}/logout", cookie, b"")[0] == "bye\n"
         assert fetch(two, cookie)[0] == "log in first\n"
+
+
+@pytest.mark.long
+def test_session_service_expires_idle_sessions(tmp_path: Path) -> None:
+    with start("session_service.py", tmp_path, "--http", "2719%", "--idle", "0.01") as programs:
+        one, *_ = [program.expect("ready on ").removeprefix("ready on ") for program in programs]
+        _, cookie = fetch(f"{one}/login", data=b"name=ann")
+        for pause in (0.25, 1, 4, 16):  # each request prolongs the session
+            time.sleep(pause)
+            if fetch(one, cookie)[0] == "log in first\n":
+                return
+        pytest.fail("the session has not expired")
 
 
 @pytest.mark.long

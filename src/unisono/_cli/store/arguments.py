@@ -31,6 +31,7 @@ _VERBS: Final = {
     "members": ("list the voters and spares", "path", "offline"),
     "objects": ("list the replicated objects", "path", "offline timeout"),
     "show": ("print the contents of an object", "path object", "offline timeout"),
+    "quota": ("show or change the memory quota of the objects", "data_dir", "set timeout"),
     "verify": ("check all checksums and replay the logs", "path", ""),
     "backup": ("write a backup, even while the member runs", "data_dir file", "offline timeout"),
     "restore": ("create a data directory from a backup", "file data_dir", "yes"),
@@ -80,6 +81,13 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
     for name in options:
         if name in _FLAGS:
             verb.add_argument(f"--{name}", action="store_true", help=_FLAGS[name])
+    if "set" in options:
+        verb.add_argument(
+            "--set",
+            type=between(1, 2**30, int),
+            metavar="MIB",
+            help="the new quota, in mebibytes",
+        )
     if "timeout" in options:
         verb.add_argument(
             "--timeout",

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from unisono._base.errors import StorageError, UnisonoError, UsageError
+from unisono._base.limits import MIB
 from unisono._cli.store.arguments import EXIT_UNAVAILABLE, parser
 from unisono._cli.store.terminal import confirm, progress_bar
 from unisono._cli.store.text import format_members, format_objects, format_status, format_value
@@ -15,12 +16,14 @@ from unisono._runtime.cli_arguments import EXIT_FAILED, report_error
 from unisono._runtime.printable import printable
 from unisono.replicated._admin import offline
 from unisono.replicated._admin.json_values import to_json
+from unisono.replicated._admin.quota import MemoryQuota
 from unisono.replicated._admin.socket_client import NotRunning, send_request
 from unisono.replicated._admin.socket_protocol import (
     ChangeVoters,
     Flush,
     GetStatus,
     ListObjects,
+    Quota,
     Request,
     ShowObject,
 )
@@ -103,6 +106,15 @@ def _show(options: Namespace) -> _Outcome:
             text = to_json(offline.read_object(options.path, options.object, progress=progress))
     value = json.loads(text)
     return _Outcome(value, [] if options.json else format_value(value))
+
+
+def _quota(options: Namespace) -> _Outcome:
+    request = Quota(options.timeout, options.set and options.set * MIB)
+    quota = _ask(options, options.data_dir, request, MemoryQuota)
+    if quota is None:
+        raise UsageError(f"no member is running in {options.data_dir}: start it first")
+    line = f"The objects use {quota.used_bytes / MIB:,.1f} of {quota.bytes_max / MIB:,.1f} MiB."
+    return _Outcome(quota._asdict(), [line])
 
 
 def _verify(options: Namespace) -> _Outcome:
@@ -203,6 +215,7 @@ _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "members": _members,
     "objects": _objects,
     "show": _show,
+    "quota": _quota,
     "verify": _verify,
     "backup": _backup,
     "restore": _restore,

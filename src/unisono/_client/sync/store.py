@@ -11,6 +11,7 @@ from unisono.replicated._admin.live import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._admin.quota import MemoryQuota
     from unisono.replicated._admin.status import StoreMember, StoreStatus
     from unisono.replicated._core.catalog import ObjectInfo
 
@@ -56,6 +57,14 @@ class StoreAdmin:
     def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
         """Return a summary of each object, waiting up to `timeout` seconds for a majority."""
         return self._loop.run(lambda: self._admin.objects(timeout=timeout))
+
+    def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+        """Return the objects' memory and its limit, waiting up to `timeout` seconds."""
+        return self._loop.run(lambda: self._admin.quota(timeout=timeout))
+
+    def set_quota(self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+        """Limit the objects' memory to `bytes_max`, waiting up to `timeout` seconds."""
+        return self._loop.run(lambda: self._admin.set_quota(bytes_max, timeout=timeout))
 
     def backup(
         self,

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from unisono._base.inline_calls import run_inline
+from unisono.replicated._admin.quota import MemoryQuota, change_quota
 from unisono.replicated._admin.status import StoreMember, StoreStatus
 from unisono.replicated._admin.voters import change_voters
 from unisono.replicated._admin.waiting import catch_up, observe, time_limit
@@ -163,6 +164,46 @@ class StoreAdmin:
         catalogs = await read_catalogs(await self._get_member(), timeout)
         objects = [each for catalog in catalogs for each in catalog.describe()]
         return tuple(sorted(objects, key=lambda each: each.name))
+
+    async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+        """Return the memory that the objects occupy, and the cluster's limit for it.
+
+        Objects with `writes="always"` are neither counted nor limited.
+
+        Args:
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long.
+        """
+        catalog, *_ = await read_catalogs(await self._get_member(), timeout)
+        assert catalog.quota_bytes is not None
+        return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
+
+    async def set_quota(
+        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> MemoryQuota:
+        """Change the cluster's memory quota, which is stored with the objects.
+
+        A quota below the memory in use deletes nothing. If the call is cancelled or times out, the
+        change may still take effect.
+
+        Args:
+            bytes_max: The new limit, at least 1 MiB.
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Returns:
+            The state after the change was committed.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long.
+            CommitUnknown: If the outcome cannot be determined.
+            UsageError: If `bytes_max` is out of range.
+        """
+        driver = (await self._get_member()).driver
+        async with time_limit(driver, timeout, "change the quota"):
+            await change_quota(driver, bytes_max)
+        return await self.quota(timeout=timeout)
 
     async def backup(
         self,

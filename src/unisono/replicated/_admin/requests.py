@@ -11,6 +11,7 @@ from unisono.replicated._admin.socket_protocol import (
     Flush,
     GetStatus,
     ListObjects,
+    Quota,
     Request,
     ShowObject,
 )
@@ -34,6 +35,10 @@ async def execute_request(member: Member, request: Request) -> object:
         case ShowObject():
             catalogs = await read_catalogs(member, request.timeout)
             return to_json(export_object(catalogs, request.name))
+        case Quota():
+            if request.bytes_max is None:
+                return await admin.quota(timeout=request.timeout)
+            return await admin.set_quota(request.bytes_max, timeout=request.timeout)
         case Flush():
             async with time_limit(member.driver, request.timeout, "start a backup"):
                 await flush(member.drivers.values())

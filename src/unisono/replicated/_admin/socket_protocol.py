@@ -53,7 +53,13 @@ class ChangeVoters(_Request, frozen=True):
     remove: tuple[str, ...]
 
 
-Request: TypeAlias = GetStatus | ListObjects | ShowObject | Flush | ChangeVoters
+class Quota(_Request, frozen=True):
+    """Asks for the `MemoryQuota`, after changing it if a size is given."""
+
+    bytes_max: int | None
+
+
+Request: TypeAlias = Quota | GetStatus | ListObjects | ShowObject | Flush | ChangeVoters
 
 
 class Response(Struct, Generic[T], frozen=True):

@@ -27,6 +27,8 @@ RANK_SECONDS: Final = 0.1
 RANKS_MAX: Final = 5
 HANDOVER_SECONDS: Final = 1.0
 """How long a member that has just loaded an object waits for a member that knows the time."""
+RECENT_SECONDS: Final = 0.2
+"""A member that has just executed a tick may have been catching up, and not know the time."""
 FIRST_CHECKPOINT_SECONDS: Final = 5.0
 """The first interval after loading timers. It doubles, so that short runs count too."""
 
@@ -99,7 +101,7 @@ class _Clock:
     def on_view(self) -> None:
         """Arrange a checkpoint, so that the members that have joined learn the time."""
         self._follow_ticks()
-        if not self._is_new and self._now() - self._ticked_at >= HANDOVER_SECONDS:
+        if not self._is_new and self._now() - self._ticked_at >= RECENT_SECONDS:
             self._checkpoint_at = self._now()
 
     def poll(self) -> None:

@@ -46,9 +46,12 @@ class Commands(Table):
         self._ticked_at_ns = 0
         """That member's wall-clock time, which only serves to estimate remaining TTLs."""
 
-    def _charge_keys(self, count: int) -> None:
+    def _charge_keys(self, count: int, expiries: int = 0) -> None:
         """Count keys that the command names, so that a batch cannot take too long."""
-        self._context.keys_named += count
+        self._context.keys_named += count + 2 * expiries
+        if expiries > KEYS_PER_STEP_MAX:
+            limit = f"maximum {KEYS_PER_STEP_MAX}"
+            raise UsageError(f"too many keys with an expiry in one command: {expiries} ({limit})")
         if count > KEYS_PER_COMMAND_MAX or self._context.keys_named > KEYS_PER_BATCH_MAX:
             limit = f"maximum {KEYS_PER_COMMAND_MAX}"
             raise UsageError(f"too many keys in one command: {count} ({limit})")
@@ -103,7 +106,7 @@ class Commands(Table):
         expiries: dict[Any, Expiry],
         deletes: dict[Any, None],
     ) -> int | None:
-        self._charge_keys(len(required) + len(puts) + len(deletes))
+        self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
         if not _check_dict(puts).keys().isdisjoint(_check_dict(deletes)):
             raise UsageError("a transaction cannot both put and delete a key")
         if not _check_dict(expiries).keys() <= puts.keys():
@@ -166,8 +169,6 @@ class Commands(Table):
     @command
     def _clear(self) -> int:
         count = len(self._items)
-        if count:
-            self._charge_keys(min(len(self._leases), KEYS_PER_COMMAND_MAX))
         self._discard_all()
         return count
 

@@ -140,7 +140,8 @@ class Dict(Reads[K, V], version=2):
         Args:
             require: The `Entry.revision` that each of these keys must have, or 0 if it must be
                 missing.
-            put: The keys to set, with their values. Wrap a value in `Put` to change its expiry.
+            put: The keys to set, with their values. Wrap a value in `Put` to change its expiry,
+                for up to 2,000 keys.
             delete: The keys to remove if they exist. They must not be in `put`.
 
         Returns:
@@ -307,7 +308,7 @@ class Dict(Reads[K, V], version=2):
             raise UsageError(f"the ttl of a lease must be positive and finite, got {ttl}")
         return self._encode_ttl(ttl)
 
-    def _encode_ttl(self, ttl: float) -> int:
+    def _encode_ttl(self, ttl: object) -> int:
         self._refuse_if_mergeable("expiry")
         if type(self) is not Dict and self._link.failure is None:
             raise UsageError("expiry is not available in a subclass of Dict: use Dict itself")

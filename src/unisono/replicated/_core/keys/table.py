@@ -176,12 +176,10 @@ class Table(Revisioned):
 
     def _discard_all(self) -> None:
         """Remove all keys. If they are many, watches fail instead of reporting each of them."""
-        if len(self._items) > KEYS_PER_COMMAND_MAX and not self._is_mergeable:
-            self._forget_history(self._next_revision())
-        elif self._items:
-            self._record_events("delete", [*self._items], [], [])
-        else:
+        if len(self._items) <= KEYS_PER_COMMAND_MAX:
+            self._commit({}, {}, [*self._items])
             return
+        self._forget_history(self._next_revision())
         self._remove_all()
         self._item_bytes, self._key_timers = 0, {}
         for lease in [lease for lease, keys in self._leases.items() if keys]:

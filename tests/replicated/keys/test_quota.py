@@ -1,0 +1,172 @@
+"""The cluster's memory quota, and what hostile log entries can do to a `Dict`."""
+
+import asyncio
+from random import Random
+from typing import Any
+
+import pytest
+
+import unisono
+from tests.client.remote.simulation import Members
+from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
+from tests.replicated.keys.test_key_faults import simulate
+from unisono._base.limits import KIB, MIB
+from unisono.replicated import Dict, Queue, QuotaExceeded, Replicated, Set, command
+from unisono.replicated._core import results
+from unisono.replicated._core.keys.timers import Timer
+from unisono.replicated._core.operations import ImageChunk, SetQuota, Tick, encode_operation
+from unisono.replicated._core.program import find_commands
+from unisono.replicated._core.remote_clients import derive_client_id
+from unisono.replicated._protocol.configuration import Configuration
+from unisono.replicated._protocol.log import ViewRecord
+
+BLOB = bytes(200 * KIB)
+
+
+class Notes(Replicated):
+    def __init__(self) -> None:
+        self.notes: list[bytes] = []
+
+    @command
+    def add(self, note: bytes) -> None:
+        self.notes.append(note)
+
+
+@pytest.mark.parametrize("cls", [Dict, Queue, Set, Notes])
+def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
+    async def work(members: Members) -> None:
+        store = members.nodes[1].store
+        await store.set_quota(MIB)
+        async with unisono.client(*members.addresses) as client:
+            spare = await client.replicated("spare", Dict)
+            await spare.set("ballast", BLOB * 2)
+            target = await client.replicated("target", cls)
+            name = {Dict: "set", Queue: "put"}.get(cls, "add")
+
+            async def grow(number: int) -> None:
+                arguments = [number, BLOB] if cls is Dict else [bytes([number]) + BLOB]
+                await getattr(target, name)(*arguments)
+
+            await grow(0)
+            with pytest.raises(QuotaExceeded, match="quota is used up"):
+                await grow(1)
+            with pytest.raises(QuotaExceeded, match="cannot open 'another'"):
+                await client.replicated("another", Dict)
+            async with client.lock("still works"):
+                assert len(target.notes if cls is Notes else target) == 1
+            assert await spare.delete("ballast")
+            await grow(2)
+            assert len(target.notes if cls is Notes else target) == 2
+        quota = await store.quota()
+        assert 2 * len(BLOB) < quota.used_bytes < 2 * quota.bytes_max == 2 * MIB
+
+    simulate(work, size=1)
+
+
+@pytest.mark.parametrize("cls", [Queue, Set])
+def test_removing_items_frees_their_memory(cls: Any) -> None:
+    async def work(members: Members) -> None:
+        node = members.nodes[1]
+        target = await node.replicated("target", cls)
+        before = (await node.store.quota()).used_bytes
+        for remove in ("take", "get") if cls is Queue else ("clear", "discard"):
+            await (target.put(BLOB) if cls is Queue else target.add(BLOB))
+            await getattr(target, remove)(*[BLOB] * (remove == "discard"))
+        await asyncio.sleep(0.1)
+        await (target.take() if cls is Queue else target.clear())  # acknowledges the results
+        assert (await node.store.quota()).used_bytes < before + 4 * KIB
+
+    simulate(work, size=1)
+
+
+def test_unfinished_uploads_count_and_are_bounded() -> None:
+    log = Log(2)
+    log.append(ANN, encode_operation(SetQuota(MIB)))
+    log.open(ANN, Notes)
+    first, late = log.replicas
+    start = first.catalog.used_bytes
+    sizes = []
+    for number in range(10):
+        data = (100 * MIB).to_bytes(4, "little") + BLOB
+        log.append(BOB, ImageChunk(NAME, 0, number, data))
+        late.restore(first.catalog.snapshot())
+        assert (late.catalog.used_bytes, late.catalog.quota_bytes) == (
+            first.catalog.used_bytes,
+            MIB,
+        )
+        sizes.append(first.catalog.used_bytes)
+    assert MIB <= max(sizes) < MIB + 2 * len(BLOB)
+    assert (sizes[-1], first.target._uploads) == (start, {})
+
+
+def test_outdated_image_does_not_hide_the_history() -> None:
+    log = Log()
+    log.open(ANN, Notes)
+    log.call(ANN, ("add", BLOB))
+    log.append(BOB, ImageChunk(NAME, 0, 0, bytes(4)))
+    log.append(BOB, ImageChunk(NAME, 0, 1, b""))
+    assert log.replicas[0].catalog.used_bytes > len(BLOB)
+
+
+def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(results, "RESULT_BYTES_MAX", MIB)
+    log = Log()
+    log.open(ANN, Dict)
+    for _ in range(20):
+        log.call(ANN, put("a", BLOB), ("_pop", "a"))
+    assert MIB // 2 < log.replicas[0].machine.results.size <= MIB
+
+
+def open_with_timer() -> tuple[Log, Any]:
+    log = Log()
+    log.open(ANN, Dict)
+    log.call(ANN, (*put("a", 1), [1_000, None]))
+    return log, log.replicas[0].machine.object
+
+
+def tick(log: Log, clock_ms: int, sender: bytes = ANN, serial: int = 2**62) -> None:
+    log.append(sender, Tick(NAME, log.replicas[0].machine.object._tick_id, clock_ms, serial, 0))
+
+
+def test_only_members_advance_the_clock() -> None:
+    log, items = open_with_timer()
+    for sender, keys in (derive_client_id(b"secret"), ["a"]), (BOB, []):
+        tick(log, 0, sender)
+        tick(log, 2_000, sender)
+        assert [*items] == keys
+
+
+def test_delayed_tick_does_not_start_a_later_timer() -> None:
+    log, items = open_with_timer()
+    tick(log, 0, serial=items._serial - 1)
+    tick(log, 5_000)
+    assert Timer.decode(items._key_timers["a"]).due_ms > 6_000
+
+
+def test_recovery_skips_revisions_and_restarts_timers() -> None:
+    """The lost log entries may have contained writes and renewals."""
+    log, items = open_with_timer()
+    tick(log, 0)
+    view = ViewRecord(9, Configuration(b"cluster", (), 3, 3, False, 10**6), (), (), True)
+    log.replicas[0].catalog.start_view(log.index, view)
+    assert (items.revision, items._is_compacted(1), items._is_compacted(0)) == (10**6, True, True)
+    for clock_ms, keys in (2_000, ["a"]), (2_001, ["a"]), (3_000, ["a"]), (4_000, []):
+        tick(log, clock_ms)
+        assert [*items] == keys
+
+
+def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
+    log, items = open_with_timer()
+    junk: list[Any] = [None, -1, 2**70, 1.5, "a", b"\xc1", ["a"], {"a": 1}, {"b": b"1", "c": 1}]
+    junk += [{}, {}, {"a": b"\x01"}, {"a": [None, None]}, {"a": [1]}, [5, None], (1, [2])]
+    random = Random(0)
+    for name, function in find_commands(Dict).items():
+        for _ in range(40):
+            log.call(ANN, (name, *random.choices(junk, k=function.__code__.co_argcount - 1)))
+        assert [*items._scan("")] == sorted(key for key in items if type(key) is str)
+        scheduled = [timer for timer, _, _ in items._indexes.schedule.starting_at(())]
+        assert scheduled == sorted([*items._key_timers.values(), *items._lease_timers.values()])
+    tick(log, 0)
+    copy = Log().replicas[0]
+    copy.restore(log.replicas[0].catalog.snapshot())
+    assert [*copy.catalog.snapshot()] == [*log.replicas[0].catalog.snapshot()]
