@@ -50,8 +50,8 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
-set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --commit --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover --failover-timeout --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --nodes --output --peers --probe --profile --random-file --restart --revision --revoked-file --seconds --seed --seeds --serial-device --serial-params --serve --shrink --since --size --stack --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
+set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --commit --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover --failover-timeout --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --nodes --output --peers --probe --profile --random-file --restart --revision --revoked-file --seconds --seed --seeds --serial-device --serial-params --serve --set --shrink --since --size --stack --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -274,6 +274,12 @@ complete -c unisono -n '_shtab_unisono_using store show' -l json -d 'print the r
 complete -c unisono -n '_shtab_unisono_using store show' -l offline -d 'read the files even if the member is running; this needs no majority, but may miss recent writes'
 complete -c unisono -n '_shtab_unisono_using store show' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
 complete -c unisono -n '_shtab_unisono_using store show; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'data directory or backup file'
+complete -c unisono -n '_shtab_unisono_using store; and test $_shtab_unisono_npos -eq 0' -a quota -d 'Show or change the memory quota of the objects.'
+complete -c unisono -n '_shtab_unisono_using store quota' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using store quota' -l json -d 'print the result as JSON'
+complete -c unisono -n '_shtab_unisono_using store quota' -l set -x -d 'the new quota, in mebibytes'
+complete -c unisono -n '_shtab_unisono_using store quota' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
+complete -c unisono -n '_shtab_unisono_using store quota; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_directories)" -d 'data directory of a member'
 complete -c unisono -n '_shtab_unisono_using store; and test $_shtab_unisono_npos -eq 0' -a verify -d 'Check all checksums and replay the logs.'
 complete -c unisono -n '_shtab_unisono_using store verify' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using store verify' -l json -d 'print the result as JSON'

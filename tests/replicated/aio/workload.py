@@ -99,13 +99,14 @@ async def call_register(carts: Dict, history: History, random: Random, value: in
         history.end(call, await carts.pop(key))
 
 
-async def call_accounts(items: Dict, history: History, random: Random, value: int) -> None:
+async def call_accounts(items: Dict, history: History, random: Random, _value: int) -> None:
     """Read the keys 0 and 1, or write them on the condition that a stale read is still current."""
     if random.random() < 0.3:
         call = history.begin("", "read")
         await items.latest()
         history.end(call, (items.get(0), items.get(1)))
         return
+    value = random.getrandbits(63)  # unique, so that it stands for a revision
     entries = {key: items.entry(key) for key in random.choice([(0,), (1,), (0, 1)])}
     seen = {key: entry and entry.value for key, entry in entries.items()}
     revisions = {key: entry.revision if entry else 0 for key, entry in entries.items()}

@@ -9,7 +9,7 @@ from unisono._base.errors import WireError
 from unisono._client.gateway import limits
 from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._core.catalog import BUILTIN_TYPES
+from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
 from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
 from unisono.replicated._core.program import decode_program, describe_program
 

@@ -3,8 +3,9 @@
 from unisono._base.errors import StorageError, WireError
 from unisono._client.remote.wire import Applied, SnapshotChunk
 from unisono.replicated._aio.session import LOG
-from unisono.replicated._core.catalog import Catalog, CatalogReceiver
+from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.catalog_snapshot import CatalogReceiver
 from unisono.replicated._protocol.log import ViewRecord
 from unisono.replicated._protocol.snapshot import RecordAssembler
 

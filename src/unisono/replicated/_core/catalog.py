@@ -1,27 +1,35 @@
 """The catalog: the state machine that holds all objects of a log."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import chain, islice, takewhile
 from typing import Any, Final, NamedTuple
 
-from msgspec import DecodeError, Struct, msgpack
+from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import Diverged, StorageError, UsageError, WireError
 from unisono.replicated._core.catalog_object import CatalogObject
+from unisono.replicated._core.catalog_snapshot import (
+    BUILTIN_TYPES,
+    FORMAT,
+    HEADER_TAG,
+    LOCKS_TAG,
+    CatalogReceiver,
+    Header,
+    create_builtin,
+    snapshot_object,
+)
 from unisono.replicated._core.collection_types import Counter, Queue, Set
 from unisono.replicated._core.command_batch import split_runs
 from unisono.replicated._core.command_machine import (
     CommandMachine,
-    Loader,
     decode_runs,
     read_attributes,
 )
-from unisono.replicated._core.history import Calls, Fork, History, Step, decode_step
+from unisono.replicated._core.history import Calls, Fork, History
 from unisono.replicated._core.keys.dictionary import Dict
-from unisono.replicated._core.lock_table import LockTable, Row, decode_rows
+from unisono.replicated._core.lock_table import LockTable, Row
 from unisono.replicated._core.memory import RECORD_OVERHEAD_BYTES
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.operations import (
@@ -52,20 +60,9 @@ from unisono.replicated._limits import PLAIN_DEPTH_MAX, QUOTA_BYTES
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
-BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
-    cls.__name__: cls for cls in (Counter, Dict, Queue, Set)
-}
 PENDING_KEY: Final = "<pending commands>"
 """The key under which `export` lists the commands that it cannot execute."""
-FORMAT: Final = 2
 SAMPLED_RECORDS: Final = 8
-
-# The first byte of each snapshot record.
-_HEADER: Final = b"H"
-_OBJECT: Final = b"O"
-_IMAGE: Final = b"I"
-_STEP: Final = b"S"
-_LOCKS: Final = b"L"
 
 _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
     Counter: lambda counter: counter.value,
@@ -96,18 +93,6 @@ class ObjectInfo(NamedTuple):
     """Whether its class is one of Unisono's, which every member executes."""
     holders: int
     """The number of processes that have it open."""
-
-
-class _Format(Struct, frozen=True, array_like=True):
-    format: int
-
-
-class _Header(_Format, frozen=True):
-    token_base: int
-    clients: dict[bytes, ProcessId]
-    participants: tuple[bytes, ...]
-    remote_clients: dict[bytes, RemoteClient] = {}
-    quota_bytes: int | None = None
 
 
 class Feed:
@@ -260,7 +245,7 @@ class Catalog:
             state = ObjectState(
                 operation.name, operation.is_builtin, decode_program(operation.program)
             )
-            machine = _create_builtin(state)
+            machine = create_builtin(state)
             history = None if machine else History.from_records(0, operation.image)
             target = self.objects[operation.name] = CatalogObject(state, machine, history)
             if history is not None:
@@ -337,7 +322,7 @@ class Catalog:
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call. The records are encoded as they are consumed."""
         objects = self._snapshot(self.objects.values(), self.remote_clients.rows, self.quota_bytes)
-        return chain(objects, (_LOCKS + record for record in self.locks.snapshot()))
+        return chain(objects, (LOCKS_TAG + record for record in self.locks.snapshot()))
 
     def snapshot_of(self, name: bytes) -> Iterator[bytes]:
         """Return a snapshot of one object, which need not exist, for a mirror."""
@@ -346,10 +331,10 @@ class Catalog:
     def _snapshot(
         self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient], quota: int | None
     ) -> Iterator[bytes]:
-        header = _Header(FORMAT, self._token_base, self._clients, self.participants, remote, quota)
-        return chain([_HEADER + msgpack.encode(header)], *map(_snapshot_object, objects))
+        header = Header(FORMAT, self._token_base, self._clients, self.participants, remote, quota)
+        return chain([HEADER_TAG + msgpack.encode(header)], *map(snapshot_object, objects))
 
-    def begin_restore(self, only: bytes | None = None) -> "CatalogReceiver":
+    def begin_restore(self, only: bytes | None = None) -> CatalogReceiver:
         """Return a receiver for a snapshot, or for the `snapshot_of` the object named `only`."""
         classes = {name: each.machine.cls for name, each in self.objects.items() if each.machine}
         return CatalogReceiver(partial(self._restore, only), classes)
@@ -357,7 +342,7 @@ class Catalog:
     def _restore(
         self,
         only: bytes | None,
-        header: _Header,
+        header: Header,
         objects: dict[bytes, CatalogObject],
         locks: list[Row],
     ) -> None:
@@ -385,7 +370,7 @@ class Catalog:
         receiver.finish()
 
     def _merge(
-        self, header: _Header, objects: dict[bytes, CatalogObject], _locks: list[Row]
+        self, header: Header, objects: dict[bytes, CatalogObject], _locks: list[Row]
     ) -> None:
         assert self._mergeable_class is not None
         self._clients = header.clients | self._clients
@@ -444,113 +429,9 @@ class Catalog:
         return attributes | {PENDING_KEY: pending} if pending else attributes
 
 
-class CatalogReceiver:
-    """Builds a separate set of objects from a snapshot.
-
-    The objects in `classes` are open here. Their histories are replayed as the records arrive,
-    because doing it all at the end could block the event loop for seconds.
-    """
-
-    def __init__(
-        self,
-        install: Callable[[_Header, dict[bytes, CatalogObject], list[Row]], None],
-        classes: dict[bytes, type[Replicated]],
-    ) -> None:
-        self._install = install
-        self._classes = classes
-        self._replay: _Replay | None = None
-        self._header = _Header(FORMAT, 0, {}, ())
-        self.objects: dict[bytes, CatalogObject] = {}
-        self._locks: list[Row] = []
-        self._history: History | None = None
-        self._image: Loader | list[bytes] = []
-
-    def add(self, record: bytes) -> None:
-        """Add the next record. Raises WireError if it is malformed."""
-        tag, body = record[:1], record[1:]
-        try:
-            if tag == _IMAGE and isinstance(self._image, Loader):
-                self._image.add(body)
-            elif tag == _IMAGE and isinstance(self._image, list):
-                self._image.append(body)
-                if self._replay is not None:
-                    self._replay.feed(body)
-            elif tag == _STEP and self._history is not None:
-                self._history.steps.append(step := decode_step(body))
-                if self._replay is not None:
-                    self._replay.feed(step)
-            elif tag == _OBJECT:
-                self._begin_object(*msgpack.decode(body, type=tuple[ObjectState, int]))
-            elif tag == _LOCKS:
-                self._locks += decode_rows(body)
-            elif tag == _HEADER:
-                _check_format(msgpack.decode(body, type=_Format).format)
-                self._header = msgpack.decode(body, type=_Header)
-            else:
-                raise WireError(f"unexpected snapshot record of type {tag!r}")
-        except DecodeError as error:
-            raise WireError(f"malformed snapshot record: {error}") from error
-
-    def _begin_object(self, state: ObjectState, image_position: int) -> None:
-        machine = _create_builtin(state)
-        if machine is None:
-            self._image = []
-            self._history = History.from_records(image_position, self._image)
-        else:
-            self._image, self._history = machine.load(), None
-        target = self.objects[state.name] = CatalogObject(state, machine, self._history)
-        cls = None if machine else self._classes.get(state.name)
-        self._replay = _Replay(target, cls) if cls and cls.__name__ == state.program.name else None
-
-    def finish(self) -> None:
-        """Install the objects."""
-        self._install(self._header, self.objects, self._locks)
-
-
-class _Replay:
-    """Fills in `CatalogObject.replayed`, or leaves it None if the application's code fails.
-
-    `CatalogObject.become` then replays the history itself, and reports the error.
-    """
-
-    def __init__(self, target: CatalogObject, cls: type[Replicated]) -> None:
-        self._target = target
-        with suppress(Exception):
-            machine = CommandMachine(cls, is_verified=True)
-            self._loader = machine.load()
-            target.replayed = machine
-
-    def feed(self, item: bytes | Step) -> None:
-        """Load a record of the image, or execute a step."""
-        machine, self._target.replayed = self._target.replayed, None
-        if machine is None:
-            return
-        with suppress(Exception):
-            if isinstance(item, bytes):
-                self._loader.add(item)
-            else:
-                machine.execute(item)
-            self._target.replayed = machine
-
-
-def _check_format(found: int) -> None:
-    if found != FORMAT:
-        raise StorageError(
-            f"the objects are stored in format {found}, but this release reads format {FORMAT}: "
-            "use the release of Unisono that wrote them"
-        )
-
-
 def is_builtin(cls: type[Replicated]) -> bool:
     """Return True if every member executes `cls`. That is not so for a subclass of such a type."""
     return BUILTIN_TYPES.get(cls.__name__) is cls
-
-
-def _create_builtin(state: ObjectState) -> CommandMachine[Any] | None:
-    cls = BUILTIN_TYPES.get(state.program.name) if state.is_builtin else None
-    if cls is None:
-        return None
-    return CommandMachine(cls, is_verified=False, is_mergeable=state.program.is_merged)
 
 
 def _find_dict(target: CatalogObject) -> CommandMachine[Any] | None:
@@ -558,22 +439,10 @@ def _find_dict(target: CatalogObject) -> CommandMachine[Any] | None:
     return machine if machine is not None and machine.cls is Dict else None
 
 
-def _snapshot_object(target: CatalogObject) -> Iterator[bytes]:
-    history = target.history
-    if history is None:
-        assert target.machine is not None
-        history = History(target.machine.position, target.machine.snapshot)
-    return chain(
-        [_OBJECT + msgpack.encode((target.state, history.position))],
-        (_IMAGE + record for record in history.read_image()),
-        (_STEP + msgpack.encode(step) for step in history.steps.copy()),
-    )
-
-
 def _estimate_size(target: CatalogObject) -> int:
     """Measure a small object, and extrapolate from the first records of a large one."""
     if target.history is not None:
-        return sum(map(len, _snapshot_object(target)))
+        return sum(map(len, snapshot_object(target)))
     assert target.machine is not None
     if target.machine.cls is Dict:
         return int(vars(target.machine.object)["_item_bytes"])

@@ -5,13 +5,15 @@ signatures are stored with each object, and their attribute names appear in snap
 of these breaks compatibility.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import accumulate, count
 from typing import Any, Final, Self
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono.replicated._core.keys.records import KEY_OVERHEAD_BYTES, measure_key
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
+from unisono.replicated._core.plain_values import walk_levels
 from unisono.replicated._core.replicated_object import Replicated, command, together
 
 
@@ -32,6 +34,14 @@ class Set(ObservedRemoveMap, version=1):
         ['job-1']
     """
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._item_bytes = 0
+
+    @staticmethod
+    def _measure(attributes: Mapping[str, Any]) -> int:
+        return int(attributes["_item_bytes"])
+
     @command
     def add(self, member: Any) -> bool:
         """Add `member`, and return True if it was absent.
@@ -42,18 +52,32 @@ class Set(ObservedRemoveMap, version=1):
             self._record_writes([member])
         if member in self._items:
             return False
+        self._require_room(size := KEY_OVERHEAD_BYTES + measure_key(member))
         self._items[member] = None
+        self._item_bytes += size
         return True
 
     @command
     def discard(self, member: Any) -> bool:
         """Remove `member`, and return True if it was present."""
+        if member in self._items:
+            self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
         return self._remove(member)
 
     @command
     def clear(self) -> None:
         """Remove all elements."""
         self._remove_all()
+        self._item_bytes = 0
+
+    def merge(self, other: Self) -> None:
+        """Absorb another partition's changes. Called automatically when partitions merge.
+
+        Args:
+            other: The other partition's replica.
+        """
+        super().merge(other)
+        self._item_bytes = sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in self._items)
 
     def __contains__(self, member: object) -> bool:
         return member in self._items
@@ -68,6 +92,14 @@ class Set(ObservedRemoveMap, version=1):
 _tickets: Final = count(1)
 AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
+
+
+def _measure_item(item: Any) -> int:
+    """Return the size with which an item of a queue counts against the memory quota."""
+    if type(item) is bytes:
+        return KEY_OVERHEAD_BYTES + len(item)
+    values = (each for level, _ in walk_levels([item]) for each in level)
+    return sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in values)
 
 
 class Queue(Replicated, version=2):
@@ -95,11 +127,18 @@ class Queue(Replicated, version=2):
         self._first = self._next = 0
         self._taken: dict[tuple[str, int], Any] = {}
         """Reserved items, keyed by writer name and ticket."""
+        self._item_bytes = 0
+
+    @staticmethod
+    def _measure(attributes: Mapping[str, Any]) -> int:
+        return int(attributes["_item_bytes"])
 
     @command
     def put(self, item: Any) -> None:
         """Append `item` to the queue."""
+        self._require_room(size := _measure_item(item))
         self._items[self._next] = item
+        self._item_bytes += size
         self._next += 1
 
     @command
@@ -110,6 +149,7 @@ class Queue(Replicated, version=2):
         end = min(self._first + count, self._next)
         taken = [self._items.pop(number) for number in range(self._first, end)]
         self._first += len(taken)
+        self._item_bytes -= sum(map(_measure_item, taken))
         return taken
 
     async def get(self) -> Any:
@@ -168,7 +208,7 @@ class Queue(Replicated, version=2):
         key = self._context.writer_name, ticket
         if key not in self._taken:
             return False
-        del self._taken[key]
+        self._item_bytes -= _measure_item(self._taken.pop(key))
         return True
 
     @command

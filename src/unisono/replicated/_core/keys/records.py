@@ -4,6 +4,7 @@ A record is one `bytes` object: a header, followed by the value as its writer en
 """
 
 from struct import Struct
+from sys import float_info
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
@@ -29,8 +30,10 @@ def measure_key(key: Any) -> int:
         return len(key) if key.isascii() else 4 * len(key)
     if type(key) is tuple:
         return sum(_SCALAR_BYTES + measure_key(each) for each in key)
-    if type(key) is int:
-        return max(_SCALAR_BYTES, key.bit_length() // 8)
+    if (
+        type(key) is int and key.bit_length() > float_info.max_exp
+    ):  # equal keys must have equal sizes
+        return key.bit_length() // 8
     return len(key) if type(key) is bytes else _SCALAR_BYTES
 
 
