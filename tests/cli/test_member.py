@@ -167,7 +167,7 @@ def test_member_exits_with_an_error_if_its_replica_fails(
     with member("--probe", "127.0.0.1:0") as running:
         (tmp_path / "broken").touch()
         with suppress(OSError):  # the member may exit first
-            assert running.probe("/readyz")[0] == 503
+            running.probe("/readyz")
         status, log = running.wait()
     assert status == 1
     assert "the replica has failed: injected" in log

@@ -92,7 +92,8 @@ def run_client(
     name: str, options: argparse.Namespace, work: Callable[[Call], Awaitable[int]]
 ) -> int:
     """Connect, run `work` within the timeout, and return its exit status or that of an error."""
-    logging.getLogger("unisono").setLevel(logging.ERROR)  # the final message says it all
+    logger, silence = logging.getLogger("unisono"), logging.NullHandler()
+    logger.addHandler(silence)  # the final message gives the reason for a failure
     try:
         members = find_members(options)
         client = unisono.client(
@@ -109,6 +110,8 @@ def run_client(
         if isinstance(error, CommitUnknown):
             return EXIT_UNKNOWN
         return EXIT_USAGE if isinstance(error, UsageError) else EXIT_REFUSED
+    finally:
+        logger.removeHandler(silence)
 
 
 async def _run(client: "Client", seconds: float, work: Callable[[Call], Awaitable[int]]) -> int:
