@@ -53,8 +53,9 @@ class Run:
             await call(opened, self.histories[name], self.random, next(self.values))
             await asyncio.sleep(self.random.choice((0, 0.001, 0.02, 0.9)))
 
-    async def run_client(self, _process: object = None) -> None:
-        addresses = self.random.sample(self.members.addresses, self.random.choice((1, 3, 3)))
+    async def run_client(self, process: object = None) -> None:
+        """Use the objects. The outside client stays with its member even if that falls behind."""
+        addresses = self.random.sample(self.members.addresses, 3) if process else ["node1:7000"]
         while True:
             try:
                 await (client := unisono.client(*addresses)).open()
@@ -73,7 +74,7 @@ class Run:
             await client.close()
 
     async def inject(self, fault: str, node: int) -> None:
-        cluster, seconds = self.cluster, self.random.choice((0.1, 1.5, 9))
+        cluster, seconds = self.cluster, self.random.choice((0.1, 1.5, 12))
         match fault:
             case "break":
                 for _ in range(8):
@@ -102,7 +103,7 @@ class Run:
                 tasks.create_task(job)
             for _ in range(faults):
                 fault = self.random.choice(("break", "break", "kill", "partition", "pause"))
-                await self.inject(fault, self.random.choice(self.cluster.nodes))
+                await self.inject(fault, self.random.choice((1, 1, 2, 3)))
                 await asyncio.sleep(self.random.random() / 2)
             self.is_over = True
         for node in self.members.nodes.values():

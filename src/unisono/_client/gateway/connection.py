@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from unisono._base.errors import CommitUnknown, CsError, WireError
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.gateway import limits
 from unisono._client.gateway.budget import Budget
+from unisono._client.gateway.host import Host
+from unisono._client.gateway.identity import Identity
 from unisono._client.gateway.outbox import Outbox
 from unisono._client.gateway.vetting import vet
 from unisono._client.remote import wire
@@ -19,15 +20,17 @@ from unisono.replicated._core.operations import Attach, Forward, encode_operatio
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 
-if TYPE_CHECKING:
-    from unisono._client.gateway.identity import Identity
-    from unisono._client.gateway.server import Gateway
-
 
 class Connection:
     """Passes a client's requests to the log, and queues the client's share of the feed."""
 
-    def __init__(self, host: Gateway, stream: Socket, identity: Identity, pid: int | None) -> None:
+    def __init__(
+        self,
+        host: Host[Connection],
+        stream: Socket,
+        identity: Identity[Connection],
+        pid: int | None,
+    ) -> None:
         """Start serving an authenticated client. `pid` is given if the kernel has reported it."""
         self.client = b""
         """The client's ID, once it has said hello."""

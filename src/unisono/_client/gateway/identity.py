@@ -5,22 +5,36 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING
+from typing import Generic, Protocol, TypeVar
 
 from unisono._client.gateway import limits
 from unisono._client.gateway.budget import Budget
 from unisono.replicated._limits import REMOTE_GRACE_SECONDS
 
-if TYPE_CHECKING:
-    from unisono._client.gateway.connection import Connection
+
+class Buffered(Protocol):
+    """What `find_memory_hogs` needs of a connection."""
+
+    names: set[bytes]
+
+    @property
+    def own_bytes(self) -> int:
+        """The memory that is held for this client alone."""
+
+    @property
+    def stalled_bytes(self) -> int:
+        """The size of the changes that the client has not read."""
 
 
-class Identity:
+C = TypeVar("C", bound=Buffered)
+
+
+class Identity(Generic[C]):
     """The connections that have authenticated under one name."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.connections: dict[Connection, None] = {}
+        self.connections: dict[C, None] = {}
         """Oldest first."""
         self.budget = Budget(limits.IDENTITY_SHARE)
         self.subscriptions = 0
@@ -46,7 +60,7 @@ class Identity:
         self.budget.set_held(is_held=self._bytes_in_flight >= limits.IDENTITY_BYTES_IN_FLIGHT_MAX)
 
 
-def find_memory_hogs(identities: Collection[Identity]) -> Iterator[Connection]:
+def find_memory_hogs(identities: Collection[Identity[C]]) -> Iterator[C]:
     """Yield the connections to close, starting with the largest of the largest identity."""
     connections = [each for identity in identities for each in identity.connections]
     if sum(each.own_bytes + each.stalled_bytes for each in connections) <= limits.BUFFER_BYTES_MAX:

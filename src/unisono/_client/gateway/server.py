@@ -53,7 +53,7 @@ class Gateway(Feed):
         self._failure_detection_seconds = failure_detection_seconds
         self._loop = asyncio.get_running_loop()
         self._last_closed_at = self._loop.time()
-        self._identities: dict[str, Identity] = {}
+        self._identities: dict[str, Identity[Connection]] = {}
         self._attached: dict[bytes, Connection] = {}
         self._followers: dict[bytes, dict[Connection, None]] = {}
         self._urgent: dict[Connection, None] = {}
