@@ -28,12 +28,6 @@ OBJECTS: dict[str, Any] = {"carts": Dict, "visits": Counter, "hosted": Sum, "own
 """The members run the class of "hosted", but not that of "own"."""
 
 
-@pytest.fixture(autouse=True)
-def short_grace(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let sessions expire during ordinary faults."""
-    monkeypatch.setattr(orphans, "REMOTE_GRACE_SECONDS", 0.7)
-
-
 class Run:
     """One client on each node and one outside. No call may fail, or be left without a result."""
 
@@ -126,7 +120,10 @@ class Run:
 def check(seed: int, faults: int = 4) -> int:
     """Run one seed, and return the number of calls."""
     run = Run(seed)
-    run.cluster.run(run.main(faults), hours=0.1)
+    with pytest.MonkeyPatch.context() as patch:
+        if seed % 2:  # let sessions expire during ordinary faults
+            patch.setattr(orphans, "REMOTE_GRACE_SECONDS", 0.7)
+        run.cluster.run(run.main(faults), hours=0.1)
     for name, history in run.histories.items():
         model, initial = (step_register, None) if name == "carts" else (step_counter, 0)
         for calls in history.by_key().values():

@@ -45,7 +45,8 @@ class Handshakes:
     def accept(self, stream: socket.socket, address: Any) -> None:
         """Start a handshake."""
         if self._count >= self._count_max:
-            next(iter(max(self._by_source.values(), key=len))).fail("dropped_handshakes")
+            busiest = max(self._by_source.values(), key=len)
+            next(iter(busiest)).fail("dropped_handshakes")
         source = _source_of(address[0])
         self._by_source.setdefault(source, {})[_Handshake(self, stream, source)] = None
         self._count += 1

@@ -167,7 +167,7 @@ async def _authenticate(tls: TlsStream, watched: Socket) -> None:
     except ssl.SSLError as error:
         reason = (error.reason or str(error)).lower().replace("_", " ")
         raise ClusterError(CsError.SECURITY, f"the TLS handshake failed: {reason}") from error
-    if greeting != ACCEPTED:
+    if bytes(greeting) != ACCEPTED:
         raise ConnectionError("the connection was not accepted")
 
 

@@ -110,6 +110,10 @@ class _Member:
     drivers: dict[bytes, ReplicaDriver]
     catalogs: list[Catalog] = field(default_factory=list)
 
+    def count_clients(self) -> dict[str, int]:
+        """Return no counters, since the daemon has no remote clients."""
+        return {}
+
 
 @asynccontextmanager
 async def serve_admin_socket(
