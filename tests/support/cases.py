@@ -20,10 +20,10 @@ def examples(number: int) -> int:
     return max(1, number * EXAMPLES // 100)
 
 
-def one_in(step: int, cases: Iterable[Any]) -> list[Any]:
-    """Mark all but every `step`-th case as long, for use with `pytest.mark.parametrize`."""
+def one_in(step: int, cases: Iterable[Any], mark: Any = pytest.mark.long) -> list[Any]:
+    """Put `mark` on all but every `step`-th case, for use with `pytest.mark.parametrize`."""
     return [
-        case if number % step == 0 else pytest.param(case, marks=pytest.mark.long)
+        case if number % step == 0 else pytest.param(case, marks=mark)
         for number, case in enumerate(cases)
     ]
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.ais.client.faulty_runs import run_with_faults
+from tests.support.cases import one_in
 from tests.support.seeds import five_thousand_seeds
 
 
@@ -15,7 +16,7 @@ def test_requests_are_executed_once_under_faults() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(3, 13))
+@pytest.mark.parametrize("seed", one_in(3, range(3, 13), pytest.mark.slow))
 def test_requests_are_executed_once_for_ten_seeds(seed: int) -> None:
     run_with_faults(seed)
 
