@@ -1,0 +1,333 @@
+"""A distributed configuration store (DCS) for Patroni, the PostgreSQL failover manager.
+
+Patroni looks for stores only in its own `patroni.dcs` package. Run
+`python -m unisono.contrib.patroni` once in Patroni's environment to register this one there.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import wraps
+from pathlib import Path
+from typing import Any, Final, ParamSpec, TypeVar
+
+from patroni import dcs
+from patroni.exceptions import DCSError, PatroniFatalException
+
+from unisono import UnisonoError, blocking
+from unisono.replicated import Dict, Entry, Put
+
+LOG: Final = logging.getLogger(__name__)
+DEFAULT_TTL_SECONDS: Final = 30
+DEFAULT_RETRY_SECONDS: Final = 10
+REGISTRATION: Final = f"from {__spec__.name} import Unisono\n"
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class UnisonoDcsError(DCSError):  # type: ignore[misc]  # Patroni is not installed for mypy
+    """The cluster did not answer within Patroni's `retry_timeout`."""
+
+
+def _false_on_error(method: Callable[P, R]) -> Callable[P, R | bool]:
+    """Report an outage as a failed write. Patroni expects an exception only for the leader key."""
+
+    @wraps(method)
+    def call(*arguments: P.args, **keywords: P.kwargs) -> R | bool:
+        try:
+            return method(*arguments, **keywords)
+        except UnisonoDcsError as error:
+            LOG.error("%s", error)
+            return False
+
+    return call
+
+
+class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installed for mypy
+    """Keeps Patroni's keys in a replicated `Dict`, through a client that does not vote.
+
+    Args:
+        config: The `unisono` section of Patroni's configuration. `members` lists the members'
+            addresses, `credentials` names the file for TCP, and `object` names the `Dict`.
+        mpp: Patroni's description of a multi-group cluster, such as Citus.
+    """
+
+    def __init__(self, config: dict[str, Any], mpp: Any) -> None:
+        super().__init__(config, mpp)
+        members = config.get("members") or ()
+        self._members = members.replace(",", " ").split() if isinstance(members, str) else members
+        self._credentials = config.get("credentials")
+        self._object_name = config.get("object", "patroni")
+        self._ttl = int(config.get("ttl") or DEFAULT_TTL_SECONDS)
+        self._retry_seconds = config.get("retry_timeout") or DEFAULT_RETRY_SECONDS
+        self._connecting = threading.Lock()
+        self._connection: tuple[blocking.Client, blocking.Dict[str, str]] | None = None
+        try:
+            self._create_client()
+        except UnisonoError as error:
+            raise PatroniFatalException(f"invalid `unisono` section: {error}") from error
+
+    # -- settings ----------------------------------------------------------------------------------
+
+    @property
+    def ttl(self) -> int:
+        """The lifetime of the leader key and of the member key, in seconds."""
+        return self._ttl
+
+    def set_ttl(self, ttl: int) -> None:
+        """Use `ttl` from the next renewal on."""
+        self._ttl = ttl
+
+    def set_retry_timeout(self, retry_timeout: int) -> None:
+        """Limit each operation to `retry_timeout` seconds."""
+        self._retry_seconds = retry_timeout
+
+    # -- the connection ----------------------------------------------------------------------------
+
+    def _create_client(self) -> blocking.Client:
+        return blocking.client(
+            *self._members, credentials=self._credentials, timeout=self._retry_seconds
+        )
+
+    @contextmanager
+    def _store(self) -> Iterator[blocking.Dict[str, str]]:
+        """Yield the keys as of now, and limit the block to the retry timeout."""
+        connection = None
+        try:
+            with blocking.timeout(self._retry_seconds):
+                connection = self._connect()
+                yield connection[1].latest()
+        except UnisonoError as error:
+            reason = str(error)
+            if connection is not None:
+                self._abandon(connection)
+            raise UnisonoDcsError(f"Unisono is unavailable: {reason}") from error
+
+    def _connect(self) -> tuple[blocking.Client, blocking.Dict[str, str]]:
+        if not self._connecting.acquire(timeout=self._retry_seconds):
+            raise UnisonoDcsError("Unisono is unavailable: still connecting")
+        try:
+            if self._connection is None:
+                client = self._create_client()
+                try:
+                    client.open()
+                    keys = client.replicated(self._object_name, Dict[str, str])
+                except BaseException:
+                    _in_background(client.close)
+                    raise
+                self._connection = client, keys
+                if not self._ctl:
+                    _in_background(lambda: self._wake_on_changes(keys))
+            return self._connection
+        finally:
+            self._connecting.release()
+
+    def _abandon(self, connection: tuple[blocking.Client, blocking.Dict[str, str]]) -> None:
+        """Discard a client after a timeout, since it would keep retrying its commands.
+
+        A bid for the leader key must not succeed minutes later, when the bidder may be far behind.
+        """
+        if self._connection is connection:
+            self._connection = None
+            _in_background(connection[0].close)
+
+    def _wake_on_changes(self, keys: blocking.Dict[str, str]) -> None:
+        leader = None
+        while self._connection is not None and self._connection[1] is keys:
+            with suppress(UnisonoError):  # a gap in the events, or the client was abandoned
+                for event in keys.watch(self.client_path("")):
+                    if event.key == self.leader_path:
+                        previous, leader = leader, event.value
+                        is_news = leader is None or leader not in (previous, self._name)
+                    elif event.key == self.status_path:
+                        is_news = leader != self._name  # replicas advance their slots
+                    else:
+                        is_news = event.key in (self.config_path, self.sync_path)
+                    if is_news:
+                        self.event.set()
+            self.event.set()
+            threading.Event().wait(1)
+
+    def watch(self, leader_version: int | None, timeout: float) -> bool:
+        """Wait up to `timeout` seconds for a change, and return True if there was one."""
+        has_changed = bool(super().watch(leader_version, timeout))
+        self.event.clear()
+        return has_changed
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def _load_cluster(self, path: str, loader: Callable[[str], R]) -> R:
+        return loader(path)
+
+    def _read(self, path: str) -> dict[str, Entry[str, str]]:
+        with self._store() as keys:
+            return {entry.key.removeprefix(path): entry for entry in keys.prefix(path)}
+
+    def _postgresql_cluster_loader(self, path: str) -> Any:
+        return _build_cluster(self._read(path))
+
+    def _mpp_cluster_loader(self, path: str) -> dict[int, Any]:
+        groups: dict[int, dict[str, Entry[str, str]]] = {}
+        for name, entry in self._read(path).items():
+            group, _, key = name.partition("/")
+            if key and self._mpp.group_re.match(group):
+                groups.setdefault(int(group), {})[key] = entry
+        return {group: _build_cluster(entries) for group, entries in groups.items()}
+
+    # -- the leader key ----------------------------------------------------------------------------
+
+    def attempt_to_acquire_leader(self) -> bool:
+        """Create the leader key, and return False if it exists. Raises `UnisonoDcsError`."""
+        with self._store() as keys:
+            return self._write_leader(keys, 0)
+
+    def _update_leader(self, leader: Any) -> bool:
+        with self._store() as keys:
+            entry = keys.entry(self.leader_path)
+            if entry is not None and entry.value != self._name:
+                return False
+            return self._write_leader(keys, entry.revision if entry else 0)
+
+    def _write_leader(self, keys: blocking.Dict[str, str], revision: int) -> bool:
+        path, name = self.leader_path, self._name
+        return keys.compare_and_set(path, name, revision=revision, ttl=self._ttl) is not None
+
+    def take_leader(self) -> bool:
+        """Set the leader key unconditionally, as Patroni does after bootstrapping."""
+        return bool(self._put(self.leader_path, self._name, ttl=self._ttl))
+
+    @_false_on_error
+    def _delete_leader(self, leader: Any) -> bool:
+        with self._store() as keys:
+            entry = keys.entry(self.leader_path)
+            if entry is None or entry.value != self._name:
+                return False
+            return keys.delete(self.leader_path, revision=entry.revision)
+
+    # -- the other keys ----------------------------------------------------------------------------
+
+    @_false_on_error
+    def _put(
+        self, key: str, value: str, version: int | None = None, *, ttl: int | None = None
+    ) -> int | bool:
+        """Write a key if it has revision `version`, if given. Return the new revision or False."""
+        with self._store() as keys:
+            require = {} if version is None else {key: version}
+            return keys.transaction(require=require, put={key: Put(value, ttl=ttl)}) or False
+
+    @_false_on_error
+    def _delete(self, key: str, version: int | None = None) -> bool:
+        with self._store() as keys:
+            return keys.delete(key, revision=version)
+
+    def touch_member(self, data: dict[str, Any]) -> bool:
+        """Publish this node's state for another `ttl` seconds."""
+        value = json.dumps(data, separators=(",", ":"))
+        return bool(self._put(self.member_path, value, ttl=self._ttl))
+
+    @_false_on_error
+    def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
+        """Create the `initialize` key, or else update it, which fails if it does not exist."""
+        with self._store() as keys:
+            entry = keys.entry(self.initialize_path)
+            if create_new != (entry is None):
+                return False
+            revision = entry.revision if entry else 0
+            return keys.compare_and_set(self.initialize_path, sysid, revision=revision) is not None
+
+    def cancel_initialization(self) -> bool:
+        """Delete the `initialize` key."""
+        return self._delete(self.initialize_path)
+
+    @_false_on_error
+    def delete_cluster(self) -> bool:
+        """Delete all keys of this PostgreSQL cluster."""
+        with self._store() as keys:
+            keys.delete_prefix(self.client_path(""))
+        return True
+
+    def set_failover_value(self, value: str, version: int | None = None) -> bool:
+        """Write the `failover` key, provided that it has revision `version` if that is given."""
+        return bool(self._put(self.failover_path, value, version))
+
+    def set_config_value(self, value: str, version: int | None = None) -> bool:
+        """Write the `config` key, provided that it has revision `version` if that is given."""
+        return bool(self._put(self.config_path, value, version))
+
+    def set_history_value(self, value: str) -> bool:
+        """Write the `history` key."""
+        return bool(self._put(self.history_path, value))
+
+    def set_sync_state_value(self, value: str, version: int | None = None) -> int | bool:
+        """Write the `sync` key like `set_config_value`, and return its new revision or False."""
+        return self._put(self.sync_path, value, version)
+
+    def delete_sync_state(self, version: int | None = None) -> bool:
+        """Delete the `sync` key, provided that it has revision `version` if that is given."""
+        return self._delete(self.sync_path, version)
+
+    def _write_leader_optime(self, last_lsn: str) -> bool:
+        return bool(self._put(self.leader_optime_path, last_lsn))
+
+    def _write_status(self, value: str) -> bool:
+        return bool(self._put(self.status_path, value))
+
+    def _write_failsafe(self, value: str) -> bool:
+        return bool(self._put(self.failsafe_path, value))
+
+
+def _build_cluster(entries: Mapping[str, Entry[str, str]]) -> Any:
+    """Return Patroni's view of the keys of one PostgreSQL cluster."""
+    values = {key: entry.value for key, entry in entries.items()}
+
+    def parse(kind: Any, key: str) -> Any:
+        return kind.from_node(entries[key].revision, values[key]) if key in entries else None
+
+    members = {
+        name: dcs.Member.from_node(entry.revision, name, None, entry.value)
+        for key, entry in entries.items()
+        if (name := key.removeprefix("members/")) != key and "/" not in name
+    }
+    leader = None
+    if entry := entries.get("leader"):
+        member = members.get(entry.value) or dcs.Member(-1, entry.value, None, {})
+        leader = dcs.Leader(entry.revision, None, member)
+    failsafe = None
+    with suppress(ValueError):
+        failsafe = json.loads(values.get("failsafe", "null"))
+    return dcs.Cluster(
+        initialize=values.get("initialize"),
+        config=parse(dcs.ClusterConfig, "config"),
+        leader=leader,
+        status=dcs.Status.from_node(values.get("status") or values.get("optime/leader")),
+        members=[*members.values()],
+        failover=parse(dcs.Failover, "failover"),
+        sync=parse(dcs.SyncState, "sync") or dcs.SyncState.empty(),
+        history=parse(dcs.TimelineHistory, "history"),
+        failsafe=failsafe,
+    )
+
+
+def _in_background(work: Callable[[], object]) -> None:
+    threading.Thread(target=work, name="unisono-patroni", daemon=True).start()
+
+
+def _register() -> int:
+    path = Path(dcs.__file__).with_name("unisono.py")
+    try:
+        path.write_text(REGISTRATION)
+    except OSError as error:
+        sys.stderr.write(f"cannot write {path}: {error.strerror}; run this as its owner\n")
+        return 1
+    sys.stdout.write(f"Wrote {path}. Patroni now accepts a `unisono` section.\n")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(_register())
