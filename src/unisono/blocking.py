@@ -18,7 +18,14 @@ if TYPE_CHECKING:
         ClusterError,
         ClusterTimeout,
         CommitUnknown,
+        Compacted,
+        ConfigError,
         ConnectionLost,
+        Diverged,
+        LeaseExpired,
+        LockLost,
+        QuotaExceeded,
+        StorageError,
         UnisonoError,
         UsageError,
     )
@@ -26,6 +33,8 @@ if TYPE_CHECKING:
     from unisono._client.sync.deadline import timeout
     from unisono._client.sync.group import Group
     from unisono._client.sync.object_node import Node, connect
+    from unisono._client.sync.object_types import Counter, Dict, Queue, Set
+    from unisono._client.sync.objects import ObjectProxy, call, read
     from unisono._client.sync.remote import Client, client
     from unisono._client.sync.store import StoreAdmin
     from unisono._engine.embedded.blocking_node import embedded
@@ -33,7 +42,16 @@ else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
+            "unisono._client.sync.object_types": ("Counter", "Dict", "Queue", "Set"),
+            "unisono._client.sync.objects": ("ObjectProxy", "call", "read"),
             "unisono._base.errors": (
+                "Compacted",
+                "ConfigError",
+                "Diverged",
+                "LeaseExpired",
+                "LockLost",
+                "QuotaExceeded",
+                "StorageError",
                 "ClusterError",
                 "ClusterTimeout",
                 "CommitUnknown",
@@ -65,20 +83,34 @@ __all__ = [
     "ClusterError",
     "ClusterTimeout",
     "CommitUnknown",
+    "Compacted",
+    "ConfigError",
     "ConnectionLost",
+    "Counter",
+    "Dict",
+    "Diverged",
     "Gap",
     "Group",
+    "LeaseExpired",
+    "LockLost",
     "Member",
     "Message",
     "Node",
+    "ObjectProxy",
+    "Queue",
+    "QuotaExceeded",
     "Reason",
     "Ring",
+    "Set",
+    "StorageError",
     "StoreAdmin",
     "UnisonoError",
     "UsageError",
     "View",
+    "call",
     "client",
     "connect",
     "embedded",
+    "read",
     "timeout",
 ]

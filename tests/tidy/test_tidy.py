@@ -155,5 +155,5 @@ def test_api_reference_lists_every_export(
     module: ModuleType, page: str, submodules: set[str]
 ) -> None:
     text = (ROOT / "docs" / "reference" / f"{page}.md").read_text()
-    documented = set(re.findall(rf":: {module.__name__}\.([A-Za-z]\w*)", text))
+    documented = set(re.findall(rf":: {module.__name__}\.([A-Za-z]\w*|__\w+)", text))
     assert documented - submodules == set(module.__all__) - submodules

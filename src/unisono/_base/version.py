@@ -3,3 +3,4 @@
 from typing import Final
 
 VERSION: Final = "0.1.0"
+__version__: str = VERSION

@@ -374,7 +374,7 @@ def test_idle_history_does_not_grow_with_views() -> None:
 def test_closing_a_queue_returns_its_reservations() -> None:
     log = Log()
     log.open(ANN, Queue)
-    log.call(ANN, ("put", "job"), ("_reserve", 1))
+    log.call(ANN, ("_put", encode("job")), ("_reserve", 1))
     assert log.replicas[0].catalog.export(NAME) == []
     log.append(ANN, Close(NAME))
     assert log.replicas[0].catalog.export(NAME) == ["job"]

@@ -42,6 +42,8 @@ def run(replica: Any, writer: str, number: int, name: str, *arguments: Any, time
         name, arguments = f"_{name}", (*arguments[:1], *map(encode, arguments[1:]))
         if name == "_update":
             arguments = ({key: encode(value) for key, value in arguments[0].items()},)
+    elif isinstance(replica, Set) and name != "clear":
+        name = f"_{name}"
     return find_commands(type(replica))[name](replica, *arguments)
 
 

@@ -48,7 +48,8 @@ class ObjectApi(ABC):
 
         Args:
             name: The name of the object. A string is encoded as UTF-8.
-            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
+            kind: A class from `unisono.replicated`, with or without type arguments as in
+                `Dict[str, Session]`, or your own subclass of `Replicated`.
             writes: With "majority", committed writes survive as long as a majority of the voters
                 does. With "always", every partition accepts writes, and the class must define a
                 `merge` method. The two modes have separate objects, even under the same name.

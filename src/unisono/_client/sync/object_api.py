@@ -4,20 +4,31 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack, overload
 
 from unisono._base.limits import GRACE_SECONDS
 from unisono._client.member_options import reject_file_argument
 
 if TYPE_CHECKING:
     from unisono._client.aio.object_api import ObjectApi as AsyncioObjectApi
+    from unisono._client.sync import object_types
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
+    from unisono._client.sync.objects import ObjectProxy, S
     from unisono.replicated._aio.elections import Leadership
     from unisono.replicated._aio.events import Watch
     from unisono.replicated._aio.lock_admin import LockInfo
     from unisono.replicated._aio.objects import Writes
+    from unisono.replicated._core.collection_types import Counter, Queue, Set
+    from unisono.replicated._core.keys.dictionary import Dict
     from unisono.replicated._core.replicated_object import Replicated
+    from unisono.replicated._core.values import K, V
+
+
+class _Options(TypedDict, total=False):
+    writes: Writes
+    watch: Watch | None
+    verify_replay: bool
 
 
 class ObjectApi(ABC):
@@ -25,6 +36,26 @@ class ObjectApi(ABC):
 
     __slots__ = ()
 
+    @overload
+    def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
+        self, name: str | bytes, kind: type[Dict[K, V]], **options: Unpack[_Options]
+    ) -> object_types.Dict[K, V]: ...
+    @overload
+    def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
+        self, name: str | bytes, kind: type[Set[K]], **options: Unpack[_Options]
+    ) -> object_types.Set[K]: ...
+    @overload
+    def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
+        self, name: str | bytes, kind: type[Queue[V]], **options: Unpack[_Options]
+    ) -> object_types.Queue[V]: ...
+    @overload
+    def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
+        self, name: str | bytes, kind: type[Counter], **options: Unpack[_Options]
+    ) -> object_types.Counter: ...
+    @overload
+    def replicated(
+        self, name: str | bytes, kind: type[S], **options: Unpack[_Options]
+    ) -> ObjectProxy[S]: ...
     def replicated(
         self,
         name: str | bytes,
@@ -42,7 +73,8 @@ class ObjectApi(ABC):
 
         Args:
             name: The name of the object. A string is encoded as UTF-8.
-            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
+            kind: A class from `unisono.replicated`, with or without type arguments as in
+                `Dict[str, Session]`, or your own subclass of `Replicated`.
             writes: With "majority", committed writes survive as long as a majority of the voters
                 does. With "always", every partition accepts writes, and the class must define a
                 `merge` method. The two modes have separate objects, even under the same name.

@@ -21,7 +21,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from unisono.replicated._core.plain_values import ATOMS
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
@@ -31,6 +31,10 @@ if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
     from unisono.replicated._aio.objects import ReplicatedContextManager
 
+S = TypeVar("S", bound=Replicated)
+P = ParamSpec("P")
+R = TypeVar("R")
+
 _NOT_FORWARDED: Final = frozenset(
     {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
 )
@@ -38,15 +42,28 @@ _NOT_FORWARDED: Final = frozenset(
 _AWAITABLE_ANNOTATION: Final = re.compile(r"([\w.]+\.)?(Awaitable|Coroutine|Call)\[")
 
 
-class ObjectProxy:
+class ObjectProxy(Generic[S]):
     """A blocking proxy with the methods and attributes of a replicated object.
 
-    The object stays open until its node is closed or the proxy's `with` block ends.
+    The object stays open until its node is closed or the proxy's `with` block ends. Type checkers
+    cannot follow the forwarding to a user-defined class: use `call` and `read` to have it checked.
+
+    Example:
+        >>> class Clicks(replicated.Replicated):
+        ...     total = 0
+        ...
+        ...     @replicated.command
+        ...     def click(self) -> None:
+        ...         self.total += 1
+        >>> clicks = node.replicated("clicks", Clicks)
+        >>> blocking.call(clicks, Clicks.click)
+        >>> blocking.read(clicks, lambda local: local.total)
+        1
     """
 
     __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_manager")
     _unisono_loop: LoopThread
-    _unisono_object: Replicated
+    _unisono_object: S
     _unisono_manager: ReplicatedContextManager[Any]
 
     def __enter__(self) -> Self:
@@ -81,13 +98,13 @@ class ObjectProxy:
             # the object raises an error that explains the problem
             setattr(self._unisono_object, name, value)
 
-    def _unisono_call(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
-        async def call() -> Any:
+    def _unisono_call(self, method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        async def run() -> Any:
             return self._unisono_detach(await method(*arguments, **keywords))
 
-        return self._unisono_loop.run(call)
+        return self._unisono_loop.run(run)
 
-    def _unisono_read(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+    def _unisono_read(self, method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         with self._unisono_loop.paused():
             result = method(*arguments, **keywords)
             if type(result) in ATOMS or not isinstance(result, Awaitable):
@@ -110,10 +127,48 @@ class ObjectProxy:
         return _copy(value)
 
 
+def call(
+    proxy: ObjectProxy[S],
+    method: Callable[Concatenate[S, P], Awaitable[R]],
+    /,
+    *arguments: P.args,
+    **keywords: P.kwargs,
+) -> R:
+    """Call a command or an asynchronous method and wait for it, in a way that type checkers follow.
+
+    `call(seats, Seats.book, 4)` has the effect of `seats.book(4)`.
+
+    Args:
+        proxy: The result of `replicated`.
+        method: The method, taken from the class.
+        *arguments: Its positional arguments.
+        **keywords: Its keyword arguments.
+
+    Returns:
+        The method's result. Its exceptions propagate to the caller.
+    """
+    result: R = proxy._unisono_call(method, proxy._unisono_object, *arguments, **keywords)
+    return result
+
+
+def read(proxy: ObjectProxy[S], function: Callable[[S], R], /) -> R:
+    """Read the local replica while no command can change it, in a way that type checkers follow.
+
+    Args:
+        proxy: The result of `replicated`.
+        function: Called with the object, as in `lambda seats: seats.free`. It must not block.
+
+    Returns:
+        A copy of the function's result.
+    """
+    result: R = proxy._unisono_read(function, proxy._unisono_object)
+    return result
+
+
 class _BlockingContext:
     """An asynchronous context manager that is entered and left on the background loop."""
 
-    def __init__(self, proxy: ObjectProxy, manager: AbstractAsyncContextManager[Any]) -> None:
+    def __init__(self, proxy: ObjectProxy[Any], manager: AbstractAsyncContextManager[Any]) -> None:
         self._proxy = proxy
         self._manager = manager
 
@@ -153,7 +208,7 @@ def _copy(value: Any) -> Any:
     return value
 
 
-def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy]:
+def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy[Any]]:
     """Create a proxy class that forwards special methods, which Python looks up on the type."""
 
     def forward(name: str) -> Callable[..., Any]:
@@ -172,7 +227,7 @@ def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy]:
 
 async def open_proxy(
     loop: LoopThread, node: ObjectApi, name: str | bytes, cls: type[Replicated], **options: Any
-) -> ObjectProxy:
+) -> ObjectProxy[Any]:
     """Open a replicated object on the background loop and return its proxy."""
     manager = node.replicated(name, cls, **options)
     attribute = await manager

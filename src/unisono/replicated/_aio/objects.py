@@ -66,12 +66,10 @@ class ReplicatedContextManager(Generic[S]):
         watch: Watch | None = None,
         verify_replay: bool = True,
     ) -> None:
-        self._type_arguments = get_args(cls)
-        cls = get_origin(cls) or cls
+        declared, cls = cls, get_origin(cls) or cls
         _check_arguments(cls, writes)
-        self._codecs = [Codec(each) for each in self._type_arguments if is_builtin(cls)] or [
-            UNTYPED
-        ]
+        self._type_arguments = _find_type_arguments(declared)
+        self._codecs = [Codec(each) for each in self._type_arguments] or [UNTYPED]
         self.name = name.encode() if isinstance(name, str) else name
         self.writer_name = ""
         """This process's client ID in hex, available once the object is open."""
@@ -191,6 +189,16 @@ class ReplicatedContextManager(Generic[S]):
             fail_all([ready], error or UsageError(CLOSED))
             self._node._objects.discard(self)
             self.on_end()
+
+
+def _find_type_arguments(declared: Any) -> tuple[Any, ...]:
+    """Return the type arguments of a built-in type, which may be a base class of `declared`."""
+    cls = get_origin(declared) or declared
+    bases = [base for each in cls.__mro__ for base in vars(each).get("__orig_bases__", ())]
+    for each in (declared, *bases):
+        if is_builtin(get_origin(each) or Replicated):
+            return get_args(each)
+    return ()
 
 
 def _check_arguments(cls: object, writes: str) -> None:

@@ -67,8 +67,8 @@ SAMPLED_RECORDS: Final = 8
 _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
     Counter: lambda counter: counter.value,
     Dict: lambda items: items._export(),
-    Queue: list,
-    Set: list,
+    Queue: lambda queue: [*queue._export()],
+    Set: lambda elements: [*elements._items],
 }
 
 

@@ -5,29 +5,38 @@ signatures are stored with each object, and their attribute names appear in snap
 of these breaks compatibility.
 """
 
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from itertools import accumulate, count
-from typing import Any, Final, Self
+from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from itertools import accumulate, count, islice
+from typing import Any, Final, Generic, Self, cast
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono.replicated._core.calls import Call, Deferred
 from unisono.replicated._core.keys.records import KEY_OVERHEAD_BYTES, measure_key
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
-from unisono.replicated._core.plain_values import walk_levels
-from unisono.replicated._core.replicated_object import Replicated, command, together
+from unisono.replicated._core.replicated_object import (
+    ITEMS_SHOWN_MAX,
+    Change,
+    Replicated,
+    command,
+    together,
+)
+from unisono.replicated._core.tracked_values import TrackedDict
+from unisono.replicated._core.values import K, V, decode_for_display
 
 
-class Set(ObservedRemoveMap, version=1):
+class Set(ObservedRemoveMap, Generic[K], version=2):
     """A replicated set that preserves insertion order.
 
-    Elements may be of any type that is valid as a `Dict` key. `in`, `len` and iteration read the
-    local replica. The modifying methods are commands and must be awaited.
+    Elements may be of any type that is valid as a `Dict` key. `Set[UUID]` also validates them.
+    `in`, `len` and iteration read the local replica. The modifying methods are commands and must be
+    awaited.
 
     When partitions merge (`writes="always"`), the additions and removals of both sides are kept. If
     one side added an element and the other removed it, the addition wins.
 
     Example:
-        >>> seen = await node.replicated("seen", replicated.Set)
+        >>> seen = await node.replicated("seen", replicated.Set[str])
         >>> await seen.add("job-1"), await seen.add("job-1")
         (True, False)
         >>> list(seen)
@@ -42,12 +51,15 @@ class Set(ObservedRemoveMap, version=1):
     def _measure(attributes: Mapping[str, Any]) -> int:
         return int(attributes["_item_bytes"])
 
-    @command
-    def add(self, member: Any) -> bool:
+    def add(self, member: K) -> Call[bool]:
         """Add `member`, and return True if it was absent.
 
         If several clients add the same element concurrently, only one gets True.
         """
+        return self._add(self._link.codec.to_plain(member))
+
+    @command
+    def _add(self, member: Any) -> bool:
         if self._is_mergeable:
             self._record_writes([member])
         if member in self._items:
@@ -57,9 +69,12 @@ class Set(ObservedRemoveMap, version=1):
         self._item_bytes += size
         return True
 
-    @command
-    def discard(self, member: Any) -> bool:
+    def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
+        return self._discard(self._link.codec.to_plain(member))
+
+    @command
+    def _discard(self, member: Any) -> bool:
         if member in self._items:
             self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
         return self._remove(member)
@@ -79,14 +94,31 @@ class Set(ObservedRemoveMap, version=1):
         super().merge(other)
         self._item_bytes = sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in self._items)
 
-    def __contains__(self, member: object) -> bool:
-        return member in self._items
+    def _describe_change(self, change: Change) -> Change:
+        arguments = change.arguments
+        with suppress(UsageError):
+            arguments = tuple(map(self._link.codec.from_plain, arguments))
+        return Change(change.command.removeprefix("_"), arguments, change.result, change.writer)
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._items)
+    def __repr__(self) -> str:
+        return _describe_items(self, iter(self._items), len(self))
+
+    def __contains__(self, member: object) -> bool:
+        try:
+            return self._link.codec.to_plain(member) in self._items
+        except UsageError:
+            return False
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._link.codec.from_plain, self._items)
 
     def __len__(self) -> int:
         return len(self._items)
+
+
+def _describe_items(collection: Replicated, items: Iterator[Any], count: int) -> str:
+    more = f" and {count - ITEMS_SHOWN_MAX} more" if count > ITEMS_SHOWN_MAX else ""
+    return f"{type(collection).__name__}(items={[*islice(items, ITEMS_SHOWN_MAX)]!r}{more})"
 
 
 _tickets: Final = count(1)
@@ -94,65 +126,93 @@ AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
-def _measure_item(item: Any) -> int:
-    """Return the size with which an item of a queue counts against the memory quota."""
-    if type(item) is bytes:
-        return KEY_OVERHEAD_BYTES + len(item)
-    values = (each for level, _ in walk_levels([item]) for each in level)
-    return sum(KEY_OVERHEAD_BYTES + measure_key(each) for each in values)
-
-
-class Queue(Replicated, version=2):
+class Queue(Replicated, Generic[V], version=3):
     """A replicated FIFO queue in which each item goes to one consumer.
 
     Use `get` if an item may be lost when its consumer crashes. For at-least-once processing,
-    `reserve` an item and `finish` it afterwards: an unfinished item is requeued if its consumer
-    exits or is partitioned. `len` and iteration read the local replica.
+    use `reserved`, or `reserve` an item and `finish` it afterwards: an unfinished item is requeued
+    if its consumer exits or is partitioned. `len` and iteration read the local replica.
+
+    Items may be plain values, or of the declared type, as in `Queue[Job]`. If an item does not fit
+    the consumer's type, the consumer gets `UsageError` and the item stays at the front.
 
     A queue cannot be opened with `writes="always"`, because both sides of a partition would hand
     out the same items.
 
     Example:
-        >>> jobs = await node.replicated("jobs", replicated.Queue)
+        >>> jobs = await node.replicated("jobs", replicated.Queue[str])
         >>> await jobs.put("resize")
-        >>> ticket, job = await jobs.reserve()
-        >>> job
-        'resize'
-        >>> await jobs.finish(ticket)
-        True
+        >>> async with jobs.reserved() as job:
+        ...     print(job)
+        resize
     """
 
     def __init__(self) -> None:
-        self._items: dict[int, Any] = {}
-        self._first = self._next = 0
-        self._taken: dict[tuple[str, int], Any] = {}
+        self._items: dict[int, bytes] = {}
+        self._first = self._next = self._item_bytes = 0
+        self._taken: dict[tuple[str, int], bytes] = {}
         """Reserved items, keyed by writer name and ticket."""
-        self._item_bytes = 0
 
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:
-        return int(attributes["_item_bytes"])
+        items = len(attributes["_items"]) + len(attributes["_taken"])
+        return int(attributes["_item_bytes"]) + KEY_OVERHEAD_BYTES * items
+
+    def put(self, item: V) -> Call[None]:
+        """Append `item` to the queue.
+
+        Raises:
+            QuotaExceeded: If the cluster's memory quota is used up.
+        """
+        return self._put(self._link.codec.encode(item))
+
+    def _put_all(self, items: list[bytes]) -> None:
+        self._count_new(items)
+        end = self._next + len(items)
+        cast("TrackedDict", self._items).set_many([*range(self._next, end)], items)
+        self._next = end
+
+    @together(_put_all)
+    @command
+    def _put(self, item: bytes) -> None:
+        self._put_all([item])
 
     @command
-    def put(self, item: Any) -> None:
-        """Append `item` to the queue."""
-        self._require_room(size := _measure_item(item))
-        self._items[self._next] = item
-        self._item_bytes += size
-        self._next += 1
+    def _put_back(self, item: bytes) -> None:
+        self._count_new([item])
+        self._first -= 1
+        self._items[self._first] = item
 
-    @command
-    def take(self, count: int = 1) -> list[Any]:
+    def _count_new(self, items: list[bytes]) -> None:
+        if set(map(type, items)) != {bytes}:
+            raise UsageError("the items of a queue must be encoded")
+        self._require_room(len(items))
+        self._item_bytes += sum(map(len, items))
+
+    def take(self, count: int = 1) -> Call[list[V]]:
         """Remove and return up to `count` items from the front, without waiting for more."""
+        return Deferred(self._finish_take, self._take(count))
+
+    async def _finish_take(self, call: Awaitable[list[bytes]]) -> list[V]:
+        items = await call
+        try:
+            return [*map(self._link.codec.decode, items)]
+        except UsageError:
+            for each in [*map(self._put_back, reversed(items))]:
+                await each
+            raise
+
+    @command
+    def _take(self, count: int) -> list[bytes]:
         if type(count) is not int:
             raise UsageError(f"count must be an int, got {type(count).__name__}")
         end = min(self._first + count, self._next)
         taken = [self._items.pop(number) for number in range(self._first, end)]
         self._first += len(taken)
-        self._item_bytes -= sum(map(_measure_item, taken))
+        self._item_bytes -= sum(map(len, taken))
         return taken
 
-    async def get(self) -> Any:
+    async def get(self) -> V:
         """Remove and return the first item, waiting until there is one.
 
         If the call is cancelled or the process dies before it returns, the item goes back to the
@@ -163,7 +223,26 @@ class Queue(Replicated, version=2):
         _ = self.finish(ticket)
         return item
 
-    async def reserve(self) -> tuple[int, Any]:
+    @asynccontextmanager
+    async def reserved(self) -> AsyncIterator[V]:
+        """Reserve the first item for the duration of a block, waiting until there is one.
+
+        The item is finished if the block completes. It goes back to the front of the queue if the
+        block raises or is cancelled, or if this process exits or is partitioned.
+        """
+        ticket, item = await self.reserve()
+        try:
+            yield item
+        except BaseException:
+            self._abandon(ticket)
+            raise
+        await self.finish(ticket)
+
+    def _abandon(self, ticket: int) -> None:
+        with suppress(UnisonoError):  # a closed replica holds no reservations
+            _ = self.release(ticket)
+
+    async def reserve(self) -> tuple[int, V]:
         """Reserve the first item, waiting until there is one.
 
         The item goes back to the front of the queue if the call is cancelled, or if this process
@@ -175,27 +254,25 @@ class Queue(Replicated, version=2):
         while True:
             ticket = next(_tickets)
             try:
-                found = await self._reserve(ticket)
+                if (item := await self._reserve(ticket)) is not None:
+                    return ticket, self._link.codec.decode(item)
             except BaseException:
-                with suppress(UnisonoError):  # a closed replica holds no reservations
-                    _ = self.release(ticket)
+                self._abandon(ticket)
                 raise
-            if found:
-                return ticket, found[0]
             await self.until(lambda: len(self))
 
     @command
-    def _reserve(self, ticket: int) -> list[Any]:
-        """Reserve the first item for `ticket`.
-
-        Return it in a list, which is empty if there is none.
-        """
+    def _reserve(self, ticket: int) -> bytes | None:
+        """Reserve the first item for `ticket` and return it, or None if there is none."""
+        key = self._context.writer_name, ticket
+        if type(ticket) is not int or key in self._taken:
+            raise UsageError("a ticket must be an int that is not in use")
         if not len(self):
-            return []
+            return None
         item = self._items.pop(self._first)
         self._first += 1
-        self._taken[self._context.writer_name, ticket] = item
-        return [item]
+        self._taken[key] = item
+        return item
 
     @command
     def finish(self, ticket: int) -> bool:
@@ -208,7 +285,7 @@ class Queue(Replicated, version=2):
         key = self._context.writer_name, ticket
         if key not in self._taken:
             return False
-        self._item_bytes -= _measure_item(self._taken.pop(key))
+        self._item_bytes -= len(self._taken.pop(key))
         return True
 
     @command
@@ -229,8 +306,29 @@ class Queue(Replicated, version=2):
     def __len__(self) -> int:
         return self._next - self._first
 
-    def __iter__(self) -> Iterator[Any]:
-        return (self._items[number] for number in range(self._first, self._next))
+    def __iter__(self) -> Iterator[V]:
+        return map(self._link.codec.decode, self._list_encoded())
+
+    def __repr__(self) -> str:
+        return _describe_items(self, self._export(), len(self))
+
+    def _list_encoded(self) -> Iterator[bytes]:
+        return map(self._items.__getitem__, range(self._first, self._next))
+
+    def _export(self) -> Iterator[Any]:
+        """Return the items as plain values. One that is malformed remains encoded."""
+        return map(decode_for_display, self._list_encoded())
+
+    def _describe_change(self, change: Change) -> Change:
+        decode, arguments, result = self._link.codec.decode, change.arguments, change.result
+        with suppress(UsageError):
+            if change.command in ("_put", "_put_back"):
+                arguments = (decode(arguments[0]),)
+            elif change.command == "_take":
+                result = [*map(decode, result)]
+            elif change.command == "_reserve" and result is not None:
+                result = decode(result)
+        return Change(change.command.removeprefix("_"), arguments, result, change.writer)
 
 
 class Counter(Replicated, version=1):

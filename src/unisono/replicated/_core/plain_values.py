@@ -55,11 +55,19 @@ class PlainList(list[Any]):
 
     __slots__ = ()
 
+    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
+        """Make `copy` and `pickle` produce an ordinary list."""
+        return list, (), None, iter(self)
+
 
 class PlainDict(dict[Any, Any]):
     """The base class of a dict inside a replicated object. It is encoded as a dict."""
 
     __slots__ = ()
+
+    def __reduce_ex__(self, _protocol: object, /) -> tuple[Any, ...]:
+        """Make `copy` and `pickle` produce an ordinary dict."""
+        return dict, (), None, None, iter(self.items())
 
 
 def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:

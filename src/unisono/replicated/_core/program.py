@@ -18,6 +18,7 @@ from typing import Any
 from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.arguments import rebuild_arguments
 from unisono.replicated._core.plain_values import decode, encode, pack
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
@@ -63,9 +64,9 @@ def decode_program(program: bytes) -> Program:
 
 
 def find_commands(kind: type[Replicated]) -> dict[str, Callable[..., Any]]:
-    """Return the undecorated function of each command, sorted by name."""
+    """Return the function that executes each command, sorted by name."""
     functions = {name: getattr(getattr(kind, name), COMMAND_ATTRIBUTE, None) for name in dir(kind)}
-    return {name: function for name, function in functions.items() if function is not None}
+    return {name: rebuild_arguments(each) for name, each in functions.items() if each is not None}
 
 
 def list_common_commands(programs: Iterable[bytes]) -> list[str]:

@@ -17,8 +17,10 @@ from typing import Any, ClassVar, Concatenate, Final, ParamSpec, Protocol, Self,
 from unisono._base.errors import QuotaExceeded, UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
+from unisono.replicated._core.arguments import find_schemas, flatten_arguments
 from unisono.replicated._core.calls import Call
 from unisono.replicated._core.plain_values import ATOMS, copy_plain
+from unisono.replicated._core.structured import Schema
 from unisono.replicated._core.tracked_values import ABSENT, Journal
 from unisono.replicated._core.values import UNTYPED, Codec
 from unisono.replicated._protocol.configuration import ProcessId
@@ -151,9 +153,12 @@ def command(
     A command must be deterministic. It may use the object, its arguments, `self.now`, `self.random`
     and `self.writer`, but not clocks, files, string hashes or set iteration order.
 
-    Calling a command submits it and returns an awaitable for its return value. If the method
-    raises, its changes are rolled back and only the caller sees the exception. A cancelled call may
-    still be applied.
+    Calling a command, from any thread, submits it and returns a coroutine for its return value. If
+    the method raises, its changes are rolled back and only the caller sees the exception. A
+    cancelled call may still be applied.
+
+    Arguments and the result are plain values. An argument may also be a dataclass, a pydantic model
+    or another record, or an enum member, if the parameter's annotation names its class.
 
     Args:
         function: A synchronous method without keyword-only parameters.
@@ -174,8 +179,11 @@ def command(
     if any(each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters):
         raise UsageError(f"command {name} cannot have keyword-only parameters or **kwargs")
 
+    schemas: dict[int, Schema] | None = None  # the annotations may name classes defined later
+
     @wraps(function)
-    def submit(self: S, *arguments: P.args, **kwargs: P.kwargs) -> Call[R]:
+    def submit(self: S, *arguments: Any, **kwargs: Any) -> Call[R]:
+        nonlocal schemas
         link = self._link
         if link.context is not None:
             hint = "move the shared code into a method without @command"
@@ -183,8 +191,11 @@ def command(
         if link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
         if kwargs:
-            bound = signature.bind(self, *arguments, **kwargs)
-            return link.driver.submit(name, _to_positional(bound)[1:])
+            arguments = _to_positional(signature.bind(self, *arguments, **kwargs))[1:]
+        if schemas is None:
+            schemas = find_schemas(function)
+        if schemas:
+            arguments = flatten_arguments(schemas, arguments)
         return link.driver.submit(name, arguments)
 
     setattr(submit, COMMAND_ATTRIBUTE, function)
@@ -219,9 +230,9 @@ class Replicated:
     """The base class for objects that have an identical replica in each process.
 
     A subclass keeps its state in attributes that hold plain values: None, bool, int, float, str,
-    bytes, and lists, tuples and dicts of these. Only methods marked with `command` may change them;
-    other methods read the local replica. `__init__` takes no arguments. Open the object with
-    `Node.replicated`, and use it only from that node's event loop.
+    bytes, dates and times, UUID, Decimal, and lists, tuples and dicts of these. Only methods marked
+    with `command` may change them; other methods read the local replica. `__init__` takes no
+    arguments. Open the object with `Node.replicated`, and read it only on that node's event loop.
 
     Processes can share an object if they agree on the class name, the declared version and the
     signatures of the commands that they have in common. A new command becomes available once every

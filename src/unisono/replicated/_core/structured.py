@@ -63,14 +63,15 @@ class Schema:
             raise UsageError(f"the stored value is not a valid {self._name}: {error}") from error
 
 
-def _is_model(kind: Any) -> bool:
+def is_model(kind: Any) -> bool:
+    """Return True if `kind` is a pydantic model class."""
     return hasattr(kind, "model_validate") and hasattr(kind, "model_dump")
 
 
 def _build_custom(kind: Any, plain: Any) -> Any:
     if kind is object:
         return plain
-    if not _is_model(kind):
+    if not is_model(kind):
         raise TypeError(f"{getattr(kind, '__name__', kind)} is not supported")
     return kind.model_validate(plain, strict=False, by_alias=False, by_name=True)
 
@@ -84,7 +85,7 @@ def flatten(value: Any, depth: int = PLAIN_DEPTH_MAX, *, in_model: bool = False)
         return flatten(value.value, depth)
     if isinstance(value, bytearray):
         return bytes(value)
-    if _is_model(kind):
+    if is_model(kind):
         dumped = value.model_dump(by_alias=False, round_trip=True, warnings=False)
         return flatten(dumped, depth, in_model=True)
     if in_model and hasattr(value, "get_secret_value"):

@@ -40,6 +40,14 @@ def decode_value(data: bytes) -> Any:
         raise UsageError(f"the stored value is malformed: {error}") from error
 
 
+def decode_for_display(data: bytes) -> Any:
+    """Decode a value without a declared type. Return `data` itself if it is malformed."""
+    try:
+        return decode_value(data)
+    except UsageError:
+        return data
+
+
 def are_equal(first: bytes, second: bytes) -> bool:
     """Return True if two encoded values are equal. Every replica gives the same answer."""
     try:

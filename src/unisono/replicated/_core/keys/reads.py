@@ -12,7 +12,7 @@ from unisono.replicated._core.keys.records import HEADER, HEADER_BYTES, validate
 from unisono.replicated._core.keys.results import Entry, KeyEvent
 from unisono.replicated._core.keys.timers import Timer
 from unisono.replicated._core.replicated_object import ITEMS_SHOWN_MAX
-from unisono.replicated._core.values import UNTYPED, K, V, decode_value
+from unisono.replicated._core.values import UNTYPED, K, V, decode_for_display
 
 T = TypeVar("T")
 
@@ -152,7 +152,7 @@ class Reads(Commands, Generic[K, V]):
     def _export(self, count: int | None = None) -> dict[Any, Any]:
         """Return the first items as plain values. One that is malformed remains encoded."""
         items = islice(self._items.items(), count)
-        return {key: _decode_or_keep(record[HEADER_BYTES:]) for key, record in items}
+        return {key: decode_for_display(record[HEADER_BYTES:]) for key, record in items}
 
     @property
     def _services(self) -> KeyServices:
@@ -163,14 +163,6 @@ class Reads(Commands, Generic[K, V]):
             raise UsageError(
                 f"{feature} needs one order of all writes, which writes='always' does not provide"
             )
-
-
-def _decode_or_keep(data: bytes) -> Any:
-    """Decode a value for display. Return it unchanged if that fails."""
-    try:
-        return decode_value(data)
-    except UsageError:
-        return data
 
 
 def check_prefix(prefix: str) -> str:

@@ -1,0 +1,172 @@
+"""The codec for typed and untyped values."""
+
+import copy
+import pickle
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from enum import Enum, IntEnum
+from ipaddress import IPv4Address
+from typing import Annotated, Any, NamedTuple, TypedDict
+from uuid import UUID
+
+import attrs
+import msgspec
+import pytest
+
+from unisono import UsageError
+from unisono.replicated._core.plain_values import decode
+from unisono.replicated._core.tracked_values import DictImage, Journal
+from unisono.replicated._core.values import Codec, are_equal, decode_value, encode_value
+
+SCALARS = [
+    datetime.fromisoformat("2026-01-02T03:04:05.000006"),
+    datetime(1, 1, 1, tzinfo=timezone(timedelta(hours=5, minutes=30))),
+    date.max,
+    time(1, 2, tzinfo=UTC),
+    timedelta.min,
+    UUID(int=7),
+    Decimal("1.10"),
+    Decimal("-1E+999"),
+]
+
+
+class Colour(Enum):
+    RED = "red"
+    BLUE = "blue"
+
+
+@dataclass
+class Session:
+    user: UUID
+    colours: set[Colour] = field(default_factory=set)
+    tags: list[str] = field(default_factory=list)
+
+
+class Circle(msgspec.Struct, tag=True, rename="camel"):
+    outer_radius: Annotated[int, msgspec.Meta(gt=0)]
+
+
+class Square(msgspec.Struct, tag=True):
+    side: int | msgspec.UnsetType = msgspec.UNSET
+
+
+class Row(msgspec.Struct, array_like=True, tag="row"):
+    price: Decimal
+
+
+class Point(NamedTuple):
+    x: int
+    day: date
+
+
+class Options(TypedDict):
+    size: int
+
+
+@attrs.define
+class Account:
+    sessions: dict[Colour, Session]
+
+
+def test_untyped_values_keep_their_types() -> None:
+    keyed = {UUID(int=1): 1, (date.min, 2): [(3,)]}
+    for value in [*SCALARS, SCALARS, (1, [2**70, "\ud800"]), {"a": {"b": [(1,)]}}, keyed]:
+        assert repr(decode_value(encode_value(value))) == repr(value)
+
+
+def test_time_zone_is_reduced_to_its_offset() -> None:
+    class Zone(tzinfo):
+        def utcoffset(self, _moment: datetime | None) -> timedelta:
+            return timedelta(hours=2)
+
+    moment = datetime(2026, 6, 1, tzinfo=Zone())
+    assert decode_value(encode_value(moment)).tzinfo == timezone(timedelta(hours=2))
+
+
+def test_untyped_value_is_refused_rather_than_changed() -> None:
+    cycle: list[Any] = []
+    cycle += [cycle, cycle]
+    number = IntEnum("Number", "ONE").ONE
+    for value in [{1}, Session(UUID(int=1)), number, {number: 1}, Decimal("sNaN"), cycle]:
+        with pytest.raises(UsageError):
+            encode_value({"nested": [value]})
+
+
+def test_declared_types_round_trip() -> None:
+    session = Session(UUID(int=1), {*Colour}, ["a"])
+    for kind, value in [
+        (Session, session),
+        (Session | None, None),
+        (list[Circle | Square], [Circle(1), Square(), Square(2)]),
+        (Row, Row(Decimal("0.10"))),
+        (Point, Point(1, date.min)),
+        (Options, {"size": 1}),
+        (Account, Account({Colour.RED: session})),
+        (frozenset[tuple[int, bytes]], frozenset({(1, b"a")})),
+        (datetime, SCALARS[0]),
+    ]:
+        codec = Codec(kind)
+        decoded = codec.decode(codec.encode(value))
+        assert (decoded, type(decoded)) == (value, type(value))
+
+
+def test_pydantic_models_round_trip() -> None:
+    import pydantic
+
+    class User(pydantic.BaseModel, strict=True):
+        full_name: str = pydantic.Field(alias="fullName", min_length=1)
+        password: pydantic.SecretStr
+        home: pydantic.HttpUrl
+        address: IPv4Address
+        colours: set[Colour]
+        avatar: bytes
+
+    fields = {"password": "x", "home": "http://a.test", "address": "10.0.0.1", "avatar": b"\xff"}
+    user = User.model_validate({"fullName": "Ann", "colours": ["red"]} | fields, strict=False)
+    codec = Codec(list[User])
+    assert codec.decode(codec.encode([user])) == [user]
+    user.full_name = ""
+    with pytest.raises(UsageError, match="full_name"):
+        codec.encode([user])
+
+
+def test_writer_validates_against_the_declared_type() -> None:
+    for kind, value, reason in [
+        (Session, Session("ann"), r"not a valid Session.*\$\.user"),
+        (Circle, Circle(0), ">= 1"),
+        (int, True, "got `bool`"),
+        (datetime, "2026-01-02T03:04:05", "got `str`"),
+        (list[int], [object()], "object cannot be replicated"),
+        (complex, 1, "complex is not supported"),
+    ]:
+        with pytest.raises(UsageError, match=reason):
+            Codec(kind).encode(value)
+    with pytest.raises(UsageError, match="cannot use"):
+        Codec(Session | Account)
+
+
+def test_reader_reports_a_value_that_does_not_fit() -> None:
+    with pytest.raises(UsageError, match="stored value is not a valid Session"):
+        Codec(Session).decode(encode_value({"user": 1}))
+    with pytest.raises(UsageError, match="malformed"):
+        decode_value(b"\xc1")
+
+
+def test_equal_values_compare_equal() -> None:
+    assert are_equal(encode_value({"a": 1, "b": 2.0}), encode_value({"b": 2, "a": 1}))
+    assert not are_equal(encode_value([1]), encode_value((1,)))
+    assert Codec(set[int]).encode({0, 8}) == Codec(set[int]).encode({8, 0})
+    assert Codec(list[int]).encode((1,)) == encode_value([1])
+
+
+def test_attributes_keep_rich_scalars_in_images() -> None:
+    for value in [{"a": SCALARS}, {"a": {UUID(int=1): 1}}, {date.min: 1}]:
+        (record,) = DictImage(Journal().adopt(value, None)).records()
+        assert repr(dict(zip(*decode(record), strict=True))) == repr(value)
+
+
+def test_copies_of_attributes_are_ordinary_containers() -> None:
+    tracked = Journal().adopt({"items": [1]}, None)
+    for each in (copy.deepcopy(tracked), pickle.loads(pickle.dumps(tracked))):  # noqa: S301  # own data
+        assert (type(each), type(each["items"]), each) == (dict, list, {"items": [1]})
