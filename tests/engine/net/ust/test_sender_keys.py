@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.engine.net.ust.line import READER, Line
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos, NodeId
@@ -156,3 +157,11 @@ def test_relearning_old_generation_keeps_newer_one() -> None:
     peer.expire(Nanos(NOW + LINGER_NS))
     assert opened(peer, second.seal(b"still new", salt=1)) == b"still new"
     assert not peer.knows(1)
+
+
+def test_fast_path_opens_an_addressed_packet_only_at_its_target() -> None:
+    line = Line()
+    assert line.keys.open_plain(line.own.seal(b"token", 1, to=NodeId(READER + 1))) is None
+    packet = line.own.seal(b"token", 1, to=READER)
+    assert line.keys.open_plain(packet) == b"token"
+    assert line.keys.open_plain(packet) is None
