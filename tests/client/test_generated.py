@@ -14,6 +14,7 @@ import pytest
 
 import unisono
 from unisono import blocking
+from unisono._client.aio.object_api import ObjectApi
 from unisono._client.sync.group import Group
 from unisono._client.sync.node import Node
 
@@ -44,7 +45,7 @@ def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
     assert "EXTRA" not in edited.read_text()
 
 
-LOOP_THREAD_METHODS = {"barrier", "leader", "lock", "replicated", "store"}
+LOOP_THREAD_METHODS = {"serve", "store", *(name for name in dir(ObjectApi) if name[0] != "_")}
 """The methods that the hand-written subclass adds to the generated Node."""
 
 

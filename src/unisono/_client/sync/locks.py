@@ -1,4 +1,4 @@
-"""Blocking wrappers around the locks and barriers of `unisono.replicated._aio.locks`.
+"""Blocking wrappers around the locks and barriers of `unisono.replicated._aio`.
 
 A thread cannot be cancelled, so the holder of a lock learns that it was lost only from `is_held`,
 `check`, `lost` or at the end of the `with` block.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
 from math import inf
@@ -48,8 +48,8 @@ class Coordinator:
         """Create the coordinator. Call `close` before the session stops, and `fail` afterwards."""
         self.client = session.client
         self.channel = LockChannel(session)
-        self.now = host.now
-        self.numbers = count(1)
+        self.now: Callable[[], float] = host.now
+        self.numbers: Iterator[int] = count(1)
         self.lease = 0.0
         """The default lease in seconds, which the owner sets before the first request."""
         self.error: BaseException | None = None

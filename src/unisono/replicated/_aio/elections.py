@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Member
-from unisono.replicated._aio.coordinator import Claim
+from unisono.replicated._aio.coordinator import Claim, Coordinator
 from unisono.replicated._aio.leases import LeasedRequest, Terms
 from unisono.replicated._aio.lock_checks import check_name, check_timing, raise_if_rejected
 from unisono.replicated._aio.locks import GetClient
@@ -95,7 +95,7 @@ class Leader:
             request = coordinator.request(self._claim, terms, None, waits=True)
             try:
                 while not request.end_reason:
-                    leader = _find_leader(request)
+                    leader = _find_leader(coordinator, request)
                     if (leader.holder.token if leader.holder else 0) != reported.token:
                         is_me = (leader.client, leader.number) == (
                             coordinator.client,
@@ -123,12 +123,12 @@ async def read_leader(get_client: GetClient, name: str) -> Leadership:
     return _NO_LEADER
 
 
-def _find_leader(request: LeasedRequest) -> LeaderState:
+def _find_leader(coordinator: Coordinator, request: LeasedRequest) -> LeaderState:
     """Return the leader, as far as the process that made `request` can vouch for it."""
     request.poll()
-    leader = request.coordinator.leaders.get(request.name)
+    leader = coordinator.leaders.get(request.name)
     is_current = request.session.is_running and not request.end_reason
-    if leader is None or not is_current or request.coordinator.is_unusable(leader):
+    if leader is None or not is_current or coordinator.is_unusable(leader):
         return LeaderState(request.name, None)
     return leader
 

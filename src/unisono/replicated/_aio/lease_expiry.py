@@ -129,8 +129,12 @@ class LeaseExpiry(Observer):
             self._set_timer("sessions", heap[0][0] - now, self._expire_sessions)
 
     def _submit(self, command: Expire | Evict) -> None:
+        def on_done(is_committed: bool) -> None:
+            if not is_committed:
+                self._submit(command)
+
         if not self._session.is_stopping:
-            self._channel.send(command, lambda is_committed: is_committed or self._submit(command))
+            self._channel.send(command, on_done)
 
     async def _wait_out_delay(self) -> None:
         """End the lock delay once it outlasts the leases that lost entries may have granted."""

@@ -18,15 +18,13 @@ renewal never extends the use of a ticket that had been removed or broken.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
+from unisono.replicated._aio.lock_channel import LockChannel
 from unisono.replicated._core.lock_messages import Cause, Renew, TicketEnded, TicketState
-
-if TYPE_CHECKING:
-    from unisono.replicated._aio.coordinator import Coordinator
 
 CLOCK_RATE_RATIO_MAX: Final = 1.1
 """How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
@@ -53,13 +51,35 @@ class Terms(NamedTuple):
     grace: float
 
 
+class RequestHost(Protocol):
+    """The `Coordinator`, as its requests and sessions see it."""
+
+    channel: LockChannel
+    now: Callable[[], float]
+    numbers: Iterator[int]
+    doubtful_token: int
+    resumes_at: float
+
+    def withdraw(self, request: Request) -> None:
+        """Remove a request from this process and from the table."""
+
+    def wake_followers(self, name: str | None = None) -> None:
+        """Wake the followers of one election, or of all."""
+
+    def forget(self, session: LeaseSession) -> None:
+        """Drop a session that has no requests left."""
+
+    def raise_if_stopped(self) -> None:
+        """Raise the error that has stopped the coordinator or suspended its session, if any."""
+
+
 class Request:
     """The client's side of a ticket, from its submission to its release.
 
     A party at a barrier is just that. Other tickets have a `LeasedRequest`.
     """
 
-    def __init__(self, coordinator: Coordinator, name: str) -> None:
+    def __init__(self, coordinator: RequestHost, name: str) -> None:
         self.coordinator = coordinator
         self.name = name
         self.number = next(coordinator.numbers)
@@ -213,7 +233,7 @@ class LeasedRequest(Request):
 class LeaseSession:
     """A lease that is renewed through the log while it has requests."""
 
-    def __init__(self, coordinator: Coordinator, terms: Terms) -> None:
+    def __init__(self, coordinator: RequestHost, terms: Terms) -> None:
         self.coordinator = coordinator
         self.number = next(coordinator.numbers)
         self.terms = terms

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Self, TypeAlias
 
 from unisono._base.errors import ClusterTimeout, LockLost, UsageError
-from unisono.replicated._aio.coordinator import Claim
+from unisono.replicated._aio.coordinator import Claim, Coordinator
 from unisono.replicated._aio.leases import LeasedRequest, Terms
 from unisono.replicated._aio.lock_checks import (
     check_count,
@@ -75,6 +75,7 @@ class Lock:
         self._grace = grace
         self._is_acquiring = False
         self._request: LeasedRequest | None = None
+        self._coordinator: Coordinator | None = None
         self._is_released = True
         self._was_refused = False
         """Whether the cluster, rather than a lack of answers, ended the last `acquire`."""
@@ -150,7 +151,9 @@ class Lock:
             request = coordinator.request(self._claim, terms, self._ttl, waits=wait)
             try:
                 await (
-                    self._queue(request, owner) if wait else coordinator.wait_for_answer(request)
+                    self._queue(coordinator, request, owner)
+                    if wait
+                    else coordinator.wait_for_answer(request)
                 )
             except BaseException:
                 request.release()
@@ -158,7 +161,7 @@ class Lock:
             request.session.check_deadline()
             if request.token and not request.end_reason:
                 request.owner, coordinator.owners[request.name, owner] = owner, request
-                self._request, self._is_released = request, False
+                self._request, self._coordinator, self._is_released = request, coordinator, False
                 return True
             request.release()
             raise_if_rejected(request, "permits", self._claim.permits)
@@ -166,15 +169,11 @@ class Lock:
                 self._was_refused = request.removal is not None
                 return False
 
-    async def _queue(self, request: LeasedRequest, owner: object) -> None:
+    async def _queue(self, coordinator: Coordinator, request: LeasedRequest, owner: object) -> None:
         """Wait for the grant, and warn if the waiter itself stands in the way."""
         may_warn = self._claim.permits == 1
         while not (request.token or request.end_reason):
-            if (
-                may_warn
-                and request.is_waiting
-                and (request.name, owner) in request.coordinator.owners
-            ):
+            if may_warn and request.is_waiting and (request.name, owner) in coordinator.owners:
                 may_warn = False
                 LOG.warning(
                     "Possible deadlock: a task or thread is waiting for lock %r, which it has "
@@ -256,8 +255,8 @@ class Lock:
         return self._request.end_reason
 
     async def _wait_for_release(self) -> None:
-        if (request := self._request) is not None:
-            await request.coordinator.wait_for_release(request, request.session.terms.lease)
+        if (request := self._request) is not None and self._coordinator is not None:
+            await self._coordinator.wait_for_release(request, request.session.terms.lease)
 
     async def __aenter__(self) -> Self:
         request = await self._enter_block(asyncio.current_task())

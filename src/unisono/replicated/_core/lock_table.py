@@ -329,10 +329,10 @@ class LockTable:
             self.report_standing(client)
 
     def _read_page(self, query: messages.Query) -> messages.Page:
-        first, rows, size = bisect_left(self._names, query.start), [], 0
-        for name in self._names[
-            first : first + (1 if query.is_exact else limits.LOCK_PAGE_ROWS + 1)
-        ]:
+        first, size = bisect_left(self._names, query.start), 0
+        count = 1 if query.is_exact else limits.LOCK_PAGE_ROWS + 1
+        rows: list[messages.LockRow] = []
+        for name in self._names[first : first + count]:
             if not (name == query.start if query.is_exact else name.startswith(query.prefix)):
                 break
             if size >= limits.LOCK_PAGE_ROWS:
