@@ -65,6 +65,8 @@ QUOTA_BYTES_MIN: Final = MIB
 QUOTA_BYTES_MAX: Final = 2**50
 OBJECT_BYTES: Final = 64 * KIB
 """What an empty object counts against the quota. It also bounds the work of a view change."""
+FREED_BYTES_PER_TURN: Final = 64 * KIB
+"""Memory that an entry may free, about 300 keys, before the next waits for the event loop."""
 RESULT_BYTES_MAX: Final = 32 * MIB
 """Size of the uncollected results that an object keeps. The oldest are discarded."""
 

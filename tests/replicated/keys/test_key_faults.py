@@ -191,10 +191,11 @@ def test_revisions_do_not_repeat_after_all_data_is_lost() -> None:
         await asyncio.sleep(1)
         members.start()
         async with open_items(members) as items:
-            events = items.watch(after=old)
+            waiting = asyncio.ensure_future(anext(items.watch("a", after=old)))
+            await items.set("other", 0)
             await items.set("a", 0)
             assert items.revision > old
             with pytest.raises(Compacted):
-                await anext(events)
+                await waiting
 
     simulate(work, size=1)

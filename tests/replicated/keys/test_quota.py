@@ -13,6 +13,7 @@ from tests.replicated.keys.test_key_faults import simulate
 from unisono._base.limits import KIB, MIB
 from unisono.replicated import Dict, Queue, QuotaExceeded, Replicated, Set, command
 from unisono.replicated._core import results
+from unisono.replicated._core.keys.table import Table
 from unisono.replicated._core.keys.timers import Timer
 from unisono.replicated._core.operations import ImageChunk, SetQuota, Tick, encode_operation
 from unisono.replicated._core.program import find_commands
@@ -115,6 +116,26 @@ def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     for _ in range(20):
         log.call(ANN, put("a", BLOB), ("_pop", "a"))
     assert MIB // 2 < log.replicas[0].machine.results.size <= MIB
+
+
+def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The entries are small and arrive together, so their size does not limit the work."""
+    discard_all, order = Table._discard_all, list[str]()
+
+    def trace(self: Table) -> None:
+        order.append("clear")
+        asyncio.get_running_loop().call_soon(order.append, "turn")
+        discard_all(self)
+
+    async def work(members: Members) -> None:
+        dicts = [await members.nodes[1].replicated(name, Dict) for name in "abcd"]
+        for each in dicts:
+            await each.update(dict.fromkeys(range(500)))
+        await asyncio.gather(*(each.clear() for each in dicts))
+
+    monkeypatch.setattr(Table, "_discard_all", trace)
+    simulate(work, size=1)
+    assert order == ["clear", "turn"] * 4
 
 
 def open_with_timer() -> tuple[Log, Any]:

@@ -16,7 +16,7 @@ from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.settings import DaemonSettings
 from unisono.replicated._admin.offline import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replicated._admin.requests import execute_request
-from unisono.replicated._admin.socket_protocol import ListObjects, Request, ShowObject
+from unisono.replicated._admin.socket_protocol import ListObjects, Quota, Request, ShowObject
 from unisono.replicated._admin.socket_server import AdminServer
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.events import Watch
@@ -129,6 +129,6 @@ async def serve_admin_socket(
 
 
 async def _execute(member: _Member, request: Request) -> object:
-    if isinstance(request, ListObjects | ShowObject):
+    if isinstance(request, ListObjects | Quota | ShowObject):
         raise UsageError(NO_OBJECTS)
     return await execute_request(member, request)

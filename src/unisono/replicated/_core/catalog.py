@@ -56,7 +56,7 @@ from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
 from unisono.replicated._core.remote_clients import RemoteClient, RemoteClients, is_remote
 from unisono.replicated._core.replicated_object import Replicated
-from unisono.replicated._limits import PLAIN_DEPTH_MAX, QUOTA_BYTES
+from unisono.replicated._limits import FREED_BYTES_PER_TURN, PLAIN_DEPTH_MAX, QUOTA_BYTES
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
@@ -169,8 +169,12 @@ class Catalog:
 
     # -- execution ---------------------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> None:
-        """Execute an operation. One that is malformed is counted and ignored."""
+    def apply(self, entry: Entry) -> bool:
+        """Execute an operation. One that is malformed is counted and ignored.
+
+        Return True if it has freed so much that the caller should let other work run first.
+        """
+        used_bytes = self.used_bytes
         try:
             operation = decode_entry(entry.data)
             if isinstance(operation, Forward):
@@ -190,6 +194,7 @@ class Catalog:
                 self._execute(entry, operation)
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
+        return used_bytes - self.used_bytes > FREED_BYTES_PER_TURN
 
     def _execute(self, entry: Entry, operation: Operation, *, is_full: bool = False) -> None:
         if type(operation) is Locking:  # the lock table has quotas of its own

@@ -22,8 +22,11 @@ class SnapshotReceiver(Protocol):
 class StateMachine(Protocol):
     """A deterministic state machine. It sees only committed entries, and each of them once."""
 
-    def apply(self, entry: Entry, /) -> None:
-        """Execute an operation. Its data is not empty, but may be malformed."""
+    def apply(self, entry: Entry, /) -> bool | None:
+        """Execute an operation. Its data is not empty, but may be malformed.
+
+        Return True if that was much more work than the size of the entry suggests.
+        """
 
     def start_view(self, index: int, view: ViewRecord, /) -> None:
         """Execute the view record at log index `index`."""
@@ -50,18 +53,19 @@ class Executor:
         self.sessions: dict[bytes, Session] = {}
         """The client table, with the client that has been absent longest first."""
 
-    def execute(self, entry: Entry) -> None:
-        """Execute the next committed entry."""
+    def execute(self, entry: Entry) -> bool | None:
+        """Execute the next committed entry. Return True if it was expensive for its size."""
         self.position = Position(entry.index, entry.digest)
         if not entry.client:
             self._start_view(entry.index, decode_view_record(entry.data))
-            return
+            return False
         # A smaller number is a retry. A larger one follows a lost request; both will be sent again.
         session = self.sessions.get(entry.client)
         if session is not None and entry.number == session.number + 1:
             self.sessions[entry.client] = Session(entry.number, session.registered)
             if entry.data:
-                self.machine.apply(entry)
+                return self.machine.apply(entry)
+        return False
 
     def _start_view(self, index: int, view: ViewRecord) -> None:
         self.view, self.configuration = view.number, view.configuration

@@ -44,6 +44,8 @@ class LocalState:
         self.log = Log()
         self.commit = 0
         self.executor = Executor(machine)
+        self.should_yield = False
+        """Whether an expensive entry has been executed, so that the next should wait a turn."""
         self.is_damaged = False
         """Whether the log and the state machine are unusable until a peer sends a snapshot."""
         self.retained_bytes = self._tuning.retained_bytes_max
@@ -163,7 +165,9 @@ class LocalState:
         while executor.position.index < self.commit and budget > 0:
             entry = log[executor.position.index + 1]
             budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES
-            executor.execute(entry)
+            if executor.execute(entry):
+                self.should_yield = True
+                break
         if log.size > self.retained_bytes * 5 // 4:
             log.trim(self.retained_bytes, executor.position.index)
 

@@ -249,11 +249,13 @@ class ReplicaCore:
         if index > self.state.commit:
             self._stalled_ticks = 0
             self.state.advance_commit(index)
-            self.execute()
+            if not self.state.should_yield:
+                self.execute()
 
     def execute(self) -> None:
         """Execute some committed entries. Call this again while `state.can_execute` is True."""
         state, view = self.state, self.view
+        state.should_yield = False
         state.execute()
         if view is None or state.executor.position.index < view.first_index:
             return
