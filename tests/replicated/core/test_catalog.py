@@ -218,6 +218,31 @@ def test_bulk_execution_returns_each_result(third: object, expected: list[int]) 
     assert replica.machine.object.value == expected[-1]
 
 
+def test_bulk_queue_commands_equal_individual_calls() -> None:
+    """The runs include an empty queue, and tickets that are repeated, unknown or invalid."""
+    runs = [
+        [("_put", encode(item)) for item in range(5)],
+        [("_reserve", ticket) for ticket in (1, 2)],
+        [("finish", ticket) for ticket in (1, 1, 9)],
+        [("_reserve", ticket) for ticket in (3, 3, 2, "x")],
+        [("finish", ticket) for ticket in (2, 3)],
+        [("_reserve", ticket) for ticket in (4, 5, 6)],
+    ]
+
+    def execute(batches: list[Any]) -> tuple[list[object], dict[str, Any]]:
+        log, outcomes = Log(), list[object]()
+        log.open(ANN, Queue)
+        machine = log.replicas[0].machine
+        for calls in batches:
+            outcomes += machine.results.get(ANN, log.call(ANN, *calls)) or [None] * len(calls)
+        return [*map(repr, outcomes)], vars(machine.object)
+
+    in_bulk = execute(runs)
+    assert in_bulk == execute([[call] for run in runs for call in run])
+    assert in_bulk[0][7:10] == ["True", "False", "False"]
+    assert in_bulk[0][-5:] == ["True", "True", repr(encode(3)), repr(encode(4)), "None"]
+
+
 def create_release(number: int, *, version: int = 1, fee: int = 0) -> type[Replicated]:
     """Return a release of a class. The second one adds an attribute and a command."""
 

@@ -121,6 +121,7 @@ def _describe_items(collection: Replicated, items: Iterator[Any], count: int) ->
     return f"{type(collection).__name__}(items={[*islice(items, ITEMS_SHOWN_MAX)]!r}{more})"
 
 
+TICKET_BITS_MAX: Final = 64
 _tickets: Final = count(1)
 AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
@@ -150,8 +151,8 @@ class Queue(Replicated, Generic[V], version=3):
     def __init__(self) -> None:
         self._items: dict[int, bytes] = {}
         self._first = self._next = self._item_bytes = 0
-        self._taken: dict[tuple[str, int], bytes] = {}
-        """Reserved items, keyed by writer name and ticket."""
+        self._taken: dict[str, bytes] = {}
+        """Reserved items, keyed by writer name and ticket, with a colon between them."""
 
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:
@@ -261,19 +262,36 @@ class Queue(Replicated, Generic[V], version=3):
                 raise
             await self.until(lambda: len(self))
 
+    def _name_tickets(self, tickets: list[int]) -> list[str]:
+        """Return the keys in `_taken` of the current writer's tickets."""
+        if set(map(type, tickets)) != {int} or max(map(int.bit_length, tickets)) > TICKET_BITS_MAX:
+            raise UsageError(f"a ticket must be an int of at most {TICKET_BITS_MAX} bits")
+        writer = self._context.writer_name
+        return [f"{writer}:{ticket}" for ticket in tickets]
+
+    def _reserve_all(self, tickets: list[int]) -> list[bytes | None]:
+        keys = self._name_tickets(tickets)
+        if len({*keys}) < len(keys) or not self._taken.keys().isdisjoint(keys):
+            raise UsageError("the ticket is already in use")
+        end = min(self._first + len(keys), self._next)
+        items = cast("TrackedDict", self._items).pop_many([*range(self._first, end)])
+        self._first = end
+        cast("TrackedDict", self._taken).set_many(keys[: len(items)], items)
+        return items + [None] * (len(keys) - len(items))
+
+    @together(_reserve_all)
     @command
     def _reserve(self, ticket: int) -> bytes | None:
         """Reserve the first item for `ticket` and return it, or None if there is none."""
-        key = self._context.writer_name, ticket
-        if type(ticket) is not int or key in self._taken:
-            raise UsageError("a ticket must be an int that is not in use")
-        if not len(self):
-            return None
-        item = self._items.pop(self._first)
-        self._first += 1
-        self._taken[key] = item
-        return item
+        return self._reserve_all([ticket])[0]
 
+    def _finish_all(self, tickets: list[int]) -> list[bool]:
+        """Acknowledge items. Raises KeyError unless all are reserved, and all tickets differ."""
+        items = cast("TrackedDict", self._taken).pop_many(self._name_tickets(tickets))
+        self._item_bytes -= sum(map(len, items))
+        return [True] * len(items)
+
+    @together(_finish_all)
     @command
     def finish(self, ticket: int) -> bool:
         """Acknowledge the item that was reserved with `ticket`.
@@ -282,25 +300,22 @@ class Queue(Replicated, Generic[V], version=3):
             False if the item has already been requeued, in which case another consumer may process
             it too. True otherwise.
         """
-        key = self._context.writer_name, ticket
-        if key not in self._taken:
-            return False
-        self._item_bytes -= len(self._taken.pop(key))
-        return True
+        (key,) = self._name_tickets([ticket])
+        return key in self._taken and self._finish_all([ticket])[0]
 
     @command
     def release(self, ticket: int) -> None:
         """Return the item that was reserved with `ticket` to the front of the queue."""
-        self._requeue((self._context.writer_name, ticket))
+        self._requeue(*self._name_tickets([ticket]))
 
-    def _requeue(self, key: tuple[str, int]) -> None:
+    def _requeue(self, key: str) -> None:
         if key in self._taken:
             self._first -= 1
             self._items[self._first] = self._taken.pop(key)
 
     def _on_members(self, names: frozenset[str]) -> None:
         for key in reversed([*self._taken]):
-            if key[0] not in names:
+            if key.partition(":")[0] not in names:
                 self._requeue(key)
 
     def __len__(self) -> int:
