@@ -103,7 +103,7 @@ def test_unfinished_uploads_count_and_are_bounded() -> None:
 def test_outdated_image_does_not_hide_the_history() -> None:
     log = Log()
     log.open(ANN, Notes)
-    log.call(ANN, ("_add", BLOB))
+    log.call(ANN, ("add", BLOB))
     log.append(BOB, ImageChunk(NAME, 0, 0, bytes(4)))
     log.append(BOB, ImageChunk(NAME, 0, 1, b""))
     assert log.replicas[0].catalog.used_bytes > len(BLOB)
