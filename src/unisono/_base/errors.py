@@ -134,7 +134,14 @@ class UsageError(UnisonoError):
 
 
 class ConfigError(UnisonoError):
-    """The configuration is invalid. The message gives the location, key and expected value."""
+    """The configuration is invalid. The message gives the location, key and expected value.
+
+    Example:
+        >>> async with unisono.embedded("shop", listen="127.0.0.1:7400", key_file="/dev/null/key"):
+        ...     pass
+        Traceback (most recent call last):
+        ConfigError: ...key file...
+    """
 
 
 class AddressUnavailable(ConfigError):

@@ -123,6 +123,10 @@ async def test_commands_work_with_tasks_and_threads(cluster: Members) -> None:
     with pytest.raises(UsageError, match="must be an int"):
         await asyncio.create_task(counter.add("1"))
 
+    jobs = await cluster.nodes[0].replicated("jobs", Queue[Job])
+    _ = jobs.put(JOB), jobs.put(JOB), jobs.take()
+    assert await asyncio.create_task(jobs.take(2)) == [JOB]
+
     cancelled = asyncio.create_task(counter.add())
     cancelled.cancel()
     with pytest.raises(asyncio.CancelledError):
