@@ -76,7 +76,8 @@ def test_bb8_crash_dump_covers_last_millisecond(
             assert last.monotonic_ns <= crash.died_ns
             assert last.monotonic_ns <= crash.dump.monotonic_ns
             seen.append((round(rate), (last.monotonic_ns - crash.killed_ns) / 1e6))
-            if last.monotonic_ns >= crash.killed_ns - LAST_RECORD_NS:
+            was_busy = len(crash.dump.records) > LINES_COMPARED
+            if was_busy and last.monotonic_ns >= crash.killed_ns - LAST_RECORD_NS:
                 break
             lab.start(VICTIM)
             lab.wait("the daemon rejoins", lambda: sorted(lab.clients[VICTIM].ring) == [1, 2, 3])
