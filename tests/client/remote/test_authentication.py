@@ -5,6 +5,8 @@ import json
 import os
 import socket
 import ssl
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
@@ -29,6 +31,7 @@ from unisono.replicated import Counter, Dict
 
 KEY = bytes(range(256))
 HOST = f"{LOOP}.73.1"
+DROP_PRIVILEGES = "import os, socket; os.setgroups({}); os.setgid(4242); os.setuid(4242); "
 _ports = count(17_700)
 
 
@@ -210,6 +213,20 @@ async def test_other_users_need_to_be_listed(
                 pass
         else:
             await assert_refused(unisono.client(site.local), CsError.ACCESS, "user 4242 may not")
+
+
+@pytest.mark.root
+async def test_kernel_reports_supplementary_groups(site: Site) -> None:
+    def connect(groups: list[int]) -> None:
+        program = "s = socket.socket(socket.AF_UNIX); s.connect('m.sock'); s.shutdown(1); s.recv(1)"
+        command = [sys.executable, "-S", "-c", DROP_PRIVILEGES.format(groups) + program]
+        subprocess.run(command, cwd=site.pem.parent, check=True)
+
+    site.pem.parent.chmod(0o711)
+    async with site.serve(groups=[77]) as gateway:
+        await asyncio.to_thread(connect, [76])
+        await asyncio.to_thread(connect, [76, 77])
+        assert gateway.counters == {"rejected_clients": 1}
 
 
 async def test_client_checks_the_member(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
