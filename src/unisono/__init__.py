@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from unisono._client.aio.group import Group
     from unisono._client.aio.node import Node, connect
     from unisono._client.remote.client import Client, client
+    from unisono._client.shared.client import shared
     from unisono._engine.embedded.node import embedded
     from unisono.replicated._aio.events import Synced, Waiting
     from unisono.replicated._aio.replica import Replica, replicate
@@ -78,6 +79,7 @@ else:
                 "View",
             ),
             "unisono._client.remote.client": ("Client", "client"),
+            "unisono._client.shared.client": ("shared",),
             "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
             "unisono.replicated._aio.events": ("Synced", "Waiting"),
@@ -123,4 +125,5 @@ __all__ = [
     "replicate",
     "replicated",
     "sam",
+    "shared",
 ]

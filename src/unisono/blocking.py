@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from unisono._client.sync.object_types import Counter, Dict, Queue, Set
     from unisono._client.sync.objects import ObjectProxy, call, read
     from unisono._client.sync.remote import Client, client
+    from unisono._client.sync.shared import shared
     from unisono._client.sync.store import StoreAdmin
     from unisono._engine.embedded.blocking_node import embedded
 else:
@@ -73,6 +74,7 @@ else:
                 "View",
             ),
             "unisono._client.sync.remote": ("Client", "client"),
+            "unisono._client.sync.shared": ("shared",),
             "unisono._engine.embedded.blocking_node": ("embedded",),
         },
     )
@@ -112,5 +114,6 @@ __all__ = [
     "connect",
     "embedded",
     "read",
+    "shared",
     "timeout",
 ]

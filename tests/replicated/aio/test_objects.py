@@ -381,6 +381,25 @@ def test_writes_always_requires_merge_method() -> None:
     run_everywhere(work, nodes=1)
 
 
+def test_object_that_is_opened_twice_stays_open_until_its_last_user_leaves() -> None:
+    async def work(node: unisono.Node, _: int) -> None:
+        async def request(key: str) -> None:
+            async with node.replicated("carts", Dict) as carts:
+                await carts.set(key, 1)
+
+        abandoned, *others = (asyncio.create_task(request(key)) for key in "abc")
+        await asyncio.sleep(0)
+        abandoned.cancel()
+        await asyncio.gather(*others)
+        async with node.replicated("carts", Dict) as carts:
+            assert await node.replicated("carts", Dict) is carts
+        await request("d")
+        await carts.set("e", 1)
+        assert sorted(carts) == [*"bcde"]
+
+    run_everywhere(work, nodes=1)
+
+
 def test_api_misuse_raises_helpful_errors() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         opening = node.replicated("carts", Dict)
@@ -388,7 +407,7 @@ def test_api_misuse_raises_helpful_errors() -> None:
             opening.set("a", 1)  # type: ignore[attr-defined]  # deliberate misuse
         carts = await opening
         with pytest.raises(unisono.UsageError, match="'carts' is already open"):
-            await node.replicated("carts", Dict)
+            await node.replicated("carts", Set)
         with pytest.raises(unisono.UsageError, match="expected a subclass"):
             node.replicated("tags", "Set")  # type: ignore[arg-type]  # deliberate misuse
         with pytest.raises(unisono.UsageError, match="pass `data_dir` to connect"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from copy import copy
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
@@ -133,6 +134,13 @@ class Client(ObjectApi):
     def is_synced(self) -> bool:
         """Whether the client is connected to a member that can commit commands."""
         return self._running is not None and self._running[0].is_synced
+
+    def _duplicate(self) -> Self:
+        """Return a client with the same settings that is not open."""
+        twin = copy(self)
+        ObjectApi.__init__(twin)
+        twin._running = None
+        return twin
 
     @property
     def _open(self) -> tuple[RemoteSession, LockClient]:

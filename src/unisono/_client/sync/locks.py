@@ -15,6 +15,7 @@ from unisono._base.errors import ClusterTimeout, ConnectionLost, LockLost
 from unisono.replicated._aio import barriers, locks
 
 if TYPE_CHECKING:
+    from unisono._client.sync.binding import Binding
     from unisono._client.sync.loop_thread import LoopThread
 
 
@@ -42,19 +43,26 @@ class Lock:
         True
     """
 
-    def __init__(self, loop: LoopThread, lock: locks.Lock) -> None:
-        self._loop = loop
-        self._lock = lock
+    def __init__(self, binding: Binding[locks.Lock]) -> None:
+        self._binding = binding
+
+    @property
+    def _loop(self) -> LoopThread:
+        return self._binding.get()[0]
+
+    @property
+    def _lock(self) -> locks.Lock:
+        return self._binding.get()[1]
 
     @property
     def token(self) -> int:
         """The fencing token, which increases with each grant, or 0 if the lock is not acquired."""
-        return self._lock.token
+        return 0 if self._binding.is_inherited else self._lock.token
 
     @property
     def is_held(self) -> bool:
         """Whether the lock has been acquired and its lease is still running. This never blocks."""
-        return self._lock.is_held
+        return not self._binding.is_inherited and self._lock.is_held
 
     def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
         """Acquire the lock.
@@ -73,7 +81,11 @@ class Lock:
                 use with another number of permits.
         """
         owner = current_thread()
-        return self._loop.run(lambda: self._lock._acquire_for(owner, wait=wait, timeout=timeout))
+        loop, lock = self._binding.get()
+        return loop.run(
+            lambda: lock._acquire_for(owner, wait=wait, timeout=timeout),
+            undo=lambda is_held: lock.release() if is_held else None,
+        )
 
     def release(self) -> None:
         """Release the lock. This is harmless if it was lost or the node is closed.
@@ -107,7 +119,8 @@ class Lock:
         self._loop.run(self._lock.check)
 
     def __enter__(self) -> Self:
-        self._loop.run(self._lock._enter_block, current_thread())
+        loop, lock = self._binding.get()
+        loop.run(lock._enter_block, current_thread(), undo=lambda _: lock.release())
         return self
 
     def __exit__(
@@ -122,6 +135,8 @@ class Lock:
 
     def _release(self) -> str:
         """Release the lock. Return the reason if it had already been lost, or "" otherwise."""
+        if self._binding.is_inherited:
+            return ""
         reason = "its node was closed" if self.token else ""
 
         async def release() -> None:
@@ -142,9 +157,8 @@ class Barrier:
         >>> node.barrier("loaded", parties=1).wait()
     """
 
-    def __init__(self, loop: LoopThread, barrier: barriers.Barrier) -> None:
-        self._loop = loop
-        self._barrier = barrier
+    def __init__(self, binding: Binding[barriers.Barrier]) -> None:
+        self._binding = binding
 
     def wait(self) -> None:
         """Block until the required number of parties are waiting at the barrier.
@@ -154,4 +168,5 @@ class Barrier:
             ConnectionLost: If the node is closed.
             UsageError: If the parties that are already waiting expect another number of parties.
         """
-        self._loop.run(self._barrier.wait)
+        loop, barrier = self._binding.get()
+        loop.run(barrier.wait)

@@ -9,19 +9,30 @@ the loop.
 from __future__ import annotations
 
 import asyncio
+import atexit
+import os
+import selectors
+import sys
 import threading
+from _thread import LockType
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import CancelledError, Future
-from contextlib import contextmanager, suppress
-from selectors import EpollSelector, SelectorKey
-from typing import Any, TypeVar, TypeVarTuple
+from contextlib import AbstractContextManager, suppress
+from typing import Any, Final, TypeVar, TypeVarTuple
 
-from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
-from unisono._client.sync.deadline import current_deadline
+from unisono._base.errors import ClusterTimeout, ConnectionLost, UnisonoError, UsageError
+from unisono._client.sync import native
+from unisono._client.sync.deadline import current_deadline, timeout
 from unisono._os import forks
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+EXIT_SECONDS_MAX: Final = 3.0
+"""How long an exiting process waits for each node that it has not closed."""
+FORK_SECONDS_MAX: Final = 2.0
+"""How long a fork waits for the end of the loop's iteration."""
+_MISSING: Final = object()
+_FORKED: Final = "The call belongs to the parent process: open a new node after fork()"
 
 
 class _FairLock:
@@ -30,106 +41,178 @@ class _FairLock:
     It is reentrant, so that a signal handler can read an object in the middle of a call.
     """
 
-    __slots__ = ("_gate", "_owner")
+    __slots__ = ("_gate", "_owner", "holders")
 
     def __init__(self) -> None:
-        self._gate = threading.RLock()
-        self._owner = threading.RLock()
+        self._gate = native.new_rlock()
+        self._owner: Any = native.new_rlock()
+        self.holders: list[int] = []
+        """The thread or greenlets that are inside a `with` block."""
 
-    def acquire(self) -> None:
-        with self._gate:
-            self._owner.acquire()
+    def acquire(self, seconds: float = -1) -> bool:
+        if self._owner._is_owned():  # another thread may be waiting for us in the gate
+            return bool(self._owner.acquire())
+        if not self._gate.acquire(timeout=seconds):
+            return False
+        try:
+            return bool(self._owner.acquire(timeout=seconds))
+        finally:
+            self._gate.release()
 
     def release(self) -> None:
         self._owner.release()
 
+    def __enter__(self) -> None:
+        self.acquire()
+        self.holders.append(threading.get_ident())
 
-class _Selector(EpollSelector):
-    """A selector that releases the loop's lock while it waits for I/O."""
+    def __exit__(self, *_exception: object) -> None:
+        self.holders.remove(threading.get_ident())
+        self._owner.release()
 
-    def __init__(self, lock: _FairLock) -> None:
+
+def _create_selector(lock: _FairLock) -> selectors.BaseSelector:
+    """Create the platform's selector, changed to release `lock` while it waits for I/O."""
+
+    class Selector(selectors.DefaultSelector):  # gevent replaces the base class
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            lock.release()
+            try:
+                return super().select(timeout)
+            finally:
+                lock.acquire()
+
+    return Selector()
+
+
+class _Call(native.Wakeup):
+    """A call that is waiting for the loop. It is woken without an outcome if the loop ends."""
+
+    __slots__ = ("convert", "error", "future", "result")
+
+    def __init__(self) -> None:
         super().__init__()
-        self._lock = lock
+        self.convert: Callable[[Any], Any] | None = None
+        self.future: asyncio.Future[Any] | None = None
+        self.result: Any = _MISSING
+        self.error: BaseException | None = None
 
-    def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
-        self._lock.release()
+    def settle(self, future: asyncio.Future[Any]) -> None:
         try:
-            return super().select(timeout)
-        finally:
-            self._lock.acquire()
+            result = future.result()
+            self.result = result if self.convert is None else self.convert(result)
+        except asyncio.CancelledError:
+            pass
+        except BaseException as error:  # noqa: BLE001  # re-raised in the caller
+            self.error = error
+
+    def abandon(self, undo: Callable[[Any], object] | None) -> None:
+        def finish(future: asyncio.Future[Any]) -> None:
+            if undo is not None and not future.cancelled() and future.exception() is None:
+                undo(future.result())
+
+        if self.future is not None:
+            self.future.cancel()
+            self.future.add_done_callback(finish)
 
 
 class LoopThread:
-    """A background thread that runs an event loop until `close` is called."""
+    """A background thread that runs an event loop until `close` is called or the process exits."""
 
-    def __init__(self) -> None:
+    _loop: asyncio.AbstractEventLoop
+    _selector: selectors.BaseSelector
+
+    def __init__(self, goodbye: Callable[[], Awaitable[object]] | None = None) -> None:
+        """Start the thread. `goodbye` runs on the loop if the interpreter exits before `close`."""
+        self.is_forked = False
+        """Whether this is a forked child, in which the thread does not exist."""
+        self._goodbye = goodbye
+        self._exiting_thread = 0
         self._lock = _FairLock()
-        self._loop = asyncio.SelectorEventLoop(_Selector(self._lock))
         self._stop = asyncio.Event()
-        self._is_forked = False
-        self._has_ended = threading.Event()
-        self._awaited: set[Future[Any]] = set()
-        """The futures on which other threads are blocked."""
-        self._reader = 0
-        """The ID of the thread that has paused the loop, or 0."""
-        # A daemon thread, so that the program can exit without calling `close`.
-        self._thread = threading.Thread(target=self._run_loop, name="unisono-loop", daemon=True)
-        self._thread.start()
+        self._has_ended = False
+        self._thread_id = 0
+        self._failure: BaseException | None = None
+        self._calls: dict[_Call, bool] = {}
+        """The calls that are blocked. Whichever thread removes one may wake it."""
+        started = native.new_lock()
+        started.acquire()
         forks.watch(self)
+        # A daemon thread, so that the program can exit without calling `close`.
+        self._thread = native.start_thread(lambda: self._run_loop(started), "unisono-loop")
+        started.acquire()
+        if self._failure is not None:
+            raise self._failure
 
-    def _run_loop(self) -> None:
-        self._lock.acquire()
+    def _run_loop(self, started: LockType) -> None:
+        self._thread_id = native.thread_id()
+        try:
+            self._selector = _create_selector(self._lock)  # under gevent it belongs to this thread
+            self._loop = asyncio.SelectorEventLoop(self._selector)
+            self._lock.acquire()
+            _running.add(self)
+        except Exception as error:  # noqa: BLE001  # re-raised by the constructor
+            self._failure = error
+            return
+        finally:
+            started.release()
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._stop.wait())
         finally:
-            self._has_ended.set()
-            for future in list(self._awaited):
-                future.cancel()
+            _running.discard(self)
+            self._end()
             self._lock.release()
 
-    def run(self, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts) -> T:
-        """Run `work(*arguments)` on the loop, and return its result or raise its exception."""
+    def run(
+        self,
+        work: Callable[[*Ts], Awaitable[T]],
+        *arguments: *Ts,
+        convert: Callable[[T], T] | None = None,
+        undo: Callable[[T], object] | None = None,
+    ) -> T:
+        """Run `work(*arguments)` on the loop, and return its result or raise its exception.
+
+        `convert` is applied to the result while still on the loop. If the caller is interrupted,
+        the work is cancelled, and if it is too late for that, `undo` is called on the loop.
+        """
         self._check_process()
-        if self._has_ended.is_set() or self._loop.is_closed():
+        if self._has_ended or sys.is_finalizing():  # daemon threads no longer run then
             raise ConnectionLost("The node is closed")
         if self._holds_loop:
             problem = "cannot wait for the node from a callback that the node is running"
             raise UsageError(
                 f"{problem}: only read in the callback, and make other calls after it has returned"
             )
-        coroutine = _run_with_deadline(current_deadline(), work, *arguments)
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-        self._awaited.add(future)
-        if self._has_ended.is_set():  # the loop may have ended before it saw this future
-            future.cancel()
+        call = self._add_call()
+        call.convert = convert
         try:
-            return future.result()
-        except CancelledError:
-            raise ConnectionLost("The node was closed during the call") from None
+            if (deadline := current_deadline()) is None:
+                self._schedule(self._start, call, work, arguments)
+            else:
+                self._schedule(self._start, call, _run_until, (deadline, work, *arguments))
+            self._wait(call)
         except BaseException:  # possibly from a signal handler; the caller is no longer waiting
-            future.cancel()
+            self._calls.pop(call, False)
+            self._schedule(call.abandon, undo)
             raise
-        finally:
-            self._awaited.discard(future)
+        self._check_process()
+        if self._exiting_thread not in (0, native.thread_id()):
+            raise SystemExit  # ends a daemon thread without a traceback
+        if call.error is not None:
+            raise call.error
+        if call.result is _MISSING:
+            raise ConnectionLost("The node was closed during the call")
+        result: T = call.result
+        return result
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Suspend the loop for the duration of the block, which must be short and must not block.
+    def paused(self) -> AbstractContextManager[None]:
+        """Suspend the loop for the duration of a `with` block, which must not block for long.
 
         This also works after the loop has ended.
         """
-        if self._holds_loop:
-            yield
-            return
         self._check_process()
-        self._lock.acquire()
-        self._reader = threading.get_ident()
-        try:
-            yield
-        finally:
-            self._reader = 0
-            self._lock.release()
+        return self._lock
 
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
         """Iterate over an asynchronous iterator by running each step on the loop."""
@@ -141,34 +224,89 @@ class LoopThread:
                     return
                 yield item
         finally:
-            if hasattr(source, "aclose"):
+            close = getattr(source, "aclose", None)
+            if close is not None and self._holds_loop:  # the garbage collector runs in any thread
+                self._schedule(self._start, _Call(), close, ())
+            elif close is not None:
                 with suppress(ConnectionLost):
-                    self.run(source.aclose)
+                    self.run(close)
 
     def close(self) -> None:
-        """Stop the loop, cancel its tasks and join the thread. This is idempotent."""
-        if not self._is_forked and self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._stop.set)
+        """Stop the loop, cancel its tasks and wait for the thread. This is idempotent."""
+        if self.is_forked or sys.is_finalizing():
+            return
+        ended = self._add_call()
+        self._schedule(self._stop.set)
+        self._wait(ended)
+        if self._thread is not None:
             self._thread.join()
 
+    def say_goodbye(self) -> None:
+        """Leave cleanly as the interpreter exits, so that nobody has to wait for a timeout."""
+        if self._goodbye is not None:
+            self._exiting_thread = native.thread_id()
+            with suppress(UnisonoError), timeout(EXIT_SECONDS_MAX):
+                self.run(self._goodbye)
+
     def disown(self) -> None:
-        """Record that this is a forked child, in which the thread does not exist."""
-        self._is_forked = True
+        """Fail all calls in a forked child, and keep it away from the parent's selector."""
+        self.is_forked = True
+        _inherited.append(self)
+        _running.discard(self)
+        self._end()
+        if hasattr(self, "_selector"):
+            self._selector.close()
+
+    def _add_call(self) -> _Call:
+        call = _Call()
+        self._calls[call] = True
+        return call
+
+    def _schedule(self, callback: Callable[[*Ts], object], *arguments: *Ts) -> None:
+        if not self._has_ended:
+            with suppress(RuntimeError):  # the loop has just closed, and `_end` follows
+                self._loop.call_soon_threadsafe(callback, *arguments)
+
+    def _wait(self, call: _Call) -> None:
+        if self._has_ended:  # the loop may have ended before it saw this call
+            self._wake(call)
+        call.wait()
+
+    def _start(
+        self, call: _Call, work: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...]
+    ) -> None:
+        def finish(future: asyncio.Future[Any]) -> None:
+            call.settle(future)
+            self._wake(call)
+
+        try:
+            call.future = asyncio.ensure_future(work(*arguments))  # a future needs no task
+        except Exception as error:  # noqa: BLE001  # re-raised in the caller
+            call.error = error
+            self._wake(call)
+        else:
+            call.future.add_done_callback(finish)
+
+    def _wake(self, call: _Call) -> None:
+        if self._calls.pop(call, False):
+            call.send()
+
+    def _end(self) -> None:
+        self._has_ended = True
+        for call in [*self._calls]:
+            self._wake(call)
 
     @property
     def _holds_loop(self) -> bool:
-        """Whether the calling thread is running the loop or has paused it."""
-        return threading.get_ident() in (self._thread.ident, self._reader)
+        """Whether the caller is running the loop or has paused it."""
+        return native.thread_id() == self._thread_id or threading.get_ident() in self._lock.holders
 
     def _check_process(self) -> None:
-        if self._is_forked:
-            problem = "The node belongs to the parent process"
-            raise ConnectionLost(f"{problem}: open a new node after fork()")
+        if self.is_forked:
+            raise ConnectionLost(_FORKED)
 
 
-async def _run_with_deadline(
-    deadline: float | None, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts
-) -> T:
+async def _run_until(deadline: float, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts) -> T:
     scope = asyncio.timeout_at(deadline)
     try:
         async with scope:
@@ -177,3 +315,34 @@ async def _run_with_deadline(
         if scope.expired():
             raise ClusterTimeout("the deadline set by blocking.timeout() has passed") from None
         raise
+
+
+_running: Final[set[LoopThread]] = set()
+_inherited: Final[list[LoopThread]] = []
+"""Kept alive, since collecting their tasks would run the parent's cleanup code in the child."""
+_paused_for_fork: Final[dict[int, list[_FairLock]]] = {}
+
+
+def _pause_for_fork() -> None:
+    """Keep the child from inheriting a half-finished import, or a socket that is not yet known."""
+    locks = [each._lock for each in [*_running]]
+    _paused_for_fork[native.thread_id()] = [x for x in locks if x.acquire(FORK_SECONDS_MAX)]
+
+
+def _resume_after_fork() -> None:
+    for lock in _paused_for_fork.pop(native.thread_id(), ()):
+        lock.release()
+
+
+@atexit.register
+def _say_goodbye() -> None:
+    for each in [*_running]:
+        each.say_goodbye()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_pause_for_fork,
+        after_in_parent=_resume_after_fork,
+        after_in_child=_paused_for_fork.clear,
+    )

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, TypedDict, Unpack, overload
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from unisono._base.limits import GRACE_SECONDS
 from unisono._client.member_options import reject_file_argument
+from unisono._client.sync.binding import Binding
 
 if TYPE_CHECKING:
     from unisono._client.aio.object_api import ObjectApi as AsyncioObjectApi
@@ -29,6 +30,9 @@ class _Options(TypedDict, total=False):
     writes: Writes
     watch: Watch | None
     verify_replay: bool
+
+
+T = TypeVar("T")
 
 
 class ObjectApi(ABC):
@@ -99,11 +103,13 @@ class ObjectApi(ABC):
 
         if file is not None:
             reject_file_argument()
-        loop, node = self._open_async_node()
-        return loop.run(
-            lambda: open_proxy(
-                loop, node, name, kind, writes=writes, watch=watch, verify_replay=verify_replay
-            )
+        return open_proxy(
+            self._open_async_node,
+            name,
+            kind,
+            writes=writes,
+            watch=watch,
+            verify_replay=verify_replay,
         )
 
     def lock(
@@ -134,8 +140,11 @@ class ObjectApi(ABC):
         """
         from unisono._client.sync.locks import Lock
 
-        loop, node = self._open_async_node()
-        return Lock(loop, node.lock(name, shared=shared, ttl=ttl, lease=lease, grace=grace))
+        return Lock(
+            self._bind(
+                lambda node: node.lock(name, shared=shared, ttl=ttl, lease=lease, grace=grace)
+            )
+        )
 
     def semaphore(
         self,
@@ -166,8 +175,11 @@ class ObjectApi(ABC):
         """
         from unisono._client.sync.locks import Lock
 
-        loop, node = self._open_async_node()
-        return Lock(loop, node.semaphore(name, permits, ttl=ttl, lease=lease, grace=grace))
+        return Lock(
+            self._bind(
+                lambda node: node.semaphore(name, permits, ttl=ttl, lease=lease, grace=grace)
+            )
+        )
 
     def locks(self, prefix: str = "") -> list[LockInfo]:
         """List the locks and semaphores that are held or awaited, sorted by name.
@@ -282,8 +294,10 @@ class ObjectApi(ABC):
         """
         from unisono._client.sync.locks import Barrier
 
-        loop, node = self._open_async_node()
-        return Barrier(loop, node.barrier(name, parties))
+        return Barrier(self._bind(lambda node: node.barrier(name, parties)))
+
+    def _bind(self, create: Callable[[AsyncioObjectApi], T]) -> Binding[T]:
+        return Binding(self._open_async_node, lambda _, node: create(node))
 
     @abstractmethod
     def _open_async_node(self) -> tuple[LoopThread, AsyncioObjectApi]:

@@ -222,7 +222,8 @@ class Node(node.Node, ObjectApi):
 
         with self._start_lock:
             if self._background is None:
-                node, loop = self._create_async_node(), LoopThread()
+                node = self._create_async_node()
+                loop = LoopThread(lambda: node.__aexit__(None, None, None))
                 try:
                     loop.run(node.open)
                 except BaseException:

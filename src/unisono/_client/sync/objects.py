@@ -21,8 +21,19 @@ from contextlib import AbstractAsyncContextManager
 from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Self,
+    TypeVar,
+    get_origin,
+)
 
+from unisono._client.sync.binding import Binding
 from unisono.replicated._core.plain_values import ATOMS
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
@@ -61,10 +72,8 @@ class ObjectProxy(Generic[S]):
         1
     """
 
-    __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_manager")
-    _unisono_loop: LoopThread
-    _unisono_object: S
-    _unisono_manager: ReplicatedContextManager[Any]
+    __slots__ = ("_unisono_binding",)
+    _unisono_binding: Binding[tuple[S, ReplicatedContextManager[Any]]]
 
     def __enter__(self) -> Self:
         return self
@@ -75,41 +84,48 @@ class ObjectProxy(Generic[S]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._unisono_loop.run(self._unisono_manager.close)
+        if not self._unisono_binding.is_inherited:
+            loop, (_, manager) = self._unisono_binding.get()
+            loop.run(manager.__aexit__, None, None, None)
 
     def __getattr__(self, name: str) -> Any:
         # the proxy is uninitialised, for example during copy.copy()
         if name in ObjectProxy.__slots__:
             raise AttributeError(name)
-        with self._unisono_loop.paused():
-            attribute = getattr(self._unisono_object, name)
+        loop, (target, _) = self._unisono_binding.get()
+        with loop.paused():
+            attribute = getattr(target, name)
             if not callable(attribute):
                 return self._unisono_detach(attribute)
+        # The method is looked up again at each call, which may be in a forked child.
+        method = partial(_invoke, name)
         if _returns_awaitable(getattr(attribute, "__func__", None)):
-            return partial(self._unisono_call, attribute)
-        return partial(self._unisono_read, attribute)
+            return partial(self._unisono_call, method)
+        return partial(self._unisono_read, method)
 
     def __repr__(self) -> str:
-        with self._unisono_loop.paused():
-            return repr(self._unisono_object)
+        loop, (target, _) = self._unisono_binding.get()
+        with loop.paused():
+            return repr(target)
 
     def __setattr__(self, name: str, value: object) -> None:
-        with self._unisono_loop.paused():
-            # the object raises an error that explains the problem
-            setattr(self._unisono_object, name, value)
+        loop, (target, _) = self._unisono_binding.get()
+        with loop.paused():
+            setattr(target, name, value)  # the object raises an error that explains the problem
 
     def _unisono_call(self, method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-        async def run() -> Any:
-            return self._unisono_detach(await method(*arguments, **keywords))
-
-        return self._unisono_loop.run(run)
+        loop, (target, _) = self._unisono_binding.get()
+        return loop.run(
+            lambda: method(target, *arguments, **keywords), convert=self._unisono_detach
+        )
 
     def _unisono_read(self, method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-        with self._unisono_loop.paused():
-            result = method(*arguments, **keywords)
+        loop, (target, _) = self._unisono_binding.get()
+        with loop.paused():
+            result = method(target, *arguments, **keywords)
             if type(result) in ATOMS or not isinstance(result, Awaitable):
                 return self._unisono_detach(result)
-        return self._unisono_call(lambda: result)
+        return loop.run(lambda: result, convert=self._unisono_detach)
 
     def _unisono_detach(self, value: Any) -> Any:
         """Return a copy of `value` that later commands cannot change.
@@ -118,13 +134,18 @@ class ObjectProxy(Generic[S]):
         """
         if type(value) in ATOMS:
             return value
-        if value is self._unisono_object:
+        loop, (target, _) = self._unisono_binding.get()
+        if value is target:
             return self
         if isinstance(value, AsyncIterator):
-            return self._unisono_loop.iterate(value)
+            return loop.iterate(value)
         if isinstance(value, AbstractAsyncContextManager):
-            return _BlockingContext(self, value)
+            return _BlockingContext(loop, value, self._unisono_detach)
         return _copy(value)
+
+
+def _invoke(name: str, target: object, /, *arguments: Any, **keywords: Any) -> Any:
+    return getattr(target, name)(*arguments, **keywords)
 
 
 def call(
@@ -147,7 +168,7 @@ def call(
     Returns:
         The method's result. Its exceptions propagate to the caller.
     """
-    result: R = proxy._unisono_call(method, proxy._unisono_object, *arguments, **keywords)
+    result: R = proxy._unisono_call(method, *arguments, **keywords)
     return result
 
 
@@ -161,22 +182,30 @@ def read(proxy: ObjectProxy[S], function: Callable[[S], R], /) -> R:
     Returns:
         A copy of the function's result.
     """
-    result: R = proxy._unisono_read(function, proxy._unisono_object)
+    result: R = proxy._unisono_read(function)
     return result
 
 
 class _BlockingContext:
     """An asynchronous context manager that is entered and left on the background loop."""
 
-    def __init__(self, proxy: ObjectProxy[Any], manager: AbstractAsyncContextManager[Any]) -> None:
-        self._proxy = proxy
+    def __init__(
+        self,
+        loop: LoopThread,
+        manager: AbstractAsyncContextManager[Any],
+        detach: Callable[[Any], Any],
+    ) -> None:
+        self._loop = loop
         self._manager = manager
+        self._detach = detach
 
     def __enter__(self) -> Any:
-        return self._proxy._unisono_call(self._manager.__aenter__)
+        return self._loop.run(self._manager.__aenter__, convert=self._detach)
 
-    def __exit__(self, *error: object) -> Any:
-        return self._proxy._unisono_call(self._manager.__aexit__, *error)
+    def __exit__(self, *error: Any) -> Any:
+        if self._loop.is_forked:  # the block belongs to the parent
+            return None
+        return self._loop.run(self._manager.__aexit__, *error)
 
 
 @lru_cache(maxsize=1024)
@@ -208,6 +237,7 @@ def _copy(value: Any) -> Any:
     return value
 
 
+@lru_cache(maxsize=1024)
 def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy[Any]]:
     """Create a proxy class that forwards special methods, which Python looks up on the type."""
 
@@ -225,13 +255,20 @@ def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy[Any]]:
     return type(cls.__name__, (ObjectProxy,), {"__slots__": (), "__doc__": cls.__doc__} | methods)
 
 
-async def open_proxy(
-    loop: LoopThread, node: ObjectApi, name: str | bytes, cls: type[Replicated], **options: Any
+def open_proxy(
+    open_node: Callable[[], tuple[LoopThread, ObjectApi]],
+    name: str | bytes,
+    cls: type[Replicated],
+    **options: Any,
 ) -> ObjectProxy[Any]:
     """Open a replicated object on the background loop and return its proxy."""
-    manager = node.replicated(name, cls, **options)
-    attribute = await manager
-    proxy = object.__new__(_proxy_class(type(attribute)))
-    for slot, value in zip(ObjectProxy.__slots__, (loop, attribute, manager), strict=True):
-        object.__setattr__(proxy, slot, value)
+
+    async def open_object(node: ObjectApi) -> tuple[Replicated, ReplicatedContextManager[Any]]:
+        manager = node.replicated(name, cls, **options)
+        return await manager, manager
+
+    binding = Binding(open_node, lambda loop, node: loop.run(open_object, node))
+    origin: Any = get_origin(cls) or cls
+    proxy = object.__new__(_proxy_class(origin))
+    object.__setattr__(proxy, "_unisono_binding", binding)
     return proxy

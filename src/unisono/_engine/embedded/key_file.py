@@ -4,6 +4,8 @@ If several processes start concurrently, one of them creates the key and all of 
 the owner can read the file.
 """
 
+import base64
+import binascii
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -32,6 +34,11 @@ def choose_key(key: bytes | str | None, key_file: object) -> bytes:
         source, key = KEY_VARIABLE, os.environ.get(KEY_VARIABLE)
         if not key:
             return b""
+        if key.startswith("base64:"):  # a variable cannot hold a null byte
+            try:
+                key = base64.b64decode(os.fsencode(key.removeprefix("base64:")), validate=True)
+            except binascii.Error as error:
+                raise UsageError(f"{source} is not valid Base64: {error}") from None
     secret = expand_hex_key(os.fsencode(key))
     if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
         raise UsageError(

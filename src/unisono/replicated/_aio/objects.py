@@ -53,7 +53,7 @@ class ReplicatedContextManager(Generic[S]):
     """The result of `Node.replicated`: an awaitable that is also an async context manager.
 
     If awaited, the object stays open until its node is closed. With `async with`, it is closed at
-    the end of the block.
+    the end of the block, unless it has also been opened elsewhere and is still in use there.
     """
 
     def __init__(
@@ -83,6 +83,10 @@ class ReplicatedContextManager(Generic[S]):
         self._handle: Handle[S] | None = None
         self._task: asyncio.Task[None] | None = None
         self._opening: asyncio.Task[S] | None = None
+        self._ready: asyncio.Future[S] | None = None
+        self._owner: ReplicatedContextManager[S] | None = None
+        """The instance that has opened the object, for as long as this one is using it."""
+        self._users = 0
 
     if not TYPE_CHECKING:
 
@@ -102,7 +106,7 @@ class ReplicatedContextManager(Generic[S]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self.close()
+        await self._release()
 
     @property
     def has_ended(self) -> bool:
@@ -113,6 +117,7 @@ class ReplicatedContextManager(Generic[S]):
         """Close the object, after giving its pending commands a moment to complete."""
         if self._task is None or self._opening is None:
             return
+        self._users = 0
         try:
             if self._handle is not None:
                 await self._handle.settle()
@@ -129,25 +134,52 @@ class ReplicatedContextManager(Generic[S]):
             self._handle.disown()
 
     async def _open(self) -> S:
-        if self._task is not None:
+        if self._ready is not None:
             raise UsageError(f"cannot open {self.name!r} twice: call node.replicated() again")
+        owner = self._owner = await self._find_owner() or self._start()
+        owner._users += 1
+        assert owner._ready is not None
+        self._ready = owner._ready
+        try:
+            return await asyncio.shield(self._ready)
+        except asyncio.CancelledError:
+            await self._release()
+            raise
+
+    async def _release(self) -> None:
+        owner, self._owner = self._owner, None
+        if owner is not None:
+            owner._users -= 1
+            if owner._users <= 0:
+                await owner.close()
+
+    async def _find_owner(self) -> ReplicatedContextManager[S] | None:
+        """Return the instance that has the object open, after waiting for one that is closing."""
         while other := next((each for each in self._node._objects if each.name == self.name), None):
-            if not other.has_ended:
-                name = self.name.decode(errors="replace")
+            assert isinstance(other, ReplicatedContextManager)
+            if other.has_ended or other._users <= 0:
+                await other.close()
+            elif other._settings == self._settings:
+                return other
+            else:
                 raise UsageError(
-                    f"object {name!r} is already open on this node: reuse the existing object"
+                    f"object {self.name.decode(errors='replace')!r} is already open on this node "
+                    "with another class, `writes` or `watch`: pass the same arguments"
                 )
-            await other.close()
-        ready: asyncio.Future[S] = asyncio.get_running_loop().create_future()
+        return None
+
+    @property
+    def _settings(self) -> tuple[object, ...]:
+        return self._cls, self._type_arguments, self._is_mergeable, self._watch
+
+    def _start(self) -> ReplicatedContextManager[S]:
+        self._ready = asyncio.get_running_loop().create_future()
+        self._ready.add_done_callback(asyncio.Future.exception)  # all users may have given up
         self._opening = asyncio.create_task(self._create_handle())
-        self._task = asyncio.create_task(self._run(self._opening, ready))
+        self._task = asyncio.create_task(self._run(self._opening, self._ready))
         forks.watch(self)
         self._node._objects.add(self)
-        try:
-            return await ready
-        except asyncio.CancelledError:
-            await self.close()
-            raise
+        return self
 
     async def _create_handle(self) -> S:
         session = await self._open_session()

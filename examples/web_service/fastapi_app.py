@@ -1,0 +1,30 @@
+"""The service in FastAPI: `uvicorn --workers 4 fastapi_app:app`."""
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from fastapi import FastAPI, Request
+from state import CLUSTER, visit
+
+import unisono
+from unisono.replicated import Counter
+
+
+@asynccontextmanager
+async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Counter]]:
+    async with unisono.shared("shop", **CLUSTER) as node:
+        yield {"visits": await node.replicated("visits", Counter)}
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/async")
+async def on_the_loop(request: Request) -> dict[str, int]:
+    return {"visit": await request.state.visits.add(), "worker": os.getpid()}
+
+
+@app.get("/")
+def in_a_thread(seconds: float = 0) -> dict[str, int]:
+    return visit(seconds)

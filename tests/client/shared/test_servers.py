@@ -1,0 +1,219 @@
+"""The application in examples/web_service under real servers."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from tests.client.shared.host import SECONDS_MAX, Host, open_host, wait_for
+from tests.support.loopback import LOOP
+
+EXAMPLE = Path(__file__).parents[3] / "examples" / "web_service"
+FRAMEWORKS = ("celery==5.7.0", "django==5.2.20", "fastapi==0.168.5", "flask==3.1.3")
+SERVERS = ("uvicorn==0.58.0",)
+
+
+class Site:
+    """A copy of the example on one host. `numbers` holds the count that each visit has returned."""
+
+    def __init__(self, host: Host) -> None:
+        shutil.copytree(EXAMPLE, host.directory, dirs_exist_ok=True)
+        self.host = host
+        self.numbers: list[int] = []
+        with socket.create_server((f"{LOOP}.79.1", 0)) as probe:
+            self.ip, self.port = probe.getsockname()
+        self.address = f"{self.ip}:{self.port}"
+
+    def start(self, *arguments: str) -> None:
+        self.server = self.host.start(*arguments)
+        wait_for(self._is_listening)
+
+    def start_gunicorn(self, *options: str) -> None:
+        self.start("-m", "gunicorn", "-b", self.address, "-w2", *options, "wsgi_app:app")
+
+    def visit(self, path: str = "/") -> int:
+        """Make a request, and return the ID of the process that has answered."""
+        with closing(HTTPConnection(self.address, timeout=SECONDS_MAX)) as connection:
+            connection.request("GET", path)
+            answer = json.loads(connection.getresponse().read())
+        self.numbers.append(answer["visit"])
+        return answer["worker"]
+
+    def visit_workers(self, count: int, path: str = "/", old: frozenset[int] = frozenset()):
+        """Make concurrent requests until `count` processes outside `old` have answered."""
+        workers: set[int] = set()
+        with ThreadPoolExecutor(8) as pool:
+            wait_for(
+                lambda: (
+                    workers.update(pool.map(self.visit, [path] * 16)) or len(workers - old) >= count
+                )
+            )
+        return frozenset(workers - old)
+
+    def begin_slow_visit(self, pool: ThreadPoolExecutor, seconds: float) -> Future[int]:
+        """Return once the handler has begun to block, which leaves a gap in the numbers."""
+        slow = pool.submit(self.visit, f"/?seconds={seconds}")
+        wait_for(lambda: self.visit() and (slow.done() or not self.is_exact))
+        return slow
+
+    @property
+    def is_exact(self) -> bool:
+        return sorted(self.numbers) == [*range(1, len(self.numbers) + 1)]
+
+    def _is_listening(self) -> bool:
+        assert self.server.poll() is None
+        with socket.socket() as probe:
+            return probe.connect_ex((self.ip, self.port)) == 0
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with open_host(tmp_path) as host:
+        yield Site(host)
+
+
+@pytest.fixture(scope="module")
+def frameworks(tmp_path_factory: pytest.TempPathFactory) -> str:
+    target = str(tmp_path_factory.mktemp("frameworks"))
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
+    subprocess.run([*install, target, *FRAMEWORKS, *SERVERS], check=True)
+    return target
+
+
+@pytest.fixture
+def framework_site(site: Site, frameworks: str) -> Site:
+    site.host.environment["PYTHONPATH"] = frameworks
+    return site
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param("", marks=pytest.mark.long, id="sync"),
+        pytest.param("--preload", marks=pytest.mark.slow),
+        pytest.param("--threads 4", marks=pytest.mark.slow),
+        pytest.param("-k gevent", marks=pytest.mark.slow),
+        pytest.param("-k gevent --preload", marks=pytest.mark.slow),
+    ],
+)
+def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site, options: str):
+    site.start_gunicorn(*options.split())
+    old = site.visit_workers(2)
+    [member] = site.host.members()
+    with ThreadPoolExecutor() as pool:
+        slow = site.begin_slow_visit(pool, 1)
+        site.server.send_signal(signal.SIGHUP)
+        assert slow.result() in old
+    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in old))
+    site.visit_workers(2, old=old)
+    site.server.terminate()
+    assert site.server.wait(SECONDS_MAX) == 0
+    assert site.is_exact
+    assert site.host.members() == [member]
+    socket.create_server((site.ip, site.port)).close()  # the member has not inherited the port
+
+
+@pytest.mark.slow
+def test_uvicorn_workers_share_one_member(framework_site: Site) -> None:
+    site = framework_site
+    options = f"--host {site.ip} --port {site.port} --workers 4 --timeout-worker-healthcheck 60"
+    site.start("-m", "uvicorn", *options.split(), "--no-access-log", "fastapi_app:app")
+    site.visit_workers(4, "/?seconds=0.01")
+    site.visit_workers(2, "/async")
+    assert site.is_exact
+    assert len(site.host.members()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command",
+    [
+        "-m flask --app flask_app run --debug --host {0.ip} --port {0.port}",
+        "django_app.py runserver {0.address}",
+    ],
+    ids=["flask", "django"],
+)
+def test_development_server_keeps_the_count_across_an_edit(framework_site: Site, command: str):
+    site = framework_site
+    site.start(*command.format(site).split())
+    [old] = site.visit_workers(1)
+    [member] = site.host.members()
+
+    def edit() -> bool:
+        (site.host.directory / "state.py").touch()
+        return not Path(f"/proc/{old}").exists()
+
+    wait_for(edit)
+    wait_for(site._is_listening)
+    site.visit_workers(1, old=frozenset([old]))
+    assert site.is_exact
+    assert site.host.members() == [member]
+
+
+@pytest.mark.slow
+def test_celery_children_share_one_member(framework_site: Site) -> None:
+    """Celery imports the tasks before it forks, and here replaces each child after five tasks."""
+    host = framework_site.host
+    host.start("-m", "celery", "-A", "tasks", "worker", "-c2", "--max-tasks-per-child=5")
+    caller = host.start(
+        "-c",
+        "import json, tasks\n"
+        "print(json.dumps([tasks.count_visit.delay().get(interval=0.05) for _ in range(20)]))",
+        stdout=subprocess.PIPE,
+    )
+    answers = json.loads(caller.communicate(timeout=SECONDS_MAX)[0])
+    assert [each["visit"] for each in answers] == [*range(1, 21)]
+    assert len({each["worker"] for each in answers}) >= 4
+    assert len(host.members()) == 1
+
+
+@pytest.mark.slow
+def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: Path) -> None:
+    """The worker is also suspended, so not even its background thread runs during the writes."""
+    peers = [f"{LOOP}.79.{number}:17900" for number in (1, 2, 3)]
+    with ExitStack() as stack:
+        sites = [Site(stack.enter_context(open_host(tmp_path / name))) for name in "abc"]
+        for site, own in zip(sites, peers, strict=True):
+            site.numbers = sites[0].numbers
+            site.host.environment |= {
+                "SHOP_PEERS": " ".join(peers),
+                "SHOP_LISTEN": own,
+                "SHOP_KEY_FILE": str(tmp_path / "shop.key"),
+            }
+            site.start_gunicorn("--timeout=0")
+        workers = [site.visit_workers(2) for site in sites]
+        with ThreadPoolExecutor() as pool:
+            slow = sites[0].begin_slow_visit(pool, 5)
+            [blocked] = workers[0] - {sites[0].visit()}
+            os.kill(blocked, signal.SIGSTOP)
+            try:
+                slowest = _visit_in_turn(sites, 5)
+                assert not slow.done()
+            finally:
+                os.kill(blocked, signal.SIGCONT)
+            assert slow.result() == blocked
+        print(f"slowest request beside the blocked handler: {slowest:.3f} s")
+        sites[0].visit_workers(2)
+        assert sites[0].is_exact
+        assert [len(site.host.members()) for site in sites] == [1, 1, 1]
+
+
+def _visit_in_turn(sites: list[Site], seconds: float) -> float:
+    slowest, end = 0.0, time.monotonic() + seconds
+    while time.monotonic() < end:
+        for site in sites:
+            began = time.monotonic()
+            site.visit()
+            slowest = max(slowest, time.monotonic() - began)
+    return slowest
