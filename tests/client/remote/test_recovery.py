@@ -83,6 +83,29 @@ def test_client_leaves_a_member_whose_daemon_hangs() -> None:
     cluster.run(main(), hours=0.1)
 
 
+def test_early_failures_do_not_slow_down_a_later_failover() -> None:
+    cluster = Cluster(2)
+    members = Members(cluster)
+
+    async def program(_process: object) -> None:
+        async with unisono.client("node1:7000", "nowhere:7000") as client:
+            visits = await client.replicated("visits", Counter)
+            cluster.partition([1], [2])
+            result = visits.add()
+            await asyncio.sleep(2)
+            assert not client.is_synced
+            cluster.heal()
+            assert await result == 1
+
+    async def main() -> None:
+        process = cluster.spawn(2, program)
+        await asyncio.sleep(2)
+        members.start()
+        await process.wait()
+
+    cluster.run(main(), hours=0.1)
+
+
 def test_reservation_of_a_killed_client_is_released() -> None:
     cluster = Cluster(1)
     members = Members(cluster)

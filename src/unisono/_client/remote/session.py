@@ -35,7 +35,7 @@ from unisono.replicated._protocol import snapshot
 from unisono.replicated._protocol.client import Client, CommitCallback
 
 DIAL_SECONDS_MAX: Final = 2.0
-TIMEOUT_FACTOR_MAX: Final = 8
+TIMEOUT_FACTOR_MAX: Final = 4
 """The timeouts double after each round in vain, so that a crowd does not keep members too busy."""
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 1.0
@@ -228,7 +228,7 @@ class RemoteSession(Session):
             for attempt, address in enumerate(cycle(self._addresses), 1):
                 self.address = address
                 if await self._use_member(attempt):
-                    delay, failures, self._timeout_factor = RETRY_SECONDS_MIN, 0, 1
+                    delay, failures = RETRY_SECONDS_MIN, 0
                 if self._is_stopping:
                     return
                 failures += 1
@@ -266,7 +266,7 @@ class RemoteSession(Session):
 
     async def _supervise(self, link: Link) -> None:
         """Ping the member while it is quiet, and close the link if it stays so or cannot commit."""
-        monitor = MemberMonitor(self._timeout_factor, has_alternative=len(self._addresses) > 1)
+        monitor = MemberMonitor(has_alternative=len(self._addresses) > 1)
         while link.is_open:
             version, answers = link.core.version, self._answers
             self._is_idle = self.is_synced and not (self._is_waiting or monitor.silent_ticks)
@@ -278,7 +278,10 @@ class RemoteSession(Session):
             is_silent = version == link.core.version
             is_stalled = answers == self._answers and (self._is_waiting or not self._welcome)
             if reason := monitor.tick(
-                self.status.problem, is_silent=is_silent, is_stalled=is_stalled
+                self.status.problem,
+                self._timeout_factor,
+                is_silent=is_silent,
+                is_stalled=is_stalled,
             ):
                 link.close(reason)
             elif monitor.silent_ticks <= 1:  # the member needs heartbeats even while it is sending
@@ -368,6 +371,7 @@ class RemoteSession(Session):
             requests.start_view(snapshot.Session(0, 0))
         requests.start_view(snapshot.Session(welcome.number, welcome.registered))
         self._is_session_lost, self._is_attached, self._is_resuming = False, True, True
+        self._timeout_factor = 1
         self._problems.clear()
         waiting = len(requests.pending)
         self._on_event(Synced((), 0))
