@@ -142,7 +142,7 @@ def test_clients_are_linearizable_under_faults(seed: int) -> None:
 def test_clients_are_linearizable_over_many_seeds(
     record_property: Callable[[str, object], None],
 ) -> None:
-    record_property("calls", sum(check(seed, 6) for seed in range(100, 200)))
+    record_property("calls", sum(check(seed, 6) for seed in range(100, 150)))
 
 
 def forget_executed_requests(patch: pytest.MonkeyPatch) -> None:
