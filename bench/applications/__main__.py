@@ -63,7 +63,7 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
         if any("lock" in row.name for row in rows):
             for system in systems.values():
                 system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
-        seconds = options.seconds or (1.5 if table == "members" else 0.6)
+        seconds = options.seconds or (1.5 if table == "members" else 0.5)
         return {row.name: measure_row(row, systems, seconds, options.repeats) for row in rows}
 
 
