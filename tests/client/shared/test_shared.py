@@ -95,6 +95,17 @@ def test_clients_replace_an_older_member_and_restart_a_killed_one(host: Host) ->
             assert "--failover-timeout=1.0" in Path(f"/proc/{third}/cmdline").read_text()
 
 
+@pytest.mark.slow
+def test_older_client_restarts_its_member_if_the_replacement_fails(host: Host) -> None:
+    common = {"data_dir": host.directory / "data", **PATIENT}
+    with blocking.shared("shop", **common) as old:
+        visits = old.replicated("visits", Counter)
+        assert visits.add() == 1
+        with pytest.raises(ConfigError, match=r"cannot start.*hexadecimal"):
+            blocking.shared("shop", key="short", generation=1, **common).open()
+        assert visits.add() == 2
+
+
 @pytest.mark.long
 def test_open_objects_start_empty_after_the_only_copy_is_lost(host: Host) -> None:
     with blocking.shared("shop", **PATIENT) as client, blocking.timeout(100):
