@@ -139,6 +139,9 @@ class Dict(Protocol[K, V]):
     def watch(self, prefix: str = "", *, after: int | None = None) -> Iterator[KeyEvent[K, V]]:
         """Return an iterator over the changes of the keys that start with `prefix`."""
 
+    def history(self, prefix: str = "", *, after: int) -> list[KeyEvent[K, V]]:
+        """Return the changes that `watch` would yield without waiting, for callers that poll."""
+
     def keys(self) -> KeysView[K]:
         """Return a view of the local replica's keys, in the order of their creation."""
 

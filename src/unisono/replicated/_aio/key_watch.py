@@ -12,9 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final, Generic, Self, TypeVar
 
-from unisono._base.errors import Compacted
 from unisono.replicated._core.keys.history import EventGroup, RawEvent, Revisioned
-from unisono.replicated._core.keys.records import has_prefix
 
 T = TypeVar("T")
 
@@ -124,15 +122,7 @@ class KeyWatch(Generic[T]):
         self._after = max(self._after, revision)
 
     def _read_group(self) -> None:
-        after, source = self._after, self._watches.source
-        if source._is_compacted(after):
-            raise Compacted(
-                f"the changes after revision {after} are no longer available (the history starts "
-                f"after {source._compacted}): read the keys again, and watch from there"
-            )
-        group = self._watches.read(after)
-        for event in group.list_events():
-            _, key, _, revision = event
-            if revision > after and has_prefix(key, self._prefix):
-                self._ready.append(event)
+        self._watches.source._require_history(self._after)
+        group = self._watches.read(self._after)
+        self._ready += group.select(self._prefix, self._after)
         self._after = group.last

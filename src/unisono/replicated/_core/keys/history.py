@@ -2,6 +2,8 @@
 
 from typing import Any, Final, Literal, NamedTuple
 
+from unisono._base.errors import Compacted
+from unisono.replicated._core.keys.records import has_prefix
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
 from unisono.replicated._core.plain_values import decode_unchecked, encode_plain
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_BYTES_MIN
@@ -33,6 +35,11 @@ class EventGroup(NamedTuple):
         puts = enumerate(zip(self.keys, self.values, strict=True))
         events += [("put", key, value, self.first + step * number) for number, (key, value) in puts]
         return events
+
+    def select(self, prefix: str, after: int) -> list[RawEvent]:
+        """Return the events that follow revision `after` and whose keys start with `prefix`."""
+        events = self.list_events()
+        return [event for event in events if event[3] > after and has_prefix(event[1], prefix)]
 
 
 class Revisioned(ObservedRemoveMap):
@@ -102,6 +109,13 @@ class Revisioned(ObservedRemoveMap):
     def _is_compacted(self, after: int) -> bool:
         """Return True if some of the events that follow revision `after` are no longer known."""
         return after < self._compacted and not (after == 0 and self._has_all_events)
+
+    def _require_history(self, after: int) -> None:
+        if self._is_compacted(after):
+            raise Compacted(
+                f"the changes after revision {after} are no longer available (the history starts "
+                f"after {self._compacted}): read the keys again, and watch from there"
+            )
 
     def _find_group(self, after: int) -> int:
         """Return the first revision of the group with the next event, which must be known."""

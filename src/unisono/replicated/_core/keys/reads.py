@@ -101,6 +101,28 @@ class Reads(Commands, Generic[K, V]):
         validate_number("after", after, 0)
         return self._services.watch(check_prefix(prefix), after, self._make_event)
 
+    def history(self, prefix: str = "", *, after: int) -> list[KeyEvent[K, V]]:
+        """Return the changes that `watch` would yield without waiting, for callers that poll.
+
+        Args:
+            prefix: Selects the same keys as in `prefix`.
+            after: The last revision that the caller has seen.
+
+        Raises:
+            Compacted: If the history no longer goes back far enough.
+            UsageError: If the object has `writes="always"`.
+        """
+        self._refuse_if_mergeable("history()")
+        validate_number("after", after, 0)
+        check_prefix(prefix)
+        events: list[RawEvent] = []
+        while after < self._revision:
+            self._require_history(after)
+            group = self._read_group(self._find_group(after))
+            events += group.select(prefix, after)
+            after = group.last
+        return [*map(self._make_event, events)]
+
     def _make_event(self, event: RawEvent) -> KeyEvent[K, V]:
         link, (kind, key, data, revision) = self._link, event
         value = None if data is None else link.codec.decode(data)
