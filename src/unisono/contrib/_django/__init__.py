@@ -1,0 +1,1 @@
+"""The parts of the Django cache backend that do not need Django."""

@@ -1,0 +1,21 @@
+"""Translation of Unisono's exceptions into those that tooz's callers expect."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tooz import coordination
+
+from unisono import blocking
+
+
+@contextmanager
+def translated() -> Iterator[None]:
+    """Raise a `ToozError` in place of any `UnisonoError` from the block."""
+    try:
+        yield
+    except blocking.ClusterTimeout as error:
+        raise coordination.OperationTimedOut(str(error), cause=error) from error
+    except blocking.ConnectionLost as error:
+        raise coordination.ToozConnectionError(str(error), cause=error) from error
+    except blocking.UnisonoError as error:
+        raise coordination.ToozError(str(error), cause=error) from error

@@ -1,0 +1,199 @@
+"""A Django cache backend. Install it with `pip install unisono[django]`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
+
+from unisono import blocking
+from unisono.contrib._django.connections import close_connections, use_connection
+from unisono.contrib._django.store import Store, decode, encode
+
+__all__ = ["UnisonoCache", "close_connections"]
+
+_TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
+"""The longest TTL that a `Dict` accepts. A longer timeout means no expiry."""
+_DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
+    "CREDENTIALS": None,
+    "CULL_FREQUENCY": None,  # read by BaseCache
+    "MAX_BYTES": 64 * 1024 * 1024,
+    "MAX_ENTRIES": None,  # read by BaseCache
+    "NAME": "django-cache",
+    "REQUEST_TIMEOUT": 5.0,
+    "SHARED": None,
+    "STALE_READS": False,
+}
+
+
+class UnisonoCache(BaseCache):
+    """A Django cache that is stored in a replicated `Dict`.
+
+    The methods are those of Django's cache API. Each one raises `ClusterTimeout` if the cluster
+    does not answer within `OPTIONS["REQUEST_TIMEOUT"]` seconds; a write may take effect even so.
+    All threads of a process share one client, and a forked child opens its own.
+
+    Values are pickled, so every client that can write to the cluster can run code in the
+    processes that read the cache. Members never unpickle them.
+
+    Args:
+        location: The `LOCATION` setting: the addresses of the members, as a list or separated by
+            commas. If it is empty, the default of `unisono.client` applies.
+        params: The other settings of the cache.
+
+    Raises:
+        ImproperlyConfigured: If an option is unknown or invalid.
+
+    Example::
+
+        cache = UnisonoCache("unix:/run/shop/member.sock", {})
+        cache.set("visits", 0, timeout=60)
+        cache.incr("visits")
+    """
+
+    def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
+        super().__init__(params)
+        self._options = options = _read_options(params.get("OPTIONS", {}))
+        self._create_client = _client_factory(location, options)
+        self._connection_key = repr((location, options["CREDENTIALS"], options["SHARED"]))
+
+    def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
+        """Return the value of `key`, or `default` if it is absent."""
+        return self.get_many([key], version).get(key, default)
+
+    def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
+        """Return the keys that are present and their values, all as of the same moment."""
+        names = {self.make_and_validate_key(key, version): key for key in keys}
+        with self._store() as store:
+            found = store.read(names)
+        return {names[name]: decode(stored) for name, stored in found.items()}
+
+    def has_key(self, key: str, version: int | None = None) -> bool:
+        """Return whether `key` is present."""
+        name = self.make_and_validate_key(key, version)
+        with self._store() as store:
+            return bool(store.read([name]))
+
+    def set(
+        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> None:
+        """Store `value` for `timeout` seconds, or without expiry if that is None."""
+        self.set_many({key: value}, timeout, version)
+
+    def set_many(
+        self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[str]:
+        """Store all values atomically, and return the keys that failed, which are none."""
+        values = {self.make_and_validate_key(key, version): encode(data[key]) for key in data}
+        with self._store() as store:
+            store.write(values, self._ttl(timeout))
+        return []
+
+    def add(
+        self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        """Atomically store `value` if `key` is absent, and return whether it was."""
+        name, stored = self.make_and_validate_key(key, version), encode(value)
+        with self._store() as store:
+            return store.add(name, stored, self._ttl(timeout))
+
+    def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Make `key` expire in `timeout` seconds, and return whether it was present."""
+        name = self.make_and_validate_key(key, version)
+        with self._store() as store:
+            return store.touch(name, self._ttl(timeout))
+
+    def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
+        """Atomically add `delta` to the value of `key` and return the sum. The expiry is kept.
+
+        Raises:
+            ValueError: If the key is absent.
+            TypeError: If `delta` cannot be added to the value.
+        """
+        name = self.make_and_validate_key(key, version)
+        with self._store() as store:
+            try:
+                return store.increment(name, delta)
+            except KeyError:
+                raise ValueError(f"cannot increment cache key {key!r}: it is absent") from None
+
+    def delete(self, key: str, version: int | None = None) -> bool:
+        """Delete `key`, and return whether it was present."""
+        return self.touch(key, 0, version)
+
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        """Delete all keys atomically."""
+        names = {self.make_and_validate_key(key, version) for key in keys}
+        with self._store() as store:
+            store.delete(names)
+
+    def clear(self) -> None:
+        """Delete all keys, including those of other aliases with the same `OPTIONS["NAME"]`."""
+        with self._store() as store:
+            store.entries.delete_prefix("")
+
+    # BaseCache builds the following from single reads and writes, which would not be atomic.
+
+    async def aincr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
+        """Run `incr` in a thread."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_many(self, keys: Iterable[str], version: int | None = None) -> Any:
+        """Run `get_many` in a thread."""
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """Run `set_many` in a thread."""
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        """Run `delete_many` in a thread."""
+        await sync_to_async(self.delete_many)(keys, version)
+
+    @contextmanager
+    def _store(self) -> Iterator[Store]:
+        options, seconds = self._options, self._options["REQUEST_TIMEOUT"]
+        with (
+            blocking.timeout(seconds),
+            use_connection(self._connection_key, self._create_client) as connection,
+        ):
+            entries = connection.open(options["NAME"], options["MAX_BYTES"], seconds)
+            yield Store(entries, self._max_entries, self._cull_frequency, options["STALE_READS"])
+
+    def _ttl(self, timeout: Any) -> float:
+        seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        return inf if seconds is None or seconds > _TTL_SECONDS_MAX else float(seconds)
+
+
+def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:
+    if unknown := sorted(given.keys() - _DEFAULT_OPTIONS.keys()):
+        raise ImproperlyConfigured(
+            f"unknown cache options {unknown}: expected any of {', '.join(_DEFAULT_OPTIONS)}"
+        )
+    options = {**_DEFAULT_OPTIONS, **given}
+    seconds = options["REQUEST_TIMEOUT"]
+    if not (isinstance(seconds, int | float) and 0 < seconds < inf):
+        raise ImproperlyConfigured(
+            f"REQUEST_TIMEOUT must be a positive number of seconds, got {seconds!r}"
+        )
+    return options
+
+
+def _client_factory(
+    location: str | Sequence[str], options: Mapping[str, Any]
+) -> Callable[[], blocking.Client]:
+    if options["SHARED"] is not None:
+        if location or options["CREDENTIALS"]:
+            raise ImproperlyConfigured("SHARED cannot be combined with LOCATION or CREDENTIALS")
+        return partial(blocking.shared, **options["SHARED"])
+    listed = location.split(",") if isinstance(location, str) else location
+    members = [address.strip() for address in listed if address.strip()]
+    return partial(blocking.client, *members, credentials=options["CREDENTIALS"])

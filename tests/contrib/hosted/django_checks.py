@@ -1,0 +1,142 @@
+"""What Django's suite leaves out: processes, failures and atomicity."""
+
+import asyncio
+import multiprocessing
+import os
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from tests.contrib.cluster import Cluster, members
+from unisono import blocking, replicated
+from unisono.contrib.django import UnisonoCache, close_connections
+
+FORK = multiprocessing.get_context("fork")
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with members(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def _disconnect() -> Iterator[None]:
+    yield
+    close_connections()
+
+
+def cache_on(location: list[str], **options: object) -> UnisonoCache:
+    return UnisonoCache(location, {"OPTIONS": {"REQUEST_TIMEOUT": 60, **options}})
+
+
+def count_in_children(cache: UnisonoCache, children: int, times: int) -> None:
+    def count() -> None:
+        for _ in range(times):
+            cache.incr("count")
+
+    processes = [FORK.Process(target=count) for _ in range(children)]
+    for process in processes:
+        process.start()
+    for process in processes:
+        process.join()
+    assert [process.exitcode for process in processes] == [0] * children
+
+
+def test_threads_and_requests_share_one_client(cluster: Cluster) -> None:
+    def request(_: int) -> bool:
+        cache = cache_on(cluster.sockets)
+        try:
+            return cache.add("winner", 1)
+        finally:
+            cache.close()
+
+    with ThreadPoolExecutor(8) as pool:
+        assert sum(pool.map(request, range(32))) == 1
+    assert [thread.name for thread in threading.enumerate()].count("unisono-loop") == 1
+
+
+@pytest.mark.parametrize("start", [0, 0.5], ids=["integer", "pickled"])
+def test_forked_workers_lose_no_increment(cluster: Cluster, start: float) -> None:
+    cache = cache_on(cluster.sockets)
+    cache.set("count", start)
+    count_in_children(cache, children=3, times=20)
+    assert cache.get("count") == start + 60
+
+
+def test_async_increment_is_atomic_and_keeps_the_expiry(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="async")
+
+    async def count() -> dict[str, int]:
+        await cache.aset_many({"count": 0, "other": 0}, timeout=None)
+        await asyncio.gather(*(cache.aincr("count") for _ in range(10)))
+        await cache.adelete_many(["other"])
+        return await cache.aget_many(["count", "other"])
+
+    assert asyncio.run(count()) == {"count": 10}
+    with blocking.client(*cluster.sockets) as client:
+        assert client.replicated("async", replicated.Dict).ttl(":1:count") is None
+
+
+def test_readers_never_see_half_of_set_many(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="pairs", STALE_READS=True)
+    keys = [f"key{number}" for number in range(50)]
+    cache.set_many(dict.fromkeys(keys, 0))
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(lambda: [cache.set_many(dict.fromkeys(keys, n)) for n in range(50)])
+        while not writer.done():
+            assert len(set(cache.get_many(keys).values())) == 1
+        writer.result()
+
+
+def test_byte_limit_evicts(cluster: Cluster) -> None:
+    cache = cache_on(cluster.sockets, NAME="small", MAX_BYTES=50_000)
+    for number in range(10):
+        cache.set(f"page{number}", bytes(10_000))
+    assert [*cache.get_many(f"page{n}" for n in range(10))] == [f"page{n}" for n in range(6, 10)]
+
+
+def test_workers_share_a_member() -> None:
+    cache = cache_on([], SHARED={"name": f"cache-{os.getpid()}", "idle_timeout": 5})
+    cache.set("count", 0)
+    count_in_children(cache, children=2, times=5)
+    assert cache.get("count") == 10
+
+
+def test_misspelt_option_is_refused() -> None:
+    with pytest.raises(ImproperlyConfigured, match="MAX_ENTRYS"):
+        cache_on([], MAX_ENTRYS=5)
+
+
+def test_cache_survives_one_member_and_times_out_without_quorum() -> None:
+    with members(3) as cluster:
+        cache = cache_on(cluster.sockets)
+        cache.set("count", 0, timeout=None)
+        with ThreadPoolExecutor(1) as pool:
+            counting = pool.map(lambda _: cache.incr("count"), range(300))
+            assert next(counting) == 1
+            cluster.kill(0)  # the one that the client prefers
+            assert [*counting] == [*range(2, 301)]
+        assert cache.get("count") == 300
+
+        cluster.kill(1)
+        impatient = cache_on(cluster.sockets, REQUEST_TIMEOUT=0.5)
+        with pytest.raises(blocking.ClusterTimeout):
+            impatient.get("count")
+        with pytest.raises(blocking.ClusterTimeout):
+            impatient.set("other", 1)
+        assert cache_on(cluster.sockets, STALE_READS=True).get("count") == 300
+
+
+def test_cache_outlives_a_cluster_that_lost_its_data() -> None:
+    with members(1) as cluster:
+        cache = cache_on(cluster.sockets)
+        cache.set("old", 1)
+        cluster.kill(0)
+        cluster.start(0)
+        assert cache.get("old") is None
+        cache.set("new", 2)
+        assert cache.get("new") == 2
