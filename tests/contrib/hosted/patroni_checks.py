@@ -5,6 +5,7 @@ import signal
 import pytest
 from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
+
 from tests.contrib.cluster import members, wait_until
 
 
