@@ -94,8 +94,11 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         while not (await second.locks())[0].waiters:
             pass
         await cluster.stop()
+        (tmp_path / "0.sock.leases").unlink()  # as in a new container
         await cluster.start(0)
         assert "restarted without its data" in await held.lost()
+        held.release()
+        await first.locks()
         while not (locks := await second.locks()):
             pass
         assert locks[0].holders[0].token > token

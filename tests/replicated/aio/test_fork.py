@@ -17,8 +17,10 @@ async def main(listen, data_dir):
         carts = await node.replicated("carts", Dict)
         if not carts:
             await carts.set("ann", 1)
+            await (lock := node.lock("job")).acquire()
             child = os.fork()
             if not child:
+                assert not lock.is_held
                 try:
                     carts.set("child", 1)
                 except unisono.UsageError as error:

@@ -19,6 +19,7 @@ from unisono.replicated._core.lock_messages import (
     Enter,
     Evict,
     Expire,
+    Inherit,
     Leave,
     Mode,
     Query,
@@ -171,3 +172,15 @@ def test_restored_table_behaves_like_the_original() -> None:
         original.run(client, command)
         copy.run(client, command)
         assert (copy.heard, [*copy.snapshot()]) == (original.heard, [*original.snapshot()])
+
+
+def test_only_a_member_of_another_cluster_passes_on_leases_and_tokens() -> None:
+    table = Table()
+    table.counters.cluster = b"new"
+    table.run(CLIENT, Inherit(b"old", 60, 1_000))
+    table.run(MEMBER, Inherit(b"new", 60, 1_000))
+    assert 0 < table.run(OTHER, enter(1, "first"))[0].token < 1_000
+    table.run(MEMBER, Inherit(b"old", 60, 1_000))
+    assert table.run(OTHER, enter(2)) == [TicketState(2, 0, False)]
+    table.run(MEMBER, EndDelay(table.counters.delayed_at, 60))
+    assert table.heard[OTHER][-1] == TicketState(2, 1_001, False)

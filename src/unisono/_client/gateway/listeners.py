@@ -7,7 +7,7 @@ import os
 import resource
 import socket
 import ssl
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from contextvars import ContextVar
 from pathlib import Path
@@ -57,6 +57,7 @@ async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[Non
     handshakes_max = min(limits.HANDSHAKES_MAX, descriptors // 8)
     targets = {address: parse_address(address) for address in options.addresses}
     async with AsyncExitStack() as stack:
+        await _listen_locally(gateway, options, targets, stack)
         if remote := [each for each in targets.values() if isinstance(each, TcpAddress)]:
             door = _TlsDoor(gateway)
             context = await stack.enter_async_context(door.open(options))
@@ -65,14 +66,25 @@ async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[Non
             for target in remote:
                 for stream in await _bind_tcp(target, stack):
                     stack.enter_context(closing(_Accepting(stream, handshakes.accept)))
-        local = await asyncio.to_thread(_UnixDoor, gateway, options)
-        for address in (each for each, target in targets.items() if isinstance(target, str)):
-            try:
-                bound = await asyncio.to_thread(Listener, address, mode=local.mode)
-            except ListenError as error:
-                raise ConfigError(f"cannot listen on {error}") from error
-            stack.enter_context(closing(_Accepting(bound.socket, local.admit, bound.close)))
         yield
+
+
+async def _listen_locally(
+    gateway: Gateway,
+    options: ServeOptions,
+    targets: Mapping[str, str | TcpAddress],
+    stack: AsyncExitStack,
+) -> None:
+    door = await asyncio.to_thread(_UnixDoor, gateway, options)
+    paths = {address: each for address, each in targets.items() if isinstance(each, str)}
+    for number, (address, path) in enumerate(paths.items()):
+        try:
+            bound = await asyncio.to_thread(Listener, address, mode=door.mode)
+        except ListenError as error:
+            raise ConfigError(f"cannot listen on {error}") from error
+        stack.enter_context(closing(_Accepting(bound.socket, door.admit, bound.close)))
+        if not number and gateway.member.data_dir is None:  # no client has been accepted yet
+            stack.enter_context(gateway.member.expiry.record_horizon(Path(f"{path}.leases")))
 
 
 class _Accepting:

@@ -9,6 +9,8 @@ from itertools import count
 from math import inf
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._os.lease_host import LeaseHost
 from unisono.replicated._aio.leases import (
@@ -54,6 +56,7 @@ class Coordinator:
         """The default lease in seconds, which the owner sets before the first request."""
         self.error: BaseException | None = None
         """The reason why no more requests are accepted, if so."""
+        self.is_forked = False
         self.doubtful_token = 0
         self.resumes_at = -inf
         """When the leases of a cluster that has lost its data will be over."""
@@ -90,7 +93,7 @@ class Coordinator:
         if claim.mode in FOLLOWING_MODES:
             self._followers.setdefault(name, {})[request.number] = request
         seconds = float(terms.lease + terms.grace)
-        command = messages.Enter(
+        command = request.command = messages.Enter(
             request.number, name, session.number, seconds, self._origin, waits, *claim[1:]
         )
         self.channel.send(command, partial(self._on_entered, request, self.now()))
@@ -161,7 +164,7 @@ class Coordinator:
         await self._wait(
             request.changed,
             lambda: request.token or request.end_reason or self._lacks_majority(),
-            request.session.terms.lease,
+            min(request.session.terms.lease, self.lease),
         )
 
     async def wait_for_release(self, request: Request, seconds: float) -> None:
@@ -169,7 +172,7 @@ class Coordinator:
         await self._wait(
             request.changed,
             lambda: request.number not in self._releasing or self._lacks_majority(),
-            seconds,
+            min(seconds, self.lease),
         )
 
     async def commit(self, command: messages.Command) -> None:
@@ -250,9 +253,16 @@ class Coordinator:
             if number in states:
                 request.on_state(states[number])
             elif request.is_queued:  # the others are still in flight
-                if is_new_cluster and request.token and not request.end_reason:
-                    LOG.error("Lost %s: %s", request.name, _FORGOTTEN)
+                if is_new_cluster and request.token and isinstance(request, LeasedRequest):
+                    self._stand_in(request)
                 request.lose(_FORGOTTEN if is_new_cluster else _REMOVED)
+
+    def _stand_in(self, request: LeasedRequest) -> None:
+        """Enter a forgotten ticket again, so that later ones wait until its holder has stopped."""
+        if not request.end_reason:
+            LOG.error("Lost %s: %s", request.name, _FORGOTTEN)
+        if request.command is not None and request.removal is None:
+            self.channel.send(replace(request.command, waits=True))
 
     def _hold_back(self) -> None:
         """Use no grant while holders from the previous cluster may be running.

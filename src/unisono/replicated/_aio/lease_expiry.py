@@ -1,19 +1,23 @@
 """The other side of a lease: deciding when a silent holder can no longer be using its locks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from heapq import heapify, heappop, heappush
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.limits import GRACE_SECONDS
 from unisono._linux.process_table import process_table
 from unisono._os.lease_host import ProcessIdentity, lease_host
+from unisono.replicated._aio.lease_horizon import LeaseHorizon
 from unisono.replicated._aio.leases import CLOCK_RATE_RATIO_MAX, TIMER_SECONDS_MIN
 from unisono.replicated._aio.lock_channel import LockChannel
 from unisono.replicated._aio.session import Session
 from unisono.replicated._core.lock_messages import EndDelay, Evict, Expire
 from unisono.replicated._core.lock_records import Key, SessionRecord
 from unisono.replicated._core.lock_table import Observer
+from unisono.replicated._core.remote_clients import is_remote
 
 EXIT_POLL_SECONDS: Final = 0.1
 """The interval between checks whether an absent member on this host has exited."""
@@ -61,6 +65,7 @@ class LeaseExpiry(Observer):
         self._delay = 0, 0.0
         """The log index of the last lock delay, and when this member first saw it."""
         self._delay_task: asyncio.Task[None] | None = None
+        self._horizon: LeaseHorizon | None = None
         self._is_closed = False
         self._table.observer = self
         session.on_synced.append(self._poll_neighbours)
@@ -74,6 +79,15 @@ class LeaseExpiry(Observer):
         if self._delay_task is not None:
             self._delay_task.cancel()
 
+    @contextmanager
+    def record_horizon(self, path: Path) -> Iterator[None]:
+        """Honour the leases that the file describes, and record new ones during the block."""
+        with closing(LeaseHorizon(self._session, path)) as self._horizon:
+            try:
+                yield
+            finally:
+                self._horizon = None
+
     def _set_timer(self, key: object, seconds: float, callback: Callable[[], object]) -> None:
         if timer := self._timers.pop(key, None):
             timer.cancel()
@@ -86,6 +100,8 @@ class LeaseExpiry(Observer):
         """Restart a session's countdown."""
         key = session.client, session.number
         due = self._now() + session.seconds * CLOCK_RATE_RATIO_MAX
+        if self._horizon is not None and is_remote(session.client):
+            self._horizon.extend(due)
         is_new = key not in self._countdowns
         self._countdowns[key] = _Countdown(session.renewed_at, due)
         if is_new:
@@ -141,7 +157,8 @@ class LeaseExpiry(Observer):
         seconds_min = await self._query_lease() + GRACE_SECONDS
         while (counters := self._table.counters).delayed_at and not self._session.is_stopping:
             began_at, seen_at = self._delay
-            due = seen_at + max(counters.seconds_max, seconds_min) * CLOCK_RATE_RATIO_MAX
+            seconds = max(counters.seconds_max, seconds_min) * CLOCK_RATE_RATIO_MAX
+            due = seen_at + (counters.delay_seconds or seconds)
             if due > self._now():
                 await asyncio.sleep(max(due - self._now(), TIMER_SECONDS_MIN))
             else:

@@ -24,7 +24,7 @@ from math import inf
 from typing import Final, NamedTuple, Protocol
 
 from unisono.replicated._aio.lock_channel import LockChannel
-from unisono.replicated._core.lock_messages import Cause, Renew, TicketEnded, TicketState
+from unisono.replicated._core.lock_messages import Cause, Enter, Renew, TicketEnded, TicketState
 
 CLOCK_RATE_RATIO_MAX: Final = 1.1
 """How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
@@ -57,6 +57,7 @@ class RequestHost(Protocol):
     channel: LockChannel
     now: Callable[[], float]
     numbers: Iterator[int]
+    is_forked: bool
     doubtful_token: int
     resumes_at: float
 
@@ -143,6 +144,8 @@ class LeasedRequest(Request):
         self.on_loss: Callable[[str], object] = lambda reason: None
         self.owner: object = None
         """The task or thread that has acquired the lock."""
+        self.command: Enter | None = None
+        """The command that has created the ticket."""
         self._granted_token = 0
         self._ttl = ttl
         self._ttl_deadline = inf
@@ -153,7 +156,8 @@ class LeasedRequest(Request):
     def is_held(self) -> bool:
         """Whether the grant is valid at this moment. Any thread may read this."""
         deadline = min(self.session.deadline, self._ttl_deadline)
-        return bool(self.token) and not self.end_reason and self.coordinator.now() < deadline
+        has_ended = self.end_reason or self.coordinator.is_forked
+        return bool(self.token) and not has_ended and self.coordinator.now() < deadline
 
     @property
     def is_waiting(self) -> bool:

@@ -30,7 +30,6 @@ class LockClient:
         self._loop = asyncio.get_running_loop()
         self._started_at = self._loop.time()
         self._has_synced = False
-        self._is_forked = False
         self._opening = asyncio.Lock()
         self._coordinator = Coordinator(session, lease_host.get(), lambda: self.lacks_majority)
         session.listen_to_locks(self._coordinator.on_notification)
@@ -75,7 +74,7 @@ class LockClient:
 
     async def close(self) -> None:
         """Release all locks. This is idempotent."""
-        if self._is_forked:
+        if self._coordinator.is_forked:
             return
         error = UsageError(_CLOSED)
         try:
@@ -86,7 +85,7 @@ class LockClient:
 
     def disown(self) -> None:
         """Leave the locks to the parent in a forked child."""
-        self._is_forked, self._coordinator.error = True, UsageError(_FORKED)
+        self._coordinator.is_forked, self._coordinator.error = True, UsageError(_FORKED)
 
     def _on_synced(self) -> None:
         self._has_synced = True

@@ -107,7 +107,8 @@ class Lock:
 
         Args:
             wait: If False, give up instead of waiting for another holder or for a majority. While
-                the cluster is starting or re-forming, the call waits for about a lease at most.
+                the cluster is starting or re-forming, the call waits for at most the lock's lease
+                or the default lease, whichever is shorter.
             timeout: Maximum time to wait, in seconds. None waits indefinitely.
 
         Returns:

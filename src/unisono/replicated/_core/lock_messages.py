@@ -141,7 +141,18 @@ class EndDelay(_Message, frozen=True, tag=9):
     seconds: float
 
 
-Command: TypeAlias = Enter | Arrive | Leave | Renew | Break | Query | Expire | Evict | EndDelay
+class Inherit(_Message, frozen=True, tag=10):
+    """Respect the leases and tokens of a predecessor, unless `cluster` is this very cluster."""
+
+    cluster: bytes
+    seconds: Annotated[float, Meta(ge=0, le=LEASE_SECONDS_MAX)]
+    """How much longer its holders may be running."""
+    token: Number
+
+
+Command: TypeAlias = (
+    Enter | Arrive | Leave | Renew | Break | Query | Expire | Evict | EndDelay | Inherit
+)
 Commands: TypeAlias = Annotated[list[Command], Meta(max_length=LOCK_COMMANDS_PER_BATCH_MAX)]
 
 

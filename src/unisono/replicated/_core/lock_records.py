@@ -71,9 +71,11 @@ class Counters(Struct, array_like=True, gc=False, tag=3):
     doubtful_token: int = 0
     """The last token before the latest view that may have lost entries."""
     delayed_at: int = 0
-    """The log index of that view, for as long as grants are delayed because of it."""
+    """The log index of that view or of an `Inherit`, for as long as it delays grants."""
     seconds_max: float = 0.0
     """The longest lease plus grace period known to be in use."""
+    delay_seconds: float = 0.0
+    """The length of the delay if it is known, because it was inherited from another cluster."""
 
 
 class Account:

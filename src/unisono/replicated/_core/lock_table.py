@@ -43,7 +43,7 @@ class Observer:
         """Handle a session that has been created or renewed."""
 
     def on_reset(self) -> None:
-        """Handle a state transfer or a forced view."""
+        """Handle a state transfer, a forced view or the start of a lock delay."""
 
 
 class LockTable:
@@ -56,6 +56,11 @@ class LockTable:
         self._changed_elections: dict[str, None] = {}
         self._token_min = 0
         self.load(())
+
+    @property
+    def next_token(self) -> int:
+        """The fencing token of a grant by the current entry."""
+        return max(self.counters.token + 1, self._token_min)
 
     # -- execution ---------------------------------------------------------------------------------
 
@@ -76,7 +81,7 @@ class LockTable:
                 if len(commands) == 1:  # they take longer, so a batch must not multiply them
                     self._administer(client, command)
             elif not is_remote(client):
-                self._maintain(command)
+                self._maintain(command, entry.index)
         if self._changed_elections:
             self._announce_leaders()
 
@@ -145,7 +150,7 @@ class LockTable:
                     ticket.is_broken = True
                     self._notify(ticket.client, ticket.to_state())
 
-    def _maintain(self, command: messages.Command) -> None:
+    def _maintain(self, command: messages.Command, index: int) -> None:
         counters = self.counters
         match command:
             case messages.Expire(client, number, renewed_at):
@@ -160,8 +165,21 @@ class LockTable:
                 counters.delayed_at, counters.seconds_max = 0, max(in_use, default=0.0)
                 for name in self._names:
                     self._grant(name)
+            case messages.Inherit(cluster, seconds, token) if cluster != counters.cluster:
+                counters.token = max(counters.token, token)
+                if seconds:
+                    self._delay_grants(index, seconds)
             case _:
                 pass
+
+    def _delay_grants(self, index: int, seconds: float) -> None:
+        counters = self.counters
+        if not counters.delayed_at:
+            counters.delay_seconds = seconds
+        elif counters.delay_seconds:
+            counters.delay_seconds = max(counters.delay_seconds, seconds)
+        counters.delayed_at, counters.seconds_max = index, max(counters.seconds_max, seconds)
+        self.observer.on_reset()
 
     def _grant(self, name: str) -> None:
         queue, counters = self._queues.get(name), self.counters
@@ -171,7 +189,7 @@ class LockTable:
                 return
             del queue.waiters[ticket]
             queue.holders[ticket] = None
-            ticket.token = counters.token = max(counters.token + 1, self._token_min)
+            ticket.token = counters.token = self.next_token
             self._notify(ticket.client, ticket.to_state())
             if name in self._followers:
                 self._changed_elections[name] = None
@@ -218,6 +236,7 @@ class LockTable:
         if view.is_forced:
             if index > 1:  # the view that starts an empty log has nothing to lose
                 counters.delayed_at, counters.doubtful_token = index, counters.token
+                counters.delay_seconds = 0.0
             self._reset()
 
     def drop_parties(self, client: bytes) -> None:

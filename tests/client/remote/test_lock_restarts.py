@@ -1,0 +1,91 @@
+"""Locks of remote clients when a cluster without a store restarts, or does not answer."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.client.remote.lab import members
+from unisono.replicated._aio import driver
+
+
+async def test_successors_wait_for_a_holder_that_has_not_reconnected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link = tmp_path / "link"
+    link.symlink_to("0.sock")
+    async with members(tmp_path) as cluster, unisono.client(f"unix:{link}") as old:
+        held = old.lock("job", lease=60)
+        await held.acquire()
+        link.unlink()
+        monkeypatch.setattr(driver, "wall_time", lambda: 1)
+        for _ in range(2):
+            await cluster.stop()
+            await cluster.start(0)
+            async with unisono.client(*cluster.addresses) as new:
+                assert not await new.lock("job").acquire(wait=False)
+                with pytest.raises(unisono.ClusterTimeout):  # a waiter overwrites the record
+                    await new.lock("job", lease=1).acquire(timeout=0.02)
+            counters = cluster.gateways[0].member.catalog.locks.counters
+            assert held.is_held
+            assert counters.delay_seconds > held._lease_end - time.clock_gettime(
+                time.CLOCK_BOOTTIME
+            )
+            assert counters.token >= held.token
+
+
+@pytest.mark.long
+async def test_inherited_delay_ends(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as old:
+        await old.lock("job", lease=1, grace=0).acquire()
+        await cluster.stop()
+        await cluster.start(0)
+        async with unisono.client(*cluster.addresses) as new:
+            assert await new.lock("job").acquire()
+
+
+@pytest.mark.long
+async def test_restart_without_holders_causes_no_delay(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster:
+        for _ in range(2):
+            async with unisono.client(*cluster.addresses) as client:
+                assert await client.lock("job").acquire(wait=False)
+            await cluster.stop()
+            await cluster.start(0)
+
+
+@pytest.mark.long
+async def test_record_is_not_written_through_a_link(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (victim := tmp_path / "victim").write_text("intact")
+    (tmp_path / "0.sock.leases").symlink_to(victim)
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        await client.lock("job").acquire()
+    assert victim.read_text() == "intact"
+    assert any("two holders" in each for each in caplog.messages)
+
+
+@pytest.mark.long
+async def test_reconnected_holder_blocks_the_lock_until_it_has_stopped(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as old:
+        held = old.lock("job", lease=60, grace=60)
+        await held.acquire()
+        await cluster.stop()
+        (tmp_path / "0.sock.leases").unlink()
+        await cluster.start(0)
+        await held.lost()
+        await old.locks()
+        assert not await cluster.nodes[0].lock("job").acquire(wait=False)
+        held.release()
+        await cluster.nodes[0].lock("job").acquire()
+
+
+async def test_long_lease_does_not_prolong_a_call_that_must_not_wait(tmp_path: Path) -> None:
+    async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
+        await client.locks()
+        (await (await client._lock_client()).open()).lease = 0.01
+        (connection,) = cluster.gateways[0].connections
+        connection._forward = lambda request: None  # type: ignore[method-assign]
+        assert not await client.lock("job", lease=250).acquire(wait=False)
