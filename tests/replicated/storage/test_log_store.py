@@ -118,11 +118,11 @@ def test_other_format_version_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(records, "FORMAT_VERSION", 2)
+        patch.setattr(records, "FORMAT_VERSION", 1)
         create(tmp_path)
     (tmp_path / missing).unlink(missing_ok=True)
     before = read_files(tmp_path)
-    with pytest.raises(StorageError, match=r"format version 2, but .* only version 1"):
+    with pytest.raises(StorageError, match=r"format version 1, but .* only version 2"):
         load(tmp_path)
     assert read_files(tmp_path) == before
 

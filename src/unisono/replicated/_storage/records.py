@@ -16,7 +16,8 @@ from unisono.replicated._protocol.log import ENTRY_OVERHEAD_BYTES, Entry
 from unisono.replicated._protocol.snapshot import SnapshotHeader
 from unisono.replicated._protocol.storage import Metadata
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""It also covers the operations in the log, which an incompatible release would misread."""
 BATCH_BYTES: Final = MIB
 """The size at which a batch of entries is closed."""
 STORE_ID_BYTES: Final = 16
