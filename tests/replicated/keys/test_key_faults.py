@@ -199,3 +199,15 @@ def test_revisions_do_not_repeat_after_all_data_is_lost() -> None:
                 await waiting
 
     simulate(work, size=1)
+
+
+def test_transaction_that_changes_nothing_returns_a_usable_revision() -> None:
+    async def work(members: Members) -> None:
+        async with open_items(members) as items:
+            revision = await items.transaction(require={"a": 0}, delete=["a"])
+            assert revision
+            events = [asyncio.ensure_future(anext(items.watch(after=n))) for n in (0, revision)]
+            await items.set("a", 1)
+            assert [(await each).key for each in events] == ["a", "a"]
+
+    simulate(work, size=1)

@@ -29,7 +29,7 @@ class Model:
 
     def __init__(self) -> None:
         self.items: dict[Any, list[Any]] = {}
-        self.revision = 0
+        self.revision = 1
         self.events: list[tuple[str, Any, Any, int]] = []
         self.keys_max: int | None = None
         self.evicts = False

@@ -191,3 +191,11 @@ def test_malformed_arguments_leave_the_state_and_indexes_consistent() -> None:
     copy = Log().replicas[0]
     copy.restore(log.replicas[0].catalog.snapshot())
     assert [*copy.catalog.snapshot()] == [*log.replicas[0].catalog.snapshot()]
+
+
+@pytest.mark.parametrize("call", [("x" * len(BLOB),), ("_increment", BLOB, 1)], ids=["name", "key"])
+def test_error_does_not_retain_a_large_request(call: tuple[Any, ...]) -> None:
+    log = Log()
+    log.open(ANN, Dict)
+    (failure,) = log.replicas[0].machine.results.get(ANN, log.call(ANN, call)) or ()
+    assert len(str(failure.error)) < KIB

@@ -64,7 +64,9 @@ class Watches:
         """Wake the iterators for which there are new events."""
         source = self.source
         while self._waiting and self._revision < source._revision:
-            if self._revision < source._compacted:  # even from 0, since revisions have jumped
+            if (
+                self._revision < source._compacted
+            ):  # even in a new Dict, since revisions have jumped
                 self.wake_all()
                 return
             group = self.read(self._revision)

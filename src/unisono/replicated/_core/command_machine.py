@@ -235,7 +235,7 @@ class CommandMachine(Generic[S]):
     def _substitute(self, name: str) -> Callable[..., NoReturn]:
         """Return a stand-in for a disabled command. Raises UsageError if it is enabled."""
         if name not in self._enabled:
-            return partial(_refuse, name)
+            return partial(_refuse, name[:DESCRIPTION_CHARS_MAX])  # each call's error repeats it
         problem = "declares differently" if name in find_commands(self.cls) else "does not have"
         raise UsageError(
             f"the object's history contains the command {self.cls.__name__}.{name}"

@@ -136,6 +136,7 @@ class Commands(Table):
 
     @command
     def _increment(self, key: Any, amount: int) -> int:
+        validate_key(key)
         validate_number("amount", amount, -(2**63))
         record = self._items[key]
         try:

@@ -146,7 +146,7 @@ class Dict(Reads[K, V], version=2):
 
         Returns:
             The revision of the dictionary after the transaction, or None if a requirement was not
-            met. Compare it with `is None`, since a dictionary starts at revision 0.
+            met. A revision is never 0, so the result is true exactly if the transaction succeeded.
 
         Raises:
             LeaseExpired: If one of the leases no longer exists.

@@ -9,6 +9,8 @@ from unisono.replicated._core.plain_values import decode_unchecked, encode_plain
 from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_BYTES_MIN
 from unisono.replicated._protocol.log import ViewRecord
 
+FIRST_REVISION: Final = 1
+"""The revision of a `Dict` that has never changed. 0 is reserved for keys that are missing."""
 _SPAN_BYTES: Final = 2
 _GROUP_OVERHEAD_BYTES: Final = 120
 _GROUPS_TRIMMED_MAX: Final = 4_096
@@ -47,27 +49,27 @@ class Revisioned(ObservedRemoveMap):
 
     Revisions are consecutive, and start from the log's `token_base`. That grows whenever log
     entries may have been lost, so revisions skip those that may have been handed out. Objects whose
-    partitions merge have neither revisions nor a history.
+    partitions merge stay at `FIRST_REVISION`, and have no history.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self._revision = 0
+        self._revision = FIRST_REVISION
         self._history: dict[int, bytes] = {}
         """Encoded event groups by their first revision, from `_compacted + 1` without gaps."""
         self._history_bytes = 0
-        self._compacted = 0
+        self._compacted = FIRST_REVISION
         self._has_all_events = True
-        """Whether the history goes back to revision 0."""
+        """Whether the history goes back to `FIRST_REVISION`."""
 
     def _on_view(self, index: int, view: ViewRecord) -> None:  # an override
-        if self._revision:
+        if self._revision > FIRST_REVISION:
             self._skip_lost_revisions()
 
     def _skip_lost_revisions(self) -> None:
         base = self._context.token_base
         if base > self._revision and not self._is_mergeable:
-            is_new = not self._revision
+            is_new = self._revision == FIRST_REVISION
             self._forget_history(base)
             self._has_all_events = is_new
 
@@ -77,7 +79,9 @@ class Revisioned(ObservedRemoveMap):
 
     def _next_revision(self) -> int:
         """Return the revision that the next call of `_record_events` starts with."""
-        return 0 if self._is_mergeable else max(self._revision, self._context.token_base) + 1
+        if self._is_mergeable:
+            return FIRST_REVISION
+        return max(self._revision, self._context.token_base) + 1
 
     def _record_events(
         self, removal: Kind, removed: list[Any], keys: list[Any], values: list[bytes], span: int = 1
@@ -108,7 +112,7 @@ class Revisioned(ObservedRemoveMap):
 
     def _is_compacted(self, after: int) -> bool:
         """Return True if some of the events that follow revision `after` are no longer known."""
-        return after < self._compacted and not (after == 0 and self._has_all_events)
+        return after < self._compacted and not (after <= FIRST_REVISION and self._has_all_events)
 
     def _require_history(self, after: int) -> None:
         if self._is_compacted(after):

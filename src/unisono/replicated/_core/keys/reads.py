@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overloa
 
 from unisono._base.errors import UsageError
 from unisono.replicated._core.keys.commands import Commands
-from unisono.replicated._core.keys.history import RawEvent
+from unisono.replicated._core.keys.history import FIRST_REVISION, RawEvent
 from unisono.replicated._core.keys.records import HEADER, HEADER_BYTES, validate_number
 from unisono.replicated._core.keys.results import Entry, KeyEvent
 from unisono.replicated._core.keys.timers import Timer
@@ -35,7 +35,7 @@ class Reads(Commands, Generic[K, V]):
 
     @property
     def revision(self) -> int:
-        """The revision of the last change that the local replica has seen, or 0 if none."""
+        """The revision of the last change that the local replica has seen, or 1 if none."""
         return self._revision
 
     @overload
@@ -99,6 +99,7 @@ class Reads(Commands, Generic[K, V]):
         self._refuse_if_mergeable("watch()")
         after = self._revision if after is None else after
         validate_number("after", after, 0)
+        after = max(after, FIRST_REVISION)
         return self._services.watch(check_prefix(prefix), after, self._make_event)
 
     def history(self, prefix: str = "", *, after: int) -> list[KeyEvent[K, V]]:
