@@ -55,18 +55,27 @@ html_static_path = ["_static"]
 
 # These classes are imported lazily, so autodoc sees only their short names, which are ambiguous.
 _RETURN_TYPES = {
-    "unisono.Node.lock": "~unisono.replicated.Lock",
-    "unisono.Node.barrier": "~unisono.replicated.Barrier",
-    "unisono.blocking.Node.lock": "~unisono._client.sync.locks.Lock",
-    "unisono.blocking.Node.barrier": "~unisono._client.sync.locks.Barrier",
+    "unisono": {"Lock": "~unisono.replicated.Lock", "Barrier": "~unisono.replicated.Barrier"},
+    "unisono.blocking": {
+        "Lock": "~unisono._client.sync.locks.Lock",
+        "Barrier": "~unisono._client.sync.locks.Barrier",
+    },
+}
+_SERVE_RETURN_TYPES = {
+    "unisono.Node.serve": "~contextlib.AbstractAsyncContextManager",  # the gateway is private
+    "unisono.blocking.Node.serve": "~contextlib.AbstractContextManager",
 }
 
 
 def _qualify_types(_app: Any, _what: str, name: str, *details: Any) -> tuple[str, str]:
     _object, _options, parameters, return_type = details
-    # Sphinx would otherwise resolve the builtin `type` to the AIS message attributes of that name.
-    parameters = parameters and parameters.replace(": type[", ": ~typing.Type[")
-    return parameters, _RETURN_TYPES.get(name, return_type)
+    if parameters:
+        # Sphinx would otherwise resolve the builtin `type` to the AIS message attributes.
+        parameters = parameters.replace(": type[", ": ~typing.Type[")
+        parameters = parameters.replace(": SSLContext", ": ~ssl.SSLContext")
+    module = name.rsplit(".", 2)[0]
+    return_type = _RETURN_TYPES.get(module, {}).get(return_type, return_type)
+    return parameters, _SERVE_RETURN_TYPES.get(name, return_type)
 
 
 def _qualify_store_type(_app: Any, doctree: Any) -> None:

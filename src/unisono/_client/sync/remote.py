@@ -123,8 +123,6 @@ class Client(ObjectApi):
             ConnectionLost: If no member answers within the client's timeout.
             ClusterError: With code ACCESS, SECURITY or VERSION, if authentication fails.
             ConfigError: If the credentials cannot be read, or the namespace is another one.
-            UsageError: If the client is already open.
-            ClusterError: With code ACCESS, SECURITY or VERSION, if a member refuses the client.
         """
         self._is_closed = False
         try:

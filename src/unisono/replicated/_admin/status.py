@@ -69,8 +69,8 @@ class StoreStatus:
     removed: tuple[str, ...]
     """The names that an operator has removed, which are not promoted automatically."""
     clients: dict[str, int] = field(default_factory=dict, hash=False)
-    """If the member serves remote clients: how many are "connected", and how often one has been
-    refused, throttled or disconnected, by reason."""
+    """How many remote clients are "connected", and how often one has been refused, throttled or
+    disconnected, by reason. It is empty unless the member serves clients."""
 
     @property
     def voters(self) -> tuple[str, ...]:
