@@ -206,6 +206,7 @@ def test_transaction_that_changes_nothing_returns_a_usable_revision() -> None:
         async with open_items(members) as items:
             revision = await items.transaction(require={"a": 0}, delete=["a"])
             assert revision
+            assert items.history(after=0) == []
             events = [asyncio.ensure_future(anext(items.watch(after=n))) for n in (0, revision)]
             await items.set("a", 1)
             assert [(await each).key for each in events] == ["a", "a"]

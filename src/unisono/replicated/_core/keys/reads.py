@@ -97,9 +97,7 @@ class Reads(Commands, Generic[K, V]):
             UsageError: If the object has `writes="always"`, or is closed.
         """
         self._refuse_if_mergeable("watch()")
-        after = self._revision if after is None else after
-        validate_number("after", after, 0)
-        after = max(after, FIRST_REVISION)
+        after = self._revision if after is None else _check_after(after)
         return self._services.watch(check_prefix(prefix), after, self._make_event)
 
     def history(self, prefix: str = "", *, after: int) -> list[KeyEvent[K, V]]:
@@ -114,7 +112,7 @@ class Reads(Commands, Generic[K, V]):
             UsageError: If the object has `writes="always"`.
         """
         self._refuse_if_mergeable("history()")
-        validate_number("after", after, 0)
+        after = _check_after(after)
         check_prefix(prefix)
         events: list[RawEvent] = []
         while after < self._revision:
@@ -186,6 +184,12 @@ class Reads(Commands, Generic[K, V]):
             raise UsageError(
                 f"{feature} needs one order of all writes, which writes='always' does not provide"
             )
+
+
+def _check_after(after: int) -> int:
+    """Validate a revision that the caller has seen, of which 0 stands for none."""
+    validate_number("after", after, 0)
+    return max(after, FIRST_REVISION)
 
 
 def check_prefix(prefix: str) -> str:
