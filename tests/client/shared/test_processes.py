@@ -5,6 +5,8 @@ import signal
 import subprocess
 import sys
 import threading
+import time
+from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -12,6 +14,7 @@ import pytest
 
 from tests.client.remote.lab import members
 from unisono import UsageError, blocking
+from unisono._client.sync import loop_thread
 from unisono._client.sync.loop_thread import LoopThread
 from unisono.replicated import Counter, Dict
 
@@ -81,16 +84,21 @@ async def test_client_opens_on_first_use_and_shares_its_objects(tmp_path: Path) 
 
 def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
     """Otherwise a lock that is granted just as `gevent.Timeout` fires would be held forever."""
-    interrupted, undone = threading.Event(), threading.Event()
+    signals: list[int] = []  # `Event.set` takes a lock, on which a nested handler would deadlock
+    undone = threading.Event()
+
+    def keep_signalling() -> None:
+        while not signals:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            time.sleep(0.01)
 
     async def acquire() -> str:
-        while not interrupted.wait(0.01):
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        keep_signalling()
         return "lock"
 
-    def interrupt(*_arguments: object) -> None:
-        if not interrupted.is_set():
-            interrupted.set()
+    def interrupt(number: int, _frame: object) -> None:
+        if not signals:
+            signals.append(number)
             raise InterruptedError
 
     previous = signal.signal(signal.SIGUSR1, interrupt)
@@ -101,3 +109,34 @@ def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
             assert undone.wait(60)
     finally:
         signal.signal(signal.SIGUSR1, previous)
+
+
+def finishes_while_paused(loop: LoopThread, work: Callable[[], object]) -> bool:
+    thread = threading.Thread(target=work, daemon=True)
+    with loop.paused():
+        thread.start()
+        thread.join(20)
+        return not thread.is_alive()
+
+
+def test_exit_does_not_wait_for_a_stuck_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loop_thread, "EXIT_SECONDS_MAX", 0.01)
+    with closing(LoopThread(lambda: asyncio.sleep(0))) as loop:
+        assert finishes_while_paused(loop, loop.say_goodbye)
+
+
+def test_discarding_an_iterator_does_not_wait_for_the_loop() -> None:
+    """The garbage collector can do it in a thread that holds a lock which the loop needs."""
+    closed = threading.Event()
+
+    async def source() -> AsyncIterator[int]:
+        try:
+            yield 1
+        finally:
+            closed.set()
+
+    with closing(LoopThread()) as loop:
+        iterators = [loop.iterate(source())]
+        assert next(iterators[0]) == 1
+        assert finishes_while_paused(loop, iterators.clear)
+        assert closed.wait(60)

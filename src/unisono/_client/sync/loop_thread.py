@@ -19,9 +19,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, TypeVar, TypeVarTuple
 
-from unisono._base.errors import ClusterTimeout, ConnectionLost, UnisonoError, UsageError
+from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
 from unisono._client.sync import native
-from unisono._client.sync.deadline import current_deadline, timeout
+from unisono._client.sync.deadline import current_deadline
 from unisono._os import forks
 
 T = TypeVar("T")
@@ -224,12 +224,10 @@ class LoopThread:
                     return
                 yield item
         finally:
-            close = getattr(source, "aclose", None)
-            if close is not None and self._holds_loop:  # the garbage collector runs in any thread
+            # Do not wait: the garbage collector may run this in a thread that holds a lock which
+            # the loop needs, such as that of a log handler.
+            if (close := getattr(source, "aclose", None)) is not None:
                 self._schedule(self._start, _Call(), close, ())
-            elif close is not None:
-                with suppress(ConnectionLost):
-                    self.run(close)
 
     def close(self) -> None:
         """Stop the loop, cancel its tasks and wait for the thread. This is idempotent."""
@@ -245,8 +243,9 @@ class LoopThread:
         """Leave cleanly as the interpreter exits, so that nobody has to wait for a timeout."""
         if self._goodbye is not None:
             self._exiting_thread = native.thread_id()
-            with suppress(UnisonoError), timeout(EXIT_SECONDS_MAX):
-                self.run(self._goodbye)
+            call = self._add_call()
+            self._schedule(self._start, call, self._goodbye, ())
+            self._wait(call, EXIT_SECONDS_MAX)  # a loop that is stuck could not enforce a deadline
 
     def disown(self) -> None:
         """Fail all calls in a forked child, and keep it away from the parent's selector."""
@@ -267,10 +266,10 @@ class LoopThread:
             with suppress(RuntimeError):  # the loop has just closed, and `_end` follows
                 self._loop.call_soon_threadsafe(callback, *arguments)
 
-    def _wait(self, call: _Call) -> None:
+    def _wait(self, call: _Call, seconds: float | None = None) -> None:
         if self._has_ended:  # the loop may have ended before it saw this call
             self._wake(call)
-        call.wait()
+        call.wait(seconds)
 
     def _start(
         self, call: _Call, work: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...]

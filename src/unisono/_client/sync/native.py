@@ -62,15 +62,15 @@ class Wakeup:
         else:
             self._hub_loop.run_callback_threadsafe(self._event.set)
 
-    def wait(self) -> None:
-        """Block until `send` has been called. A signal handler or `gevent.Timeout` may raise."""
+    def wait(self, seconds: float | None = None) -> None:
+        """Block until `send` or the timeout. A signal handler or `gevent.Timeout` may raise."""
         if self._hub_loop is None:
-            self._lock.acquire()
+            self._lock.acquire(timeout=-1 if seconds is None else seconds)
             return
         # Without an active watcher, the hub would conclude that nothing can wake this greenlet.
         with self._hub_loop.async_() as watcher:
             watcher.start(self._event.set)
             try:
-                self._event.wait()
+                self._event.wait(seconds)
             finally:
                 watcher.stop()
