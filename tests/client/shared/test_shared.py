@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,10 @@ from tests.support.loopback import LOOP
 from unisono import blocking
 from unisono._base.errors import ConfigError
 from unisono._client.shared import directory
+from unisono._client.shared import launcher as launching
 from unisono._client.shared.directory import member_directory
+from unisono._client.shared.launcher import Launcher
+from unisono._client.shared.settings import Settings
 from unisono.replicated import Counter
 
 PATIENT = {"timeout": 100}
@@ -95,6 +99,25 @@ def test_clients_replace_an_older_member_and_restart_a_killed_one(host: Host) ->
             assert "--failover-timeout=1.0" in Path(f"/proc/{third}/cmdline").read_text()
 
 
+async def test_member_is_stopped_by_the_process_id_that_the_kernel_reports(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The ID in the lock file means another process if the member runs in another container."""
+    path, signalled = member_directory("shop"), []
+    (path / "member.lock").write_text("[0, {}]\n7\n")
+    launcher = Launcher(Settings("shop", {}, b"", 1, 1, 1), path)
+    with monkeypatch.context() as patch, socket.socket(socket.AF_UNIX) as listener:
+        patch.setattr(os, "kill", lambda pid, _number: signalled.append(pid))
+        listener.bind(str(path / "member.sock"))
+        listener.listen()
+        with pytest.raises(ConnectionRefusedError, match="is stopping"):
+            await launcher.connect()
+        patch.setattr(launching, "peer_credentials", lambda _: SimpleNamespace(pid=0))
+        with pytest.raises(ConfigError, match="another PID namespace"):
+            await launcher.connect()
+    assert signalled == [os.getpid()]
+
+
 @pytest.mark.slow
 def test_older_client_restarts_its_member_if_the_replacement_fails(host: Host) -> None:
     common = {"data_dir": host.directory / "data", **PATIENT}
@@ -160,3 +183,11 @@ def test_squatted_names_in_tmp_are_skipped(tmp_path: Path, monkeypatch: pytest.M
     assert member_directory("shop").parent == own
     link.unlink()  # the squatter cannot split the processes of a host either
     assert member_directory("shop").parent == own
+
+
+def test_symbolic_link_cannot_redirect_a_checked_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "link").symlink_to(tmp_path)
+    monkeypatch.setenv(directory.VARIABLE, str(tmp_path / "link"))
+    assert member_directory("shop").parent == tmp_path

@@ -31,7 +31,8 @@ def member_directory(name: str) -> Path:
     """
     try:
         if chosen := os.environ.get(VARIABLE):
-            directory = Path(chosen).absolute() / _file_name(name, "")
+            # Whoever owns a symbolic link could redirect it after the checks below.
+            directory = Path(os.path.realpath(chosen)) / _file_name(name, "")
         else:  # hosts may share a home directory
             directory = (_claim_home() or _claim_temporary()) / _file_name(
                 name, socket.gethostname()

@@ -10,6 +10,7 @@ import fcntl
 import json
 import os
 import signal
+import socket
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -20,6 +21,7 @@ from unisono._client.aio.watched_socket import Socket
 from unisono._client.remote.dial import Dialer
 from unisono._client.shared.settings import Settings
 from unisono._client.sync.native import original
+from unisono._linux.credentials import peer_credentials
 from unisono._os import forks
 from unisono.replicated._aio.session import LOG
 
@@ -114,8 +116,7 @@ class Launcher:
         if record is None:
             raise ConnectionRefusedError(f"{self._lock_path} does not describe the member")
         if record.generation < own.generation:
-            self._wanted_path.write_text(str(own.generation))
-            os.kill(record.pid, signal.SIGTERM)
+            self._stop_member()
             raise ConnectionRefusedError(f"the previous member (pid {record.pid}) is stopping")
         if record.generation == own.generation and record.settings != own.describe():
             raise ConfigError(
@@ -123,6 +124,22 @@ class Launcher:
                 f"settings: {_compare(record.settings, own.describe())}. Use the same arguments in "
                 f"all processes, or pass generation={own.generation + 1} to replace the member"
             )
+
+    def _stop_member(self) -> None:
+        """Ask an older member to exit. The recorded process ID may be of another PID namespace."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as stream:
+            stream.connect(self.address.removeprefix("unix:"))
+            pid = peer_credentials(stream).pid
+        record = self._read_record()  # another process may have replaced the member meanwhile
+        if record is None or record.generation >= self._settings.generation:
+            return
+        if not pid:
+            raise ConfigError(
+                f"cannot replace the shared member {self._settings.name!r}, which runs in another "
+                "PID namespace: stop it there, or raise `generation` in that container first"
+            )
+        self._wanted_path.write_text(str(self._settings.generation))
+        os.kill(pid, signal.SIGTERM)
 
     def _read_record(self) -> _Record | None:
         try:
