@@ -139,12 +139,20 @@ def test_path_that_is_not_a_socket_is_left_untouched(tmp_path: Path, kind: str) 
     assert path.lstat() == before
 
 
-def test_concurrent_start_in_same_directory_is_rejected(tmp_path: Path) -> None:
+def test_concurrent_start_on_same_socket_is_rejected(tmp_path: Path) -> None:
+    with (tmp_path / "socket.starting").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(ListenError, match="another server is starting"):
+            Listener(f"unix:{tmp_path}/socket")
+    Listener(f"unix:{tmp_path}/socket").close()
+    assert os.listdir(tmp_path) == []
+
+
+def test_reader_of_the_directory_cannot_prevent_the_start(tmp_path: Path) -> None:
     directory = os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
-        with pytest.raises(ListenError, match="another server is starting"):
-            Listener(f"unix:{tmp_path}/socket")
+        Listener(f"unix:{tmp_path}/socket").close()
     finally:
         os.close(directory)
 

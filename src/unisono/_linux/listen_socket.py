@@ -114,7 +114,7 @@ def _listen_at_path(path: str, mode: int) -> tuple[socket.socket, tuple[int, int
     """Listen on a Unix socket, and return it with the device and inode number of its path."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
-        with _lock_directory(os.path.dirname(path) or "."):
+        with _lock_path(path):
             _check_unused(path)
             return listener, _bind(listener, path, mode)
     except OSError as error:
@@ -123,14 +123,25 @@ def _listen_at_path(path: str, mode: int) -> tuple[socket.socket, tuple[int, int
 
 
 @contextlib.contextmanager
-def _lock_directory(directory: str) -> Iterator[None]:
-    """Lock `directory`, so that two starting servers cannot both replace a stale socket."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _lock_path(path: str) -> Iterator[None]:
+    """Keep two starting servers from both replacing a stale socket.
+
+    The lock is on a private file, because any user that can read the directory could lock that.
+    """
+    name = f"{path}.starting"
+    descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    except BlockingIOError:
-        raise OSError(errno.EBUSY, "another server is starting in this directory") from None
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_locked = os.path.samestat(os.fstat(descriptor), os.lstat(name))
+        except (BlockingIOError, FileNotFoundError):  # its holder may have just removed the file
+            is_locked = False
+        if not is_locked:
+            raise OSError(errno.EBUSY, "another server is starting on this socket")
+        try:
+            yield
+        finally:
+            os.unlink(name)
     finally:
         os.close(descriptor)
 
