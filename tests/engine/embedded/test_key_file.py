@@ -95,3 +95,13 @@ def test_hex_key_is_the_same_in_a_file_an_argument_and_the_environment(
             choose_key(weak, None)
     with pytest.raises(UsageError, match="not both"):
         choose_key(digits, tmp_path / "key")
+
+
+def test_base64_key_is_the_same_in_an_argument_and_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    text = "base64:" + "AAAA" * 50
+    monkeypatch.setenv("UNISONO_KEY", text)
+    assert choose_key(text, None) == choose_key(None, None) == bytes(150)
+    with pytest.raises(UsageError, match="not valid Base64"):
+        choose_key("base64:?", None)

@@ -34,12 +34,13 @@ def choose_key(key: bytes | str | None, key_file: object) -> bytes:
         source, key = KEY_VARIABLE, os.environ.get(KEY_VARIABLE)
         if not key:
             return b""
-        if key.startswith("base64:"):  # a variable cannot hold a null byte
-            try:
-                key = base64.b64decode(os.fsencode(key.removeprefix("base64:")), validate=True)
-            except binascii.Error as error:
-                raise UsageError(f"{source} is not valid Base64: {error}") from None
-    secret = expand_hex_key(os.fsencode(key))
+    secret = os.fsencode(key)
+    if secret.startswith(b"base64:"):  # a variable cannot hold a null byte
+        try:
+            secret = base64.b64decode(secret.removeprefix(b"base64:").strip(), validate=True)
+        except binascii.Error as error:
+            raise UsageError(f"{source} is not valid Base64: {error}") from None
+    secret = expand_hex_key(secret)
     if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
         raise UsageError(
             f"{source} must be 64 hexadecimal digits, or {AUTHKEY_BYTES_MIN} to "
