@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import unisono
 from unisono._base.errors import CommitUnknown, ConnectionLost, UnisonoError, UsageError
 from unisono._cli.lock.statuses import UNAVAILABLE
-from unisono._client.discovery import find_instance, member_socket
+from unisono._client.discovery import SYSTEM_MEMBER_SOCKET, find_instance, member_socket
 from unisono._client.member_options import DEFAULT_NAMESPACE
 from unisono._client.remote.default_address import MEMBERS_VARIABLE, private_socket
 from unisono._linux.command import between
@@ -73,9 +73,11 @@ def find_members(options: argparse.Namespace) -> list[str]:
         return []
     instance = find_instance(options.instance)
     path = member_socket(instance, options.namespace or DEFAULT_NAMESPACE)
-    if instance or (os.path.exists(path) and not os.path.exists(private_socket())):  # noqa: PTH110  # Path.exists raises without permission
+    if instance:
         return [f"unix:{path}"]
-    return []
+    # Path.exists would raise without permission.
+    found = next(filter(os.path.exists, (private_socket(), path, SYSTEM_MEMBER_SOCKET)), None)
+    return [] if found in (None, private_socket()) else [f"unix:{found}"]
 
 
 class Call:

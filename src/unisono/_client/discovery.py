@@ -25,6 +25,8 @@ AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""
 MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
 """The runtime directory of the members that run on top of the system-wide daemon."""
+SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
+"""The socket of unisono-member.service, whether or not it runs on top of the daemon."""
 AIS_STATUS_SOCKET: Final = "ais-status.sock"
 """The name of the socket, next to the client socket, on which unisono-aisd serves its status."""
 
@@ -100,7 +102,9 @@ def member_socket(directory: Path | None, namespace: str) -> Path:
         from hashlib import blake2b
 
         suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
-    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
+    if directory is None:  # `SYSTEM_MEMBER_SOCKET` may belong to another cluster or namespace
+        return MEMBER_RUN_DIR / f"daemon{suffix}.sock"
+    return directory / f"member{suffix}.sock"
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:

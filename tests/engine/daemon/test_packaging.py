@@ -13,7 +13,12 @@ import pytest
 from unisono._cli import main as umbrella
 from unisono._cli.member import command as member_command
 from unisono._cli.metrics import command as metrics_command
-from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR, member_socket
+from unisono._client.discovery import (
+    AIS_RUN_DIR,
+    FENCED_RUN_DIR,
+    SYSTEM_MEMBER_SOCKET,
+    member_socket,
+)
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
 from unisono._linux.listen_socket import parse_loopback
@@ -222,9 +227,11 @@ def test_member_unit_matches_the_command_and_its_user():
     options = member_command.parse([], dict(re.findall("(?m)^Environment=(.+?)=(.+)", text)))
     assert (service["ExecStart"], service["Type"]) == ("unisono member", "notify")
     assert options.data_dir == Path("/var/lib", service["StateDirectory"])
+    assert options.serve == [f"unix:{SYSTEM_MEMBER_SOCKET}"]
+    # The unit serves that socket whichever cluster and namespace its member belongs to.
     socket = member_socket(None, options.namespace)
-    assert options.serve == [f"unix:{socket}"]
-    assert socket.parent == Path("/run", service["RuntimeDirectory"])
+    assert socket != SYSTEM_MEMBER_SOCKET
+    assert socket.parent == SYSTEM_MEMBER_SOCKET.parent == Path("/run", service["RuntimeDirectory"])
     users = (PACKAGING / "sysusers" / "unisono-member.conf").read_text().splitlines()
     assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
 

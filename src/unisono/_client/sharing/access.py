@@ -74,7 +74,7 @@ class ReplicaAccess:
             if await asyncio.to_thread(os.path.exists, path):
                 from unisono._client.remote.client import client
 
-                return client(f"unix:{path}", timeout=node._timeout)
+                return client(f"unix:{path}", namespace=options.namespace, timeout=node._timeout)
         await self._enter()
         if self._is_owner:
             return None
