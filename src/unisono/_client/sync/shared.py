@@ -38,7 +38,8 @@ def shared(
     Opening raises ConfigError if the member cannot start, or is running with other settings.
 
     Args:
-        name: The cluster name, which must be the same on all hosts.
+        name: The cluster name, which must be the same on all hosts. All programs of this user on
+            this host that pass the same name share their data.
         listen: The member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
             is an address of this host.
         advertise: The address at which the other members reach this one, if it is not `listen`.
