@@ -121,7 +121,7 @@ class Dict(Protocol[K, V]):
 
     @property
     def revision(self) -> int:
-        """The revision of the last change that the local replica has seen, or 0 if none."""
+        """The revision of the last change that the local replica has seen, or 1 if none."""
 
     @overload
     def get(self, key: K) -> V | None: ...
