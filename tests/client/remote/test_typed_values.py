@@ -101,6 +101,30 @@ async def test_queue_keeps_items_that_were_not_processed(cluster: Members) -> No
         assert Queue._measure(vars(await untyped.latest())) == 0
 
 
+@pytest.mark.parametrize("fault", ["quota", "exit", "cancellation"])
+async def test_take_loses_no_items(cluster: Members, fault: str) -> None:
+    node, items = cluster.nodes[0], [{"id": JOB.id}, "not a job", "x" * 2**19, "y" * 2**19]
+    untyped = await node.replicated("jobs", Queue)
+    async with unisono.client(*cluster.addresses) as client:
+        jobs = await client.replicated("jobs", Queue[Job])
+        await asyncio.gather(*map(untyped.put, items))
+        if fault == "quota":  # the queue remains above it without the two items
+            await node.store.set_quota(2**20)
+        if fault == "exit":  # the consumer gets no further than its first command
+            await jobs._take(2, 1)
+        else:
+            task = asyncio.create_task(jobs.take(2))
+            await asyncio.sleep(0)
+            if fault == "cancellation":
+                task.cancel()
+            with pytest.raises(UsageError if fault == "quota" else asyncio.CancelledError):
+                await task
+            assert len(await jobs.latest()) == len(items)
+    await untyped.until(lambda: len(untyped) == len(items))
+    assert await untyped.take(9) == items
+    assert Queue._measure(vars(await untyped.latest())) == 0
+
+
 async def test_user_class_takes_records_and_stores_rich_scalars(cluster: Members) -> None:
     async with unisono.client(*cluster.addresses) as client:
         ledger = await client.replicated("ledger", Ledger)
@@ -124,7 +148,7 @@ async def test_commands_work_with_tasks_and_threads(cluster: Members) -> None:
         await asyncio.create_task(counter.add("1"))
 
     jobs = await cluster.nodes[0].replicated("jobs", Queue[Job])
-    _ = jobs.put(JOB), jobs.put(JOB), jobs.take()
+    _ = jobs.put(JOB)
     assert await asyncio.create_task(jobs.take(2)) == [JOB]
 
     cancelled = asyncio.create_task(counter.add())

@@ -5,13 +5,13 @@ signatures are stored with each object, and their attribute names appear in snap
 of these breaks compatibility.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from itertools import accumulate, count, islice
+from itertools import accumulate, count, islice, takewhile
 from typing import Any, Final, Generic, Self, cast
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono.replicated._core.calls import Call, Deferred
+from unisono.replicated._core.calls import Call
 from unisono.replicated._core.keys.records import KEY_OVERHEAD_BYTES, measure_key
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
 from unisono.replicated._core.replicated_object import (
@@ -127,7 +127,7 @@ AMOUNT_MAX: Final = 2**256
 """Each result is a copy of a counter, so a huge one would multiply a batch's size by hundreds."""
 
 
-class Queue(Replicated, Generic[V], version=3):
+class Queue(Replicated, Generic[V], version=4):
     """A replicated FIFO queue in which each item goes to one consumer.
 
     Use `get` if an item may be lost when its consumer crashes. For at-least-once processing,
@@ -152,7 +152,7 @@ class Queue(Replicated, Generic[V], version=3):
         self._items: dict[int, bytes] = {}
         self._first = self._next = self._item_bytes = 0
         self._taken: dict[str, bytes] = {}
-        """Reserved items, keyed by writer name and ticket, with a colon between them."""
+        """Reserved items, keyed by `writer:ticket`, or by `writer:ticket:index` for `take`."""
 
     @staticmethod
     def _measure(attributes: Mapping[str, Any]) -> int:
@@ -168,7 +168,10 @@ class Queue(Replicated, Generic[V], version=3):
         return self._put(self._link.codec.encode(item))
 
     def _put_all(self, items: list[bytes]) -> None:
-        self._count_new(items)
+        if set(map(type, items)) != {bytes}:
+            raise UsageError("the items of a queue must be encoded")
+        self._require_room(len(items))
+        self._item_bytes += sum(map(len, items))
         end = self._next + len(items)
         cast("TrackedDict", self._items).set_many([*range(self._next, end)], items)
         self._next = end
@@ -178,40 +181,43 @@ class Queue(Replicated, Generic[V], version=3):
     def _put(self, item: bytes) -> None:
         self._put_all([item])
 
-    @command
-    def _put_back(self, item: bytes) -> None:
-        self._count_new([item])
-        self._first -= 1
-        self._items[self._first] = item
+    async def take(self, count: int = 1) -> list[V]:
+        """Remove and return up to `count` items from the front, without waiting for more.
 
-    def _count_new(self, items: list[bytes]) -> None:
-        if set(map(type, items)) != {bytes}:
-            raise UsageError("the items of a queue must be encoded")
-        self._require_room(len(items))
-        self._item_bytes += sum(map(len, items))
-
-    def take(self, count: int = 1) -> Call[list[V]]:
-        """Remove and return up to `count` items from the front, without waiting for more."""
-        return Deferred(self._finish_take, self._take(count))
-
-    async def _finish_take(self, call: Awaitable[list[bytes]]) -> list[V]:
-        items = await call
+        The items are reserved until they have been decoded, so the guarantees of `get` apply. Like
+        `get`, the call starts only when it is awaited.
+        """
+        ticket = next(_tickets)
         try:
-            return [*map(self._link.codec.decode, items)]
-        except UsageError:
-            for each in [*map(self._put_back, reversed(items))]:
-                await each
+            items = [*map(self._link.codec.decode, await self._take(count, ticket))]
+        except BaseException:
+            with suppress(UnisonoError):  # a closed replica holds no reservations
+                _ = self._release_taken(ticket)
             raise
+        if items:
+            _ = self._finish_taken(ticket)
+        return items
 
     @command
-    def _take(self, count: int) -> list[bytes]:
+    def _take(self, count: int, ticket: int) -> list[bytes]:
+        """Reserve up to `count` items with one ticket, and return them."""
         if type(count) is not int:
             raise UsageError(f"count must be an int, got {type(count).__name__}")
-        end = min(self._first + count, self._next)
-        taken = [self._items.pop(number) for number in range(self._first, end)]
-        self._first += len(taken)
-        self._item_bytes -= sum(map(len, taken))
-        return taken
+        (name,) = self._name_tickets([ticket])
+        return self._move_to_taken([f"{name}:{each}" for each in range(min(count, len(self)))])
+
+    def _list_taken(self, ticket: int) -> list[str]:
+        (name,) = self._name_tickets([ticket])
+        return [*takewhile(self._taken.__contains__, (f"{name}:{each}" for each in count()))]
+
+    @command
+    def _finish_taken(self, ticket: int) -> None:
+        self._discard_taken(self._list_taken(ticket))
+
+    @command
+    def _release_taken(self, ticket: int) -> None:
+        for key in reversed(self._list_taken(ticket)):
+            self._requeue(key)
 
     async def get(self) -> V:
         """Remove and return the first item, waiting until there is one.
@@ -269,15 +275,22 @@ class Queue(Replicated, Generic[V], version=3):
         writer = self._context.writer_name
         return [f"{writer}:{ticket}" for ticket in tickets]
 
-    def _reserve_all(self, tickets: list[int]) -> list[bytes | None]:
-        keys = self._name_tickets(tickets)
+    def _move_to_taken(self, keys: list[str]) -> list[bytes]:
+        """Reserve an item under each key while there are any, and return those items."""
         if len({*keys}) < len(keys) or not self._taken.keys().isdisjoint(keys):
             raise UsageError("the ticket is already in use")
         end = min(self._first + len(keys), self._next)
         items = cast("TrackedDict", self._items).pop_many([*range(self._first, end)])
         self._first = end
         cast("TrackedDict", self._taken).set_many(keys[: len(items)], items)
-        return items + [None] * (len(keys) - len(items))
+        return items
+
+    def _discard_taken(self, keys: list[str]) -> None:
+        self._item_bytes -= sum(map(len, cast("TrackedDict", self._taken).pop_many(keys)))
+
+    def _reserve_all(self, tickets: list[int]) -> list[bytes | None]:
+        items = self._move_to_taken(self._name_tickets(tickets))
+        return [*items, *[None] * (len(tickets) - len(items))]
 
     @together(_reserve_all)
     @command
@@ -287,9 +300,8 @@ class Queue(Replicated, Generic[V], version=3):
 
     def _finish_all(self, tickets: list[int]) -> list[bool]:
         """Acknowledge items. Raises KeyError unless all are reserved, and all tickets differ."""
-        items = cast("TrackedDict", self._taken).pop_many(self._name_tickets(tickets))
-        self._item_bytes -= sum(map(len, items))
-        return [True] * len(items)
+        self._discard_taken(self._name_tickets(tickets))
+        return [True] * len(tickets)
 
     @together(_finish_all)
     @command
@@ -337,10 +349,10 @@ class Queue(Replicated, Generic[V], version=3):
     def _describe_change(self, change: Change) -> Change:
         decode, arguments, result = self._link.codec.decode, change.arguments, change.result
         with suppress(UsageError):
-            if change.command in ("_put", "_put_back"):
+            if change.command == "_put":
                 arguments = (decode(arguments[0]),)
             elif change.command == "_take":
-                result = [*map(decode, result)]
+                arguments, result = arguments[:1], [*map(decode, result)]
             elif change.command == "_reserve" and result is not None:
                 result = decode(result)
         return Change(change.command.removeprefix("_"), arguments, result, change.writer)
