@@ -15,6 +15,8 @@ WRITERS_REMEMBERED_MAX: Final = 1_024
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
 """Maximum nesting depth of containers in a value or an object."""
+PROBES_PER_KEY_MAX: Final = 24
+"""Maximum average number of hash collisions per key of a dict. Regular patterns cause up to 15."""
 IMAGE_RECORD_BYTES: Final = 256 * KIB
 """Approximate maximum size of the snapshot records into which a dict is split."""
 COMMANDS_PER_BATCH_MAX: Final = 512

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from msgspec import DecodeError
+from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import WireError
@@ -10,6 +10,7 @@ from unisono._client.gateway import limits
 from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
+from unisono.replicated._core.decoding_cost import check_cost
 from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
 from unisono.replicated._core.program import decode_program, describe_program
 
@@ -24,8 +25,9 @@ def vet(data: bytes) -> bytes:
         raise WireError(f"malformed operation: {error}") from error
     if len(operation.name) > NAME_BYTES_MAX:
         raise WireError(f"name too long: {len(operation.name)} bytes (maximum {NAME_BYTES_MAX})")
-    if type(operation) is Batch:  # the cluster must not depend on the clocks of its clients
-        operation = replace(operation, time_ns=wall_time())
+    if type(operation) is Batch:
+        check_cost(operation.runs)
+        operation = replace(operation, time_ns=wall_time())  # a client's clock is not trusted
     elif type(operation) is Open:
         operation = _vet_open(operation)
     return encode_operation(operation)  # without any extra fields that the decoder has skipped
@@ -34,11 +36,12 @@ def vet(data: bytes) -> bytes:
 def _vet_open(operation: Open) -> Open:
     if (size := len(operation.program)) > limits.PROGRAM_BYTES_MAX:
         raise WireError(f"class too large: {size} bytes (maximum {limits.PROGRAM_BYTES_MAX})")
-    builtin = decode_program(operation.program) if operation.is_builtin else None
-    if builtin is None:
-        return operation
-    cls = BUILTIN_TYPES.get(builtin.name)
-    if cls is None or cls._version != builtin.version:
+    program = decode_program(operation.program)
+    if not operation.is_builtin:
+        # Extra fields could be nested so deeply that only some of the members can skip them.
+        return replace(operation, program=msgpack.encode(program))
+    cls = BUILTIN_TYPES.get(program.name)
+    if cls is None or cls._version != program.version:
         raise WireError("the client's built-in types differ: use the same release of Unisono")
     # Members execute their own class. A client of another release compares it with its own.
-    return Open(operation.name, _BUILTIN_PROGRAMS[builtin.name], is_builtin=True, image=())
+    return Open(operation.name, _BUILTIN_PROGRAMS[program.name], is_builtin=True, image=())

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Raw
 
 from unisono._base.errors import WireError
+from unisono.replicated._core.decoding_cost import SMALL_BYTES, check_written
 from unisono.replicated._core.plain_values import ATOMS, encode_plain
 from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX, STRING_DISCOUNT
 
@@ -54,6 +55,9 @@ class CommandBatch:
             elif kind not in ATOMS:
                 arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
                 size = COMMAND_BYTES + sum(map(len, arguments))
+                if size > SMALL_BYTES:
+                    for encoded in arguments:
+                        check_written(bytes(encoded))
                 break
         width = len(arguments)
         if name != self._name or width != self._width:

@@ -34,7 +34,7 @@ ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
 """The nesting depth that `decode` accepts: a value, plus the message or record around it."""
 
-_TUPLE: Final = 1
+TUPLE_CODE: Final = 1
 _BIG_INT: Final = 2
 _SURROGATES: Final = 3
 _NATIVE_INTS: Final = range(-(2**63), 2**64)
@@ -104,7 +104,7 @@ def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
             key: each if type(each) in ATOMS else pack(each, depth) for key, each in value.items()
         }
     items = [each if type(each) in ATOMS else pack(each, depth) for each in value]
-    return msgpack.Ext(_TUPLE, encode(items)) if type(value) is tuple else items
+    return msgpack.Ext(TUPLE_CODE, encode(items)) if type(value) is tuple else items
 
 
 def _pack_key(key: Any, depth: int) -> Any:
@@ -201,7 +201,7 @@ def _decode_extension(code: int, data: memoryview) -> Any:
         return int.from_bytes(data, signed=True)
     if code == _SURROGATES:
         return str(data, "utf-8", "surrogatepass")
-    if code != _TUPLE:
+    if code != TUPLE_CODE:
         return decode_scalar(code, bytes(data))
     items = _decode(data)
     if type(items) is not list:

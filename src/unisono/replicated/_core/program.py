@@ -13,12 +13,14 @@ may add or remove commands, but needs a new version to change a signature.
 import inspect
 from collections.abc import Callable, Iterable
 from enum import Enum
+from hashlib import sha256
 from typing import Any
 
 from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._core.arguments import rebuild_arguments
+from unisono.replicated._core.decoding_cost import SMALL_BYTES
 from unisono.replicated._core.plain_values import decode, encode, pack
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
@@ -35,8 +37,15 @@ class Parameter(Struct, frozen=True, array_like=True):
 
     def __str__(self) -> str:
         if self.default:
-            return f"{self.name}={decode(self.default)!a}"
+            return f"{self.name}={_format_default(self.default)}"
         return f"{self.name}=<{self.opaque_default}>" if self.opaque_default else self.name
+
+
+def _format_default(data: bytes) -> str:
+    """Identify a default. A large one could be slow to decode, or an int that `repr` refuses."""
+    if len(data) <= SMALL_BYTES:
+        return ascii(decode(data))
+    return f"<{len(data)} bytes, SHA-256 {sha256(data).hexdigest()}>"
 
 
 class Program(Struct, frozen=True, array_like=True):

@@ -14,7 +14,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._core.plain_values import decode, decode_unchecked, encode_plain
+from unisono.replicated._core.decoding_cost import check_cost, check_written
+from unisono.replicated._core.plain_values import decode_unchecked, encode_plain
 from unisono.replicated._core.structured import Schema
 
 if TYPE_CHECKING:  # with the defaults, a bare `Dict` means `Dict[Any, Any]`
@@ -28,13 +29,23 @@ else:
     K = TypeVar("K")
     V = TypeVar("V")
 
-encode_value: Final[Callable[[Any], bytes]] = encode_plain
-"""Encode a value that has no declared type. Raises UsageError if it is not plain."""
+_UNCHECKED_BYTES_MAX: Final = 1_024
+"""The size up to which colliding keys cost no more than a fraction of a millisecond."""
+
+
+def encode_value(value: Any) -> bytes:
+    """Encode a value without a declared type. Raises UsageError if readers would refuse it."""
+    data = encode_plain(value)
+    if len(data) > _UNCHECKED_BYTES_MAX:
+        check_written(data, _UNCHECKED_BYTES_MAX)
+    return data
 
 
 def decode_value(data: bytes) -> Any:
     """Decode a value without a declared type. Raises UsageError if `data` is malformed."""
     try:
+        if len(data) > _UNCHECKED_BYTES_MAX:
+            check_cost(data, _UNCHECKED_BYTES_MAX)
         return decode_unchecked(data)
     except WireError as error:
         raise UsageError(f"the stored value is malformed: {error}") from error
@@ -49,10 +60,10 @@ def decode_for_display(data: bytes) -> Any:
 
 
 def are_equal(first: bytes, second: bytes) -> bool:
-    """Return True if two encoded values are equal. Every replica gives the same answer."""
+    """Return True if two encoded values are equal."""
     try:
-        return first == second or bool(decode(first) == decode(second))
-    except WireError:
+        return first == second or bool(decode_value(first) == decode_value(second))
+    except (UsageError, RecursionError):
         return False
 
 

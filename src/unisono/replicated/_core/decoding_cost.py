@@ -1,0 +1,131 @@
+"""A check that untrusted MessagePack can be decoded in time proportional to its size.
+
+Python salts only the hashes of strings and bytes. Other keys can be chosen so that building a dict
+takes quadratic time (Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks",
+2003). The check therefore reads each map as a flat array and counts the probes that its keys need.
+
+Hashes differ between processes, so the outcome must not affect replicated state. Batches are
+checked once, before they enter the log, and stored values by each process that reads them.
+"""
+
+from collections.abc import Sequence
+from decimal import Decimal
+from itertools import chain
+from sys import hash_info
+from typing import Any, Final
+
+from msgspec import DecodeError, Raw, msgpack
+
+from unisono._base.errors import UsageError, WireError
+from unisono.replicated._core.plain_values import (
+    DECODED_DEPTH_MAX,
+    TUPLE_CODE,
+    decode_unchecked,
+    walk_levels,
+)
+from unisono.replicated._limits import PROBES_PER_KEY_MAX
+
+SMALL_BYTES: Final = 256
+"""The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
+
+_ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+_MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
+_EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
+_SALTED: Final = frozenset({str, bytes})
+_TABLE_SLOTS_MIN: Final = 8
+_PERTURB_SHIFT: Final = 5
+_UNSIGNED: Final = 2**hash_info.width - 1
+_COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
+
+_split_array: Final = msgpack.Decoder(list[Raw]).decode
+
+
+def check_cost(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
+    """Raise WireError if `data` has colliding keys or is nested too deeply.
+
+    Parts of up to `small_bytes` are not examined. Malformed data may or may not pass.
+    """
+    try:
+        if len(data) > small_bytes:
+            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX)
+    except (DecodeError, ValueError, OverflowError, RecursionError) as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+
+
+def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
+    """Raise UsageError if a value that this process has encoded would fail `check_cost`."""
+    try:
+        check_cost(data, small_bytes)
+    except WireError as error:
+        raise UsageError(f"the value cannot be replicated: {error}") from error
+
+
+def _check(data: memoryview, small_bytes: int, depth: int) -> None:
+    start = _EXTENSION_HEADER_BYTES.get(data[0])
+    if start is not None and data[start - 1] == TUPLE_CODE:
+        data = data[start:]
+        if data[0] not in _ARRAYS:
+            raise WireError("a tuple must contain an array")
+    is_map = data[0] in _MAP_HEADER_BYTES
+    if not is_map and data[0] not in _ARRAYS:
+        return
+    if not depth:
+        raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+    items = _split_map(data) if is_map else _split_array(data)
+    for each in [each for each in items if len(each) > small_bytes]:
+        _check(memoryview(each), small_bytes, depth - 1)
+    if is_map:
+        _check_keys(items[::2])
+
+
+def _split_map(data: memoryview) -> list[Raw]:
+    """Return a map's keys and values alternately, including those of repeated keys."""
+    start = _MAP_HEADER_BYTES[data[0]]
+    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
+    return _split_array(_array_header(2 * count) + data[start:])
+
+
+def _array_header(count: int) -> bytes:
+    return b"\xdd" + count.to_bytes(4)
+
+
+def _check_keys(encoded: Sequence[Any]) -> None:
+    # Each key gets a map of its own, because an array is a tuple only where it is a key.
+    maps = b"\x81" + b"\xc0\x81".join(encoded) + b"\xc0"
+    keys = [*chain.from_iterable(decode_unchecked(_array_header(len(encoded)) + maps))]
+    if _SALTED.issuperset(map(type, keys)):
+        return
+    hashes = [hash(key) & _UNSIGNED for key in keys]
+    slots = _TABLE_SLOTS_MIN
+    while True:  # a dict doubles whenever it is two thirds full
+        count = slots * 2 // 3
+        _fill_table(slots, hashes[:count], keys, encoded)
+        if count >= len(keys):
+            return
+        slots *= 2
+
+
+def _fill_table(slots: int, hashes: list[int], keys: list[Any], encoded: Sequence[Any]) -> None:
+    """Insert the keys with the probe sequence of CPython's dict, within a budget."""
+    table, mask = [-1] * slots, slots - 1
+    probes_left = PROBES_PER_KEY_MAX * len(hashes)
+    for index, code in enumerate(hashes):
+        slot, perturb = code & mask, code
+        while (other := table[slot]) >= 0:
+            probes_left -= 1
+            if probes_left < 0:
+                raise WireError(_COLLISION)
+            if hashes[other] == code:
+                size = max(len(encoded[other]), len(encoded[index]))
+                _check_distinct(keys[other], keys[index], size)
+            perturb >>= _PERTURB_SHIFT
+            slot = (5 * slot + perturb + 1) & mask
+        table[slot] = index
+
+
+def _check_distinct(first: Any, second: Any, size: int) -> None:
+    # Even one comparison of a Decimal with a large int takes quadratic time.
+    if size > SMALL_BYTES and any(Decimal in kinds for _, kinds in walk_levels([first, second])):
+        raise WireError(_COLLISION)
+    if first == second:
+        raise WireError("a dict has a repeated key")

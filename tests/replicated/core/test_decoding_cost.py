@@ -1,0 +1,105 @@
+"""The checks on what a member decodes for a client. All inputs are harmless without them."""
+
+import sys
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import pytest
+from msgspec import Raw, msgpack
+
+from unisono import UsageError
+from unisono._base.errors import WireError
+from unisono._client.gateway.vetting import vet
+from unisono.replicated._core.command_batch import CommandBatch
+from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
+from unisono.replicated._core.plain_values import encode, encode_plain
+from unisono.replicated._core.program import Parameter, Program, find_difference
+from unisono.replicated._core.values import decode_value, encode_value
+
+MULTIPLES = [number * sys.hash_info.modulus for number in range(200)]
+
+
+def cluster_keys() -> list[int]:
+    """Return ints with distinct hashes, of which many probe one run of a table of 512 slots."""
+    run = [0]
+    while len(run) < 170:
+        run.append((5 * run[-1] + 1) % 512)
+    filled = set(run[:100])
+
+    def joins_run(key: int) -> bool:
+        slots = [key % 512]
+        for shift in (5, 10, 15, 20):
+            slots.append((5 * slots[-1] + (key >> shift) + 1) % 512)
+        return filled.issuperset(slots)
+
+    return [*run, *[key for key in range(512, 60_000) if joins_run(key)][:170]]
+
+
+def vet_argument(data: bytes) -> None:
+    vet(encode_operation(Batch(b"name", 1, 1, 0, 0, 0, encode([["run", 1, [Raw(data)]]]))))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        dict.fromkeys(MULTIPLES),
+        dict.fromkeys(UUID(int=each) for each in MULTIPLES),
+        dict.fromkeys(map(Decimal, MULTIPLES)),
+        dict.fromkeys(("a", each) for each in MULTIPLES),
+        dict.fromkeys(cluster_keys()),
+        dict.fromkeys([Decimal(0), sys.hash_info.modulus << 9_000]),
+        {"in": [(1, dict.fromkeys(MULTIPLES))]},
+    ],
+    ids=["int", "UUID", "Decimal", "tuple", "distinct hashes", "slow comparison", "nested"],
+)
+def test_colliding_keys_are_refused_by_writer_gateway_and_reader(value: Any) -> None:
+    data, batch = encode_plain(value), CommandBatch()
+    with pytest.raises(UsageError, match="hash collisions"):
+        batch.add("run", (value,), None)
+    assert not batch.runs
+    with pytest.raises(WireError, match="hash collisions"):
+        vet_argument(data)
+    if len(data) > 1_024:
+        with pytest.raises(UsageError, match="hash collisions"):
+            encode_value(value)
+        with pytest.raises(UsageError, match="hash collisions"):
+            decode_value(data)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        range(-1_000, 1_000),
+        [number << 50 for number in range(1_000)],
+        [number / 1_024 for number in range(1_000)],
+        [2**number for number in range(256)],
+        [(x, y, "a" * 300) for x in range(-9, 9) for y in range(-9, 9)],
+        [UUID(int=number << 64) for number in range(1_000)],
+        [None, "\ud800" * 500, b"", (), ((1,),)],
+    ],
+)
+def test_regular_keys_are_accepted(keys: Any) -> None:
+    value = dict.fromkeys(keys, (1,))
+    assert decode_value(encode_value(value)) == value
+    vet_argument(encode_value(value))
+
+
+def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
+    with pytest.raises(WireError, match="nested"):
+        vet_argument(b"\x82\xa1a" + b"\x91" * 400 + b"\xc0\xa1a\xc0")
+
+
+def test_unknown_fields_of_a_fingerprint_do_not_reach_the_log() -> None:
+    program = msgpack.encode(["A", None, False, {}, [[["extra"]]]])
+    logged = decode_operation(vet(encode_operation(Open(b"name", program, False, ()))))
+    assert logged.program == msgpack.encode(Program("A", None, False, {}))
+
+
+def test_a_huge_default_in_a_fingerprint_is_an_ordinary_difference() -> None:
+    default = encode(10**5_000)
+    stored, other = (
+        msgpack.encode(Program("A", None, False, {"run": (Parameter("x", each),)}))
+        for each in (encode(1), default)
+    )
+    assert f"takes (x=<{len(default)} bytes" in find_difference(stored, other)
