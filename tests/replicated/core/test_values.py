@@ -170,3 +170,16 @@ def test_copies_of_attributes_are_ordinary_containers() -> None:
     tracked = Journal().adopt({"items": [1]}, None)
     for each in (copy.deepcopy(tracked), pickle.loads(pickle.dumps(tracked))):  # noqa: S301  # own data
         assert (type(each), type(each["items"]), each) == (dict, list, {"items": [1]})
+
+
+def test_only_records_that_are_stored_as_tuples_can_be_keys() -> None:
+    class Pair(NamedTuple):
+        x: int
+
+    @dataclass(frozen=True)
+    class Frozen:
+        x: int
+
+    assert Codec(Pair).to_plain(Pair(1)) == (1,)
+    with pytest.raises(UsageError, match="a Frozen cannot be a key"):
+        Codec(Frozen).to_plain(Frozen(1))

@@ -11,6 +11,7 @@ of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare with `are_equ
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import UsageError, WireError
@@ -80,9 +81,21 @@ class Codec:
         self.from_plain: Callable[[Any], Any] = _unchanged
         if type_ is not Any and type_ is not object:
             schema = Schema(type_)
-            self.to_plain, self.from_plain = schema.to_plain, schema.from_plain
+            self.to_plain, self.from_plain = partial(_to_key, schema), schema.from_plain
             self.encode = lambda value: encode_value(schema.to_plain(value))
             self.decode = lambda data: schema.from_plain(decode_value(data))
+
+
+def _to_key(schema: Schema, value: Any) -> Any:
+    key = schema.to_plain(value)
+    try:
+        hash(key)
+    except TypeError:
+        raise UsageError(
+            f"a {type(value).__name__} cannot be a key or an element of a Set, because it is "
+            "stored with a dict or list: use a tuple or a NamedTuple of scalars"
+        ) from None
+    return key
 
 
 def _unchanged(value: Any) -> Any:
