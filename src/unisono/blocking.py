@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from unisono._client.sync.remote import Client, client
     from unisono._client.sync.shared import shared
     from unisono._client.sync.store import StoreAdmin
+    from unisono._client.sync.user_classes import Replicated
     from unisono._engine.embedded.blocking_node import embedded
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -61,6 +62,7 @@ else:
                 "UsageError",
             ),
             "unisono._client.sync.deadline": ("timeout",),
+            "unisono._client.sync.user_classes": ("Replicated",),
             "unisono._client.sync.store": ("StoreAdmin",),
             "unisono._client.sync.group": ("Group",),
             "unisono._client.sync.object_node": ("Node", "connect"),
@@ -102,6 +104,7 @@ __all__ = [
     "Queue",
     "QuotaExceeded",
     "Reason",
+    "Replicated",
     "Ring",
     "Set",
     "StorageError",

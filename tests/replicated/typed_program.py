@@ -28,6 +28,21 @@ class Seats(Replicated):
         return self.free
 
 
+class Discounted(Seats):
+    @command
+    def book(self, session: Session, count: int = 1) -> int:
+        return self.free - count
+
+
+class Tickets(blocking.Replicated):
+    sold = 0
+
+    @command
+    def sell(self, count: int) -> int:
+        self.sold += count
+        return self.sold
+
+
 async def use_asyncio(node: unisono.Node | unisono.Client) -> None:
     sessions = await node.replicated("sessions", Dict[str, Session])
     assert_type(sessions, Dict[str, Session])
@@ -72,6 +87,12 @@ def use_blocking(node: blocking.Node | blocking.Client) -> None:
     assert_type(blocking.call(seats, Seats.book, Session("ann"), count=2), int)
     assert_type(blocking.read(seats, lambda local: local.free), int)
     blocking.call(seats, Seats.book, "ann")  # type: ignore[arg-type]  # not a Session
+
+    with node.replicated("tickets", Tickets) as tickets:
+        assert_type(tickets.sell(4), int)
+        assert_type(tickets.latest().sold, int)
+        tickets.sell("4")  # type: ignore[arg-type]  # not an int
+        tickets.buy(4)  # type: ignore[attr-defined]  # no such method
 
 
 def use_names() -> None:

@@ -12,7 +12,7 @@ from unisono._client.sync.binding import Binding
 
 if TYPE_CHECKING:
     from unisono._client.aio.object_api import ObjectApi as AsyncioObjectApi
-    from unisono._client.sync import object_types
+    from unisono._client.sync import object_types, user_classes
     from unisono._client.sync.locks import Barrier, Lock
     from unisono._client.sync.loop_thread import LoopThread
     from unisono._client.sync.objects import ObjectProxy, S
@@ -33,6 +33,7 @@ class _Options(TypedDict, total=False):
 
 
 T = TypeVar("T")
+B = TypeVar("B", bound="user_classes.Replicated")
 
 
 class ObjectApi(ABC):
@@ -56,6 +57,10 @@ class ObjectApi(ABC):
     def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
         self, name: str | bytes, kind: type[Counter], **options: Unpack[_Options]
     ) -> object_types.Counter: ...
+    @overload
+    def replicated(  # type: ignore[overload-overlap]  # the same proxy, in more detail
+        self, name: str | bytes, kind: type[B], **options: Unpack[_Options]
+    ) -> B: ...
     @overload
     def replicated(
         self, name: str | bytes, kind: type[S], **options: Unpack[_Options]

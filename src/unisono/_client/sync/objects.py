@@ -57,7 +57,8 @@ class ObjectProxy(Generic[S]):
     """A blocking proxy with the methods and attributes of a replicated object.
 
     The object stays open until its node is closed or the proxy's `with` block ends. Type checkers
-    cannot follow the forwarding to a user-defined class: use `call` and `read` to have it checked.
+    cannot follow the forwarding to a user-defined class: derive that from `blocking.Replicated`, or
+    use `call` and `read`.
 
     Example:
         >>> class Clicks(replicated.Replicated):

@@ -6,13 +6,31 @@ because type checkers report a coroutine that is not awaited.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
 
 R = TypeVar("R")
 T = TypeVar("T")
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
 
 Call: TypeAlias = Coroutine[Any, Any, R]
 """The return type of a method that submits a command."""
+
+
+class _Blocking(Protocol):
+    def _has_blocking_commands(self) -> None: ...
+
+
+class Command(Protocol[P, R_co]):
+    """The static type of a command, whose result depends on the API that its class is meant for."""
+
+    def __call__(self, target: Any, /, *arguments: P.args, **keywords: P.kwargs) -> Call[R_co]: ...
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+    @overload
+    def __get__(self, instance: _Blocking, owner: type, /) -> Callable[P, R_co]: ...
+    @overload
+    def __get__(self, instance: object, owner: type, /) -> Callable[P, Call[R_co]]: ...
 
 
 class Deferred(Coroutine[Any, Any, R]):

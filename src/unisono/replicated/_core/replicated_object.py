@@ -18,7 +18,7 @@ from unisono._base.errors import QuotaExceeded, UsageError
 from unisono._base.event import event
 from unisono._base.ids import SECOND
 from unisono.replicated._core.arguments import find_schemas, flatten_arguments
-from unisono.replicated._core.calls import Call
+from unisono.replicated._core.calls import Call, Command
 from unisono.replicated._core.plain_values import ATOMS, copy_plain
 from unisono.replicated._core.structured import Schema
 from unisono.replicated._core.tracked_values import ABSENT, Journal
@@ -147,7 +147,7 @@ class Link:
 
 def command(
     function: Callable[Concatenate[S, P], R],
-) -> Callable[Concatenate[S, P], Call[R]]:
+) -> Command[P, R]:
     """Mark a method as a command, which runs in every replica in the same order.
 
     A command must be deterministic. It may use the object, its arguments, `self.now`, `self.random`
@@ -199,7 +199,7 @@ def command(
         return link.driver.submit(name, arguments)
 
     setattr(submit, COMMAND_ATTRIBUTE, function)
-    return cast("Callable[Concatenate[S, P], Call[R]]", submit)
+    return cast("Command[P, R]", submit)
 
 
 def _to_positional(bound: inspect.BoundArguments) -> tuple[Any, ...]:
