@@ -51,13 +51,16 @@ LEASE_SECONDS_MAX: Final = 1e15
 LOCK_PAGE_ROWS: Final = 256
 """Number of locks that one query returns. A lock with a long name or many holders counts more."""
 HOLDERS_LISTED_MAX: Final = 4_096
+TICKETS_PER_STEP_MAX: Final = 1_000
+"""Number of tickets that one expiry removes, in about 10 ms. Members repeat it for the rest."""
 PARTIES_REMEMBERED_MAX: Final = 50_000
 """Number of parties that have passed a barrier without confirming it. The oldest is discarded."""
 REMOTE_LEASE_SECONDS_MAX: Final = 300.0
 """Maximum lease plus grace period of a remote client, since the longest sets the lock delay."""
 REMOTE_LOCK_BYTES_MAX: Final = 8 * MIB
 """Maximum size of one remote client's tickets: about 20,000, which still fit into one frame."""
-REMOTE_LOCK_BYTES_TOTAL_MAX: Final = 128 * MIB
+REMOTE_LOCK_BYTES_TOTAL_MAX: Final = 64 * MIB
+"""It also bounds the work of a command that grants or breaks many shared tickets at once."""
 REMOTE_LOCK_BYTES_MODEST: Final = 8 * KIB
 """Size of its tickets up to which a remote client may use the second half of that total."""
 

@@ -82,10 +82,12 @@ async def test_reconnected_holder_blocks_the_lock_until_it_has_stopped(tmp_path:
         await cluster.nodes[0].lock("job").acquire()
 
 
-async def test_long_lease_does_not_prolong_a_call_that_must_not_wait(tmp_path: Path) -> None:
+async def test_long_lease_does_not_prolong_a_call_that_must_not_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with members(tmp_path) as cluster, unisono.client(*cluster.addresses) as client:
         await client.locks()
         (await (await client._lock_client()).open()).lease = 0.01
         (connection,) = cluster.gateways[0].connections
-        connection._forward = lambda request: None  # type: ignore[method-assign]
+        monkeypatch.setattr(connection, "_forward", lambda request: None)
         assert not await client.lock("job", lease=250).acquire(wait=False)

@@ -3,8 +3,10 @@
 import asyncio
 import sys
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -13,7 +15,8 @@ from tests.client.remote.lab import members
 from tests.client.remote.simulation import Members
 from tests.replicated.aio.lease_model import Exclusion
 from unisono import blocking
-from unisono.replicated import LockLost
+from unisono.replicated import LockLost, _limits
+from unisono.replicated._aio import lease_expiry
 from unisono.testing import Cluster
 
 HOLDER = """
@@ -190,3 +193,33 @@ async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:
 
     async with members(tmp_path) as cluster:
         await asyncio.to_thread(use, cluster.addresses[0])
+
+
+def test_silent_clients_lose_their_locks_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (_limits, lease_expiry):
+        monkeypatch.setattr(module, "TICKETS_PER_STEP_MAX", 2)
+    cluster = Cluster(1)
+    servers = Members(cluster)
+
+    async def main() -> None:
+        servers.start()
+        await servers.wait_until_synced()
+        node = servers.nodes[1]
+        table = (await node._member()).catalog.locks
+        async with unisono.client(*servers.addresses) as client:
+            for number in range(24):
+                await client.lock(f"job{number}", lease=2 + number % 4 / 1e9, grace=0).acquire()
+            sizes = [24]
+            apply = table.apply
+
+            def record(*arguments: Any) -> None:
+                apply(*arguments)
+                sizes.append(sum(len(each.tickets) for each in table.accounts.values()))
+
+            monkeypatch.setattr(table, "apply", record)
+            monkeypatch.setattr(client._open[0], "submit", lambda *arguments: None)
+            await asyncio.sleep(10)
+            assert sizes[-1] == 0
+            assert max(before - after for before, after in pairwise(sizes)) <= 3
+
+    cluster.run(main(), hours=0.05)

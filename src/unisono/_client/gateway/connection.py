@@ -161,7 +161,7 @@ class Connection:
             self._abandon_session()
         else:
             self.is_attached = True
-            self._host.on_attached(self)
+            self._metered(partial(self._host.on_attached, self))  # it may have many tickets
             self._respond(wire.Welcome(row.number, row.registered, self._host.cluster_id))
 
     def _refuse_session(self) -> None:

@@ -1,8 +1,10 @@
 """The other side of a lease: deciding when a silent holder can no longer be using its locks."""
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from heapq import heapify, heappop, heappush
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,6 +20,7 @@ from unisono.replicated._core.lock_messages import EndDelay, Evict, Expire
 from unisono.replicated._core.lock_records import Key, SessionRecord
 from unisono.replicated._core.lock_table import Observer
 from unisono.replicated._core.remote_clients import is_remote
+from unisono.replicated._limits import TICKETS_PER_STEP_MAX
 
 EXIT_POLL_SECONDS: Final = 0.1
 """The interval between checks whether an absent member on this host has exited."""
@@ -60,6 +63,9 @@ class LeaseExpiry(Observer):
         self._countdowns: dict[Key, _Countdown] = {}
         self._heap: list[tuple[float, Key]] = []
         """One entry for each countdown."""
+        self._removals: deque[Expire | Evict] = deque()
+        self._removing = 0
+        """The number of tickets whose removal is in flight."""
         self._neighbours: dict[bytes, _Neighbour] = {}
         self._timers: dict[object, asyncio.TimerHandle] = {}
         self._delay = 0, 0.0
@@ -145,12 +151,20 @@ class LeaseExpiry(Observer):
             self._set_timer("sessions", heap[0][0] - now, self._expire_sessions)
 
     def _submit(self, command: Expire | Evict) -> None:
-        def on_done(is_committed: bool) -> None:
-            if not is_committed:
-                self._submit(command)
+        self._removals.append(command)
+        self._send_removals()
 
-        if not self._session.is_stopping:
-            self._channel.send(command, on_done)
+    def _send_removals(self) -> None:
+        """Keep only one step's work in flight, since many clients may fall silent at once."""
+        while self._removals and self._removing < TICKETS_PER_STEP_MAX:
+            command = self._removals.popleft()
+            if not self._session.is_stopping and (count := len(self._table.find_expired(command))):
+                self._removing += count
+                self._channel.send(command, partial(self._on_removed, command, count))
+
+    def _on_removed(self, command: Expire | Evict, count: int, _is_committed: bool) -> None:
+        self._removing -= count
+        self._submit(command)  # in case tickets are left
 
     async def _wait_out_delay(self) -> None:
         """End the lock delay once it outlasts the leases that lost entries may have granted."""

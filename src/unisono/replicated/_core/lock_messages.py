@@ -121,7 +121,7 @@ class Query(_Message, frozen=True, tag=6):
 
 
 class Expire(_Message, frozen=True, tag=7):
-    """Remove a session's tickets, unless it has been renewed since the index `renewed_at`."""
+    """Remove some of a session's tickets, unless it was renewed after the index `renewed_at`."""
 
     client: bytes
     session: Number
@@ -129,7 +129,7 @@ class Expire(_Message, frozen=True, tag=7):
 
 
 class Evict(_Message, frozen=True, tag=8):
-    """Remove all tickets of a client whose process has exited."""
+    """Remove some tickets of a client whose process has exited."""
 
     client: bytes
 

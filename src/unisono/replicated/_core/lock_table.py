@@ -12,6 +12,7 @@ changes, apart from keeping one sorted list of names.
 from bisect import bisect_left, insort
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import islice
 from typing import Final, TypeAlias
 
 from msgspec import msgpack
@@ -153,13 +154,8 @@ class LockTable:
     def _maintain(self, command: messages.Command, index: int) -> None:
         counters = self.counters
         match command:
-            case messages.Expire(client, number, renewed_at):
-                session = self.sessions.get((client, number))
-                if session is not None and session.renewed_at == renewed_at:
-                    self._remove([*self._by_session[client, number]], Cause.EXPIRED)
-            case messages.Evict(client) if client in self.accounts:
-                tickets = self.accounts[client].tickets  # their order does not survive a snapshot
-                self._remove([tickets[number] for number in sorted(tickets)], Cause.EXPIRED)
+            case messages.Expire() | messages.Evict():
+                self._remove(self.find_expired(command), Cause.EXPIRED)
             case messages.EndDelay(counters.delayed_at, counters.seconds_max):
                 in_use = (each.seconds for each in self.sessions.values())
                 counters.delayed_at, counters.seconds_max = 0, max(in_use, default=0.0)
@@ -171,6 +167,17 @@ class LockTable:
                     self._delay_grants(index, seconds)
             case _:
                 pass
+
+    def find_expired(self, command: messages.Expire | messages.Evict) -> list[Ticket]:
+        """Return the tickets that `command` would remove now."""
+        count = limits.TICKETS_PER_STEP_MAX
+        if isinstance(command, messages.Evict):
+            account = self.accounts.get(command.client)
+            tickets = account.tickets if account else {}  # their order does not survive a snapshot
+            return [tickets[number] for number in sorted(tickets)[:count]]
+        session = self.sessions.get(key := (command.client, command.session))
+        is_expired = session is not None and session.renewed_at == command.renewed_at
+        return [*islice(self._by_session[key], count)] if is_expired else []
 
     def _delay_grants(self, index: int, seconds: float) -> None:
         counters = self.counters
