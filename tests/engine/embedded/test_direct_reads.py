@@ -1,7 +1,8 @@
 """Tests of linearizable reads through the direct channel between real embedded members."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,10 @@ import pytest
 
 import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members
+from unisono._base.config.settings import Settings
+from unisono._base.ids import SECOND
+from unisono._engine.core.node_core import NodeCore
+from unisono._engine.embedded import running_member
 from unisono._engine.embedded.direct import DirectChannel
 from unisono._engine.totem.acknowledgements import Acknowledgements
 from unisono.replicated import Counter
@@ -63,3 +68,38 @@ async def test_read_waits_for_a_message_that_is_safe_only_elsewhere(
                 written = await writer.add()
                 is_stale = reader.value < written
                 assert (await reader.latest()).value == written
+
+
+@pytest.mark.long
+async def test_excluded_member_does_not_confirm_a_stale_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reader's ring stands still, so it believes in its view. Direct datagrams still arrive."""
+    make_settings = vars(running_member)["make_settings"]  # as patched by the fixture
+
+    def make_impatient_settings(*arguments: Any) -> Settings:
+        settings = make_settings(*arguments)
+        ring = replace(settings.ring, token_timeout_ns=SECOND, consensus_ns=SECOND)
+        return replace(settings, ring=ring)
+
+    monkeypatch.setattr(running_member, "make_settings", make_impatient_settings)
+    async with members(tmp_path) as nodes, asyncio.timeout(SECONDS_MAX):
+        reader, writer, _ = await open_counters(nodes)
+        handle: Any = reader._link.driver
+        driver = handle.session.driver
+        frozen = driver._direct_reads._channel
+        while not (confirmed_reads(reader) and frozen.is_drained and reader.is_synced):
+            await reader.latest()
+        with monkeypatch.context() as patch:
+            for name in ("receive", "expire", "deadline"):
+                patch.setattr(NodeCore, name, skip_for(frozen._core, getattr(NodeCore, name)))
+            written = await writer.add()
+            assert reader.is_synced
+            read = asyncio.create_task(reader.latest())
+            while not (read.done() or driver.core.client.pending):
+                await asyncio.sleep(0.005)
+            assert read.cancel(), f"read {reader.value} after {written} had been written"
+
+
+def skip_for(core: NodeCore, method: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, *rest: None if self is core else method(self, *rest)
