@@ -15,6 +15,7 @@ from unisono.replicated import Dict, Queue, QuotaExceeded, Replicated, Set, comm
 from unisono.replicated._core import results
 from unisono.replicated._core.keys.table import Table
 from unisono.replicated._core.keys.timers import Timer
+from unisono.replicated._core.memory import RESERVE_BYTES_MIN
 from unisono.replicated._core.operations import ImageChunk, SetQuota, Tick, encode_operation
 from unisono.replicated._core.program import find_commands
 from unisono.replicated._core.remote_clients import derive_client_id
@@ -31,6 +32,14 @@ class Notes(Replicated):
     @command
     def add(self, note: bytes) -> None:
         self.notes.append(note)
+
+    @command
+    def rotate(self) -> None:
+        self.notes.append(self.notes.pop(0))
+
+    @command
+    def discard(self) -> None:
+        del self.notes[0]
 
 
 @pytest.mark.parametrize("cls", [Dict, Queue, Set, Notes])
@@ -62,6 +71,48 @@ def test_client_is_refused_at_the_quota_and_can_make_room(cls: Any) -> None:
         assert 2 * len(BLOB) < quota.used_bytes < 2 * quota.bytes_max == 2 * MIB
 
     simulate(work, size=1)
+
+
+def test_own_class_can_free_memory_at_the_quota() -> None:
+    async def work(members: Members) -> None:
+        store = members.nodes[1].store
+        async with unisono.client(*members.addresses) as client:
+            notes = await client.replicated("notes", Notes)
+            for _ in range(6):
+                await notes.add(BLOB)
+        await store.set_quota(MIB)
+        async with unisono.client(*members.addresses) as client:
+            notes = await client.replicated("notes", Notes)
+            for _ in range(20):  # more than the reserve holds
+                with pytest.raises(QuotaExceeded):
+                    await notes.add(bytes(16 * KIB))
+            await asyncio.sleep(2)
+            await notes.rotate()
+            for _ in range(3):
+                await notes.discard()
+            await asyncio.sleep(2)
+            assert (await store.quota()).used_bytes < MIB
+            await notes.add(b"fits")
+            assert notes.notes == [BLOB, BLOB, BLOB, b"fits"]
+
+    simulate(work, size=1)
+
+
+def test_forged_images_do_not_refill_the_reserve() -> None:
+    log = Log()
+    log.open(ANN, Notes)
+    log.append(ANN, encode_operation(SetQuota(0)))
+    (replica,) = log.replicas
+    start = replica.catalog.used_bytes
+    for _ in range(20):
+        log.call(BOB, ("add", bytes(16 * KIB)))
+        state = replica.target.state
+        size = state.footprint.image_bytes + state.footprint.step_bytes - 100
+        log.append(
+            BOB, ImageChunk(NAME, state.position, 0, size.to_bytes(4, "little") + bytes(size))
+        )
+        log.append(BOB, ImageChunk(NAME, state.position, 1, b""))
+    assert start + 16 * KIB < replica.catalog.used_bytes <= start + RESERVE_BYTES_MIN
 
 
 @pytest.mark.parametrize("cls", [Queue, Set])

@@ -72,7 +72,9 @@ class Auditor:
 
     @property
     def _should_publish(self) -> bool:
-        return self._target.state.needs_image and self._may_publish
+        state, machine = self._target.state, self._target.machine
+        has_shrunk = machine is not None and machine.shrunk_at > state.published
+        return (state.needs_image or has_shrunk) and self._may_publish
 
     def stop(self) -> None:
         """Cancel all background work."""
@@ -136,6 +138,7 @@ class Auditor:
             if self._should_publish:
                 with suppress(UnisonoError):  # the next poll starts over
                     await self.publish()
+                    self._loop.call_soon(self.poll)  # the object may have shrunk again
         finally:
             self._publisher = None
 

@@ -213,6 +213,8 @@ class Catalog:
         target = self.objects.get(operation.name)
         if target is None:
             return
+        if not is_full:
+            target.state.footprint.ceiling = 0
         try:
             if type(operation) is Batch:
                 target.run_batch(entry, operation, self._token_base, is_full=is_full)
@@ -230,7 +232,8 @@ class Catalog:
     def _takes_memory(self, client: bytes, operation: Open) -> bool:
         """Return True if the quota applies. Members' objects have to keep working."""
         target = self.objects.get(operation.name)
-        return target is None or (is_remote(client) and target.history is not None)
+        size = len(operation.program)
+        return target is None or (is_remote(client) and not target.claim_reserve(size))
 
     def _detach(self, entry: Entry, operation: Detach) -> None:
         if not self.remote_clients.detach(operation):

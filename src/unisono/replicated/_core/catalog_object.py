@@ -71,6 +71,17 @@ class CatalogObject:
         assert self.machine is not None
         return size + self.machine.measure()
 
+    def claim_reserve(self, size: int) -> bool:
+        """Return True if `size` more bytes fit at the quota. May ask for an image."""
+        state, growth = self.state, STEP_OVERHEAD_BYTES + size
+        if self.history is None:
+            return True
+        is_first = not state.footprint.ceiling
+        fits = state.footprint.fits_reserve(state.program_bytes, growth)
+        if is_first or not fits:
+            state.is_image_requested |= state.written > state.published
+        return fits
+
     # -- operations --------------------------------------------------------------------------------
 
     def execute(self, step: Step | None) -> None:
@@ -96,7 +107,7 @@ class CatalogObject:
         state = self.state
         if batch.version != state.program.version:
             return
-        if is_full and self.history is not None:
+        if is_full and not self.claim_reserve(len(batch.runs)):
             self._refuse_batch(entry.client, batch)
             return
         if entry.client not in state.writers:
@@ -109,8 +120,7 @@ class CatalogObject:
         )
 
     def _refuse_batch(self, client: bytes, batch: Batch) -> None:
-        """Fail a user class's commands without adding to its history, and try to shorten that."""
-        self.state.is_image_requested |= self.state.written > self.state.published
+        """Fail a user class's commands without adding to its history."""
         if self.machine is not None:
             failures = [
                 Failure(QuotaExceeded(QUOTA_MESSAGE)) for _ in split_runs(decode_runs(batch.runs))

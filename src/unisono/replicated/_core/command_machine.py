@@ -20,6 +20,7 @@ from unisono.replicated._core.history import (
     Step,
     Verdict,
 )
+from unisono.replicated._core.memory import measure_growth
 from unisono.replicated._core.operations import Tick
 from unisono.replicated._core.plain_values import (
     ATOMS,
@@ -63,6 +64,8 @@ class CommandMachine(Generic[S]):
         """Called with the successful commands of each batch."""
         self.forked_by = b""
         """The client that has accepted this replica's changed effects, until its `Fork` arrives."""
+        self.shrunk_at = 0
+        """The position of the last batch that has freed memory while the quota was used up."""
         self._is_verified = is_verified
         self._unverified: deque[tuple[int, bytes, Step | None]] = deque()
         """The positions and digests of the steps that await a verdict, and the steps if known."""
@@ -178,7 +181,7 @@ class CommandMachine(Generic[S]):
         self._begin(context, trace)
         try:
             for name, width, arguments in runs:
-                if not self._run_in_bulk(name, width, arguments, results):
+                if self._must_not_grow or not self._run_in_bulk(name, width, arguments, results):
                     self._run_each(name, split_run(width, arguments), trace, results)
         finally:
             self._end()
@@ -191,6 +194,17 @@ class CommandMachine(Generic[S]):
                     if type(result) is not Failure
                 ]
             )
+
+    @property
+    def _must_not_grow(self) -> bool:
+        """Whether the running batch is at the quota. Built-in types check that by themselves."""
+        return self._is_verified and self.object._context.is_full
+
+    def _check_growth(self) -> None:
+        growth = measure_growth(self._link.journal)
+        self.object._require_room(growth)
+        if growth < 0:
+            self.shrunk_at = self.position + 1
 
     def _run_in_bulk(self, name: str, width: int, arguments: list[Any], results: list[Any]) -> bool:
         """Run many calls as one. Return False if they have to run individually."""
@@ -214,13 +228,15 @@ class CommandMachine(Generic[S]):
     ) -> None:
         target, journal = self.object, self._link.journal
         function = self._commands.get(name) or self._substitute(name)
-        undo = journal.undo
+        undo, must_not_grow = journal.undo, self._must_not_grow
         for arguments in calls:
             start = len(trace)
             try:
                 result = function(target, *arguments)
                 if type(result) not in ATOMS:
                     result = copy_plain(result)
+                if must_not_grow:
+                    self._check_growth()
                 trace.append(result)
             except Exception as error:  # noqa: BLE001  # re-raised in the caller
                 journal.take_back()
@@ -292,6 +308,7 @@ class CommandMachine(Generic[S]):
         attributes.update(vars(other.object))
         self._link.journal, self._link.indexes = other._link.journal, other._link.indexes
         self.position, self.results = other.position, other.results
+        self.shrunk_at = other.shrunk_at
         self._unverified, self.forked_by = other._unverified, other.forked_by
         self._enable(other._enabled)
         self._report_replacement()

@@ -2,17 +2,26 @@
 
 All members must refuse the same operations, but their histories differ: one may have missed an
 image, or made its own. The sizes are therefore derived from the log alone, and are replicated.
+
+The log does not tell which commands free memory, and even those that do lengthen the history. At
+the quota, an object may therefore use a bounded reserve. Its holders roll back the commands that
+make it grow, so that each image refills the reserve.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 
 from unisono._base.limits import KIB
 from unisono.replicated._core.operations import ImageChunk
+from unisono.replicated._core.plain_values import walk_levels
+from unisono.replicated._core.tracked_values import Journal
 from unisono.replicated._protocol.snapshot import RECORD_BYTES_MAX
 
 RECORD_OVERHEAD_BYTES: Final = 64
+RESERVE_BYTES_MIN: Final = 64 * KIB
+_RESERVE_DIVISOR: Final = 8
+_VALUE_BYTES: Final = 32
 _SEGMENT_BYTES: Final = 64 * KIB
 _RECORDS_PER_CHUNK_MAX: Final = 4_096
 _LENGTH_BYTES: Final = 4
@@ -55,6 +64,14 @@ class Footprint(Struct, array_like=True):
     segments: list[list[int]] = []
     """The steps in groups, each with its last position and its size."""
     uploads: dict[bytes, Upload] = {}
+    ceiling: int = 0
+    """The size at which the reserve ends, or 0 if the object has not needed it."""
+
+    def fits_reserve(self, program_bytes: int, growth: int) -> bool:
+        """Return True if the object may grow by `growth` bytes although the quota is used up."""
+        size = program_bytes + self.image_bytes + self.step_bytes
+        self.ceiling = self.ceiling or size + max(RESERVE_BYTES_MIN, size // _RESERVE_DIVISOR)
+        return size + growth <= self.ceiling
 
     @property
     def upload_bytes(self) -> int:
@@ -93,3 +110,17 @@ class Footprint(Struct, array_like=True):
             self.image_position, self.image_bytes = upload.position, upload.size
             self.segments = [each for each in self.segments if each[0] > upload.position]
             self.step_bytes = sum(size for _, size in self.segments)
+
+
+def measure_growth(journal: Journal) -> int:
+    """Estimate by how many bytes the running command has made its object grow."""
+    before, after = journal.list_changes()
+    return _measure_values(after) - _measure_values(before)
+
+
+def _measure_values(values: list[Any]) -> int:
+    size = 0
+    for level, _ in walk_levels(values):
+        size += _VALUE_BYTES * len(level)
+        size += sum(len(each) for each in level if type(each) is str or type(each) is bytes)
+    return size

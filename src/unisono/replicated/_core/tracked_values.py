@@ -92,6 +92,26 @@ class Journal:
             else:
                 _restore_dict(container, zip(*old, strict=True) if key is _MANY else [(key, old)])
 
+    def list_changes(self) -> tuple[list[Any], list[Any]]:
+        """Return the keys and values that the running command has replaced, and their successors.
+
+        A change inside a container that the command has also stored or removed is listed twice.
+        """
+        seen: set[tuple[int, Any]] = set()
+        before: list[Any] = []
+        after: list[Any] = []
+        for container, changed, replaced in self.undo:
+            if isinstance(container, list) and changed is None:
+                changed, replaced = _MANY, _align(replaced, container)
+            items = zip(*replaced, strict=True) if changed is _MANY else [(changed, replaced)]
+            for key, old in items:
+                if (id(container), key) not in seen:
+                    seen.add((id(container), key))
+                    keys = range(len(container)) if isinstance(container, list) else container
+                    before += () if old is ABSENT else (key, old)
+                    after += (key, container[key]) if key in keys else ()
+        return before, after
+
     def adopt(
         self, value: Any, root: Root, path: Path = ("",), depth: int = PLAIN_DEPTH_MAX
     ) -> Any:
@@ -163,6 +183,11 @@ class Journal:
                 assert isinstance(outermost, dict)
                 old = outermost.get(key, ABSENT)
                 originals[key] = ABSENT if old is ABSENT else copy_plain(old)
+
+
+def _align(old: list[Any], new: list[Any]) -> tuple[range, list[Any]]:
+    """Return all indexes of both lists, and the old item at each of them."""
+    return range(max(len(old), len(new))), old + [ABSENT] * (len(new) - len(old))
 
 
 def _restore_dict(container: dict[Any, Any], items: Iterable[tuple[Any, Any]]) -> None:
