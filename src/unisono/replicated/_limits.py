@@ -95,5 +95,7 @@ CLOCK_CHECKPOINT_SECONDS: Final = 300.0
 # -- remote clients --------------------------------------------------------------------------------
 REMOTE_SESSIONS_MAX: Final = 16_384
 """Number of remote clients whose last request is remembered. An absent one makes room for more."""
+RELEASES_BYTES_MAX: Final = 256 * KIB
+"""Size up to which remote clients may add commands, or different fingerprints, to one object."""
 REMOTE_GRACE_SECONDS: Final = 10.0
 """How long a disconnected client keeps its open objects and reservations."""

@@ -105,7 +105,8 @@ class Auditor:
             self._ballot_start, self._ballot_age = state.verified, 0
         is_final = self._ballot_age >= BALLOT_INTERVALS_MAX
         if is_final or session.client not in state.votes:
-            digests = machine.digests(state.verified, state.ballot_size or STEPS_PER_VOTE_MAX)
+            size = state.required_ballot_size(session.client) or STEPS_PER_VOTE_MAX
+            digests = machine.digests(state.verified, size)
             vote = Vote(state.name, state.verified, digests, is_final)
             self._is_voting = True
             session.submit((encode_operation(vote),), self._on_voted)

@@ -141,7 +141,9 @@ class Handle(Generic[S]):
         target = self.session.catalog.objects.get(self._name)
         if target is None:
             return
-        if reason := target.state.find_refusal(self._program, is_builtin=is_builtin(self._cls)):
+        if reason := target.state.find_refusal(
+            self._program, is_builtin=is_builtin(self._cls), client=self.session.client
+        ):
             raise UsageError(f"cannot open {self._label}: {reason}")
 
     def _encode_open(self) -> bytes:

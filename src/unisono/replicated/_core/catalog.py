@@ -259,7 +259,9 @@ class Catalog:
             if history is not None:
                 sizes = (RECORD_OVERHEAD_BYTES + len(record) for record in operation.image)
                 state.footprint.image_bytes = sum(sizes)
-        if not target.state.find_refusal(operation.program, is_builtin=operation.is_builtin):
+        if not target.state.find_refusal(
+            operation.program, is_builtin=operation.is_builtin, client=client
+        ):
             target.state.add_holder(client, operation.program)
             target.execute(target.state.update_enabled())
             if operation.is_builtin and is_remote(client):

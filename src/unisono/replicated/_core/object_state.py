@@ -20,7 +20,7 @@ from unisono.replicated._core.program import (
     list_common_commands,
 )
 from unisono.replicated._core.remote_clients import is_remote
-from unisono.replicated._limits import HISTORY_BYTES_MIN
+from unisono.replicated._limits import HISTORY_BYTES_MIN, RELEASES_BYTES_MAX
 
 
 class ObjectState(Struct, array_like=True):
@@ -61,15 +61,31 @@ class ObjectState(Struct, array_like=True):
 
     # -- compatibility -----------------------------------------------------------------------------
 
-    def find_refusal(self, fingerprint: bytes, *, is_builtin: bool) -> str:
-        """Return why a class cannot open the object, or an empty string if it can."""
+    def find_refusal(self, fingerprint: bytes, *, is_builtin: bool, client: bytes = b"") -> str:
+        """Return why `client` cannot open the object with a class, or an empty string if it can."""
         stored, candidate = self.program, decode_program(fingerprint)
         if stored.name == candidate.name and is_builtin != self.is_builtin:
             origin = "the built-in" if self.is_builtin else "an application's own"
             return f"this name is used for {origin} {stored.name}: choose another name"
         if not self.holders and _rank(candidate) > _rank(stored):
             stored = replace(stored, version=candidate.version, commands={})
-        return find_difference(msgpack.encode(stored), fingerprint)
+        if reason := find_difference(msgpack.encode(stored), fingerprint):
+            return reason
+        if is_remote(client) and not self._has_room_for(fingerprint, stored, candidate):
+            return (
+                f"clients have opened it with too many different releases of {stored.name}: use "
+                "the release that the members have, or declare a new version"
+            )
+        return ""
+
+    def _has_room_for(self, fingerprint: bytes, stored: Program, candidate: Program) -> bool:
+        """Bound what every later `Open` and `Close` has to decode."""
+        releases = {*self.holders.values()}
+        if fingerprint in releases:
+            return True
+        is_new = not candidate.commands.keys() <= stored.commands.keys()
+        sizes = sum(map(len, releases)), len(msgpack.encode(stored)) if is_new else 0
+        return max(sizes) + len(fingerprint) <= RELEASES_BYTES_MAX
 
     def add_holder(self, client: bytes, fingerprint: bytes) -> None:
         """Register a holder that `find_refusal` has accepted."""
@@ -127,13 +143,23 @@ class ObjectState(Struct, array_like=True):
         """The number of steps that are being voted on, or 0."""
         return len(next(iter(self.votes.values()), b"")) // DIGEST_BYTES
 
+    def required_ballot_size(self, client: bytes) -> int:
+        """Return the number of steps on which `client` has to vote, or 0 if it may choose.
+
+        Remote clients do not bind a member. They could otherwise hold it to one step per ballot.
+        """
+        return self.ballot_size if is_remote(client) or not all(map(is_remote, self.votes)) else 0
+
     def add_vote(self, client: bytes, vote: Vote) -> bool:
         """Record a vote. Return False if it is out of date or invalid."""
         size, remainder = divmod(len(vote.digests), DIGEST_BYTES)
         if client not in self.holders or vote.start != self.verified or remainder:
             return False
-        if not 0 < size <= self.position - self.verified or self.ballot_size not in (0, size):
+        required = self.required_ballot_size(client)
+        if not 0 < size <= self.position - self.verified or required not in (0, size):
             return False
+        if size != self.ballot_size:
+            self.votes = {}
         self.votes.setdefault(client, vote.digests)
         return True
 
