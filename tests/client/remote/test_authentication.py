@@ -24,7 +24,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._cli import credentials as command
-from unisono._client.gateway import access, limits, listeners
+from unisono._client.gateway import access, limits, listeners, server
 from unisono._client.gateway.server import Gateway
 from unisono._client.remote import dial, tls
 from unisono.replicated import Counter, Dict
@@ -137,6 +137,21 @@ async def test_revocation_disconnects_and_refuses(
         await until(lambda: not client.is_synced)
         await assert_refused(site.client(), CsError.ACCESS, "'web' have been revoked")
         assert not gateway.connections
+
+
+async def test_expiry_ends_a_connection_and_renewal_resumes_it(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expires = datetime(2100, 1, 1, tzinfo=UTC)
+    site.pem.write_bytes(Authority(KEY).issue_client("web", expires))
+    monkeypatch.setattr(server, "LIVENESS_INTERVAL_SECONDS", 0.01)
+    async with site.serve() as gateway, site.client() as client:
+        visits = await client.replicated("visits", Counter)
+        await asyncio.to_thread(site.pem.write_bytes, Authority(KEY).issue_client("web", NEVER))
+        assert not gateway.counters["rejected_clients"]
+        monkeypatch.setattr(server, "wall_time", lambda: int(expires.timestamp() + 1) * 10**9)
+        await until(lambda: gateway.counters["rejected_clients"])
+        assert (await visits.add(), gateway.counters["rejected_clients"]) == (1, 1)
 
 
 def test_command_writes_a_private_file_once(site: Site, capsys: pytest.CaptureFixture[str]) -> None:

@@ -46,7 +46,8 @@ EXTREME: dict[type, list[Any]] = {
     bytes: [b"", b"\xc1", b"\x91" * 99],
 }
 KEYS = ["a", "a", "a", "b", "b", 1, None, 2**70, "\ud800", (1, ("a",)), UUID(int=1), Decimal("NaN")]
-ATOMS = [*KEYS * 3, *chain(*TYPICAL.values(), *EXTREME.values())]
+UNPRINTABLE = 10**5_000
+ATOMS = [*KEYS * 3, *[UNPRINTABLE] * 3, *chain(*TYPICAL.values(), *EXTREME.values())]
 
 
 class Host:
@@ -167,7 +168,7 @@ class Fuzzer:
                 data[self.random.randrange(len(data))] = self.random.randrange(256)
             vetted = b""
             with suppress(WireError):
-                vetted = vet(bytes(data))
+                vetted = operations.encode_operation(vet(bytes(data)))
             self.apply(Forward(client, row.attempt, row.number + 1, vetted))
 
     def transfer_state(self) -> None:
@@ -195,6 +196,15 @@ def fuzz(seed: int) -> Catalog:
 def test_members_survive_arbitrary_operations(seed: int) -> None:
     objects = fuzz(seed).objects
     assert all(objects[name.encode()].state.written for name in BUILTIN_TYPES)
+
+
+def test_members_survive_a_default_that_cannot_be_printed() -> None:
+    fuzzer, commands = Fuzzer(0), {"add": (Parameter("a", encode(pack(UNPRINTABLE))),)}
+    program = msgpack.encode(Program("Sum", Sum._version, False, commands))
+    request = operations.encode_operation(Open(b"hosted", program, False, ()))
+    fuzzer.apply(Attach(CLIENTS[0], 1, 1))
+    fuzzer.apply(Forward(CLIENTS[0], 1, 1, operations.encode_operation(vet(request))))
+    assert [*fuzzer.replicas[0].objects[b"hosted"].state.holders] == [MEMBER]
 
 
 @pytest.mark.slow

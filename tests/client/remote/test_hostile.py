@@ -6,16 +6,19 @@ from itertools import count
 from typing import Any, NamedTuple
 
 import pytest
+from msgspec import msgpack
 
 import unisono
 from tests.client.remote.simulation import Members
-from unisono import ClusterError, CsError
+from unisono import ClusterError, CsError, UsageError
 from unisono._client.gateway import connection, limits
 from unisono._client.gateway.server import Gateway
 from unisono._client.remote import wire
 from unisono._client.remote.dial import dialer
 from unisono._client.remote.link import Link
 from unisono.replicated import Counter, Dict, Replicated, command
+from unisono.replicated._core import object_state
+from unisono.replicated._core.history import DIGEST_BYTES, Verdict
 from unisono.replicated._core.operations import (
     Attach,
     Batch,
@@ -23,11 +26,12 @@ from unisono.replicated._core.operations import (
     ImageChunk,
     Open,
     Override,
+    RequestImage,
     Vote,
     encode_operation,
 )
 from unisono.replicated._core.plain_values import encode
-from unisono.replicated._core.program import describe_program
+from unisono.replicated._core.program import Program, describe_program
 from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
 from unisono.testing import Cluster
 
@@ -281,6 +285,112 @@ async def test_client_cannot_disrupt_a_hosted_class(scene: Scene) -> None:
     assert (await work.latest()).done == scene.gateway.member.catalog.export("work")["done"] == 5
     assert target.observer is not None
     assert rogue.link.is_open
+
+
+@beside_a_good_client
+async def test_client_cannot_shorten_the_ballots_of_members(scene: Scene) -> None:
+    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    target = scene.gateway.member.catalog.objects[b"work"]
+    rogue.submit(Open(b"work", describe_program(Work), False, ()))
+    await work.latest()
+    while target.state.position < target.state.verified + 3:
+        await work.burn(0)
+    rogue.submit(Vote(b"work", start := target.state.verified, b"evil", False))
+    await until(lambda: target.state.verified > start)
+    assert target.history is not None
+    assert type(verdict := target.history.steps[-1]) is Verdict
+    assert len(verdict.digests) == 3 * DIGEST_BYTES
+
+
+@pytest.mark.parametrize("stays", [False, True])
+def test_clients_cannot_grow_a_class_without_bound(
+    stays: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @beside_a_good_client
+    async def run(scene: Scene) -> None:
+        state, rogue = scene.gateway.member.catalog.objects[b"work"].state, await Rogue.connect()
+        for number in range(12):
+            names = ["a" * 500, "b" * number] if stays else [f"{number:500}"]
+            program = msgpack.encode(Program("Work", None, False, dict.fromkeys(names, ())))
+            (await Rogue.connect() if stays else rogue).submit(Open(b"work", program, False, ()))
+        await asyncio.sleep(0.5)
+        assert 1_000 < state.program_bytes < 3_000
+        assert await (await scene.client.replicated("work", Work)).burn(0) == 1
+        other = type("Work", (Work,), {"c" * 500: command(lambda _self: None)})
+        async with unisono.client(ADDRESS) as client:
+            with pytest.raises(UsageError, match="too many different releases"):
+                await client.replicated("work", other)
+
+    monkeypatch.setattr(object_state, "RELEASES_BYTES_MAX", 2_000)
+    run(monkeypatch)
+
+
+@beside_a_good_client
+async def test_requests_for_images_are_charged(scene: Scene) -> None:
+    size = scene.gateway.member.catalog.objects[b"work"].charged_bytes
+    scene.patch.setattr(limits, "IMAGE_SECONDS_PER_BYTE", 0.1 / size)
+    (rogue := await Rogue.connect()).submit(*[RequestImage(b"work", -1)] * 40)
+    await asyncio.sleep(4)
+    assert 0 < rogue.count(wire.Ack) <= 4 * limits.CONNECTION_SHARE.rate / 0.1 + 8
+
+
+@beside_a_good_client
+async def test_unfinished_snapshots_are_bounded_per_identity(scene: Scene) -> None:
+    scene.patch.setattr(limits, "LARGE_OBJECT_BYTES", 500_000)
+    scene.patch.setattr(limits, "LARGE_SNAPSHOTS_MAX", 2)
+    files = await scene.client.replicated("files", Dict)
+    await files.update({str(number): bytes(40_000) for number in range(20)})
+    machine = scene.gateway.member.catalog.objects[b"files"].machine
+    assert machine is not None
+    images = machine.object._link.journal.images
+    rogues = [await Rogue.connect() for _ in range(6)]
+    for rogue in rogues:
+        rogue.send(wire.Subscribe(b"files"))
+        rogue.link.set_reading(is_reading=False)
+        await asyncio.sleep(0.05)
+    assert max(map(len, images.values())) == 2
+
+    async def load(_process: object) -> int:
+        async with unisono.client(ADDRESS) as client:
+            return len(await client.replicated("files", Dict))
+
+    assert await scene.cluster.spawn(1, load).wait() == 20
+    for rogue in rogues[:3]:  # two of them have a turn, and one is waiting for it
+        rogue.link.close("")
+    for rogue in rogues[3:]:
+        rogue.link.set_reading(is_reading=True)
+    await until(lambda: all(wire.SnapshotChunk(b"files", b"") in x.received for x in rogues[3:]))
+
+
+@beside_a_good_client
+async def test_client_keeps_its_place_in_the_queue_for_snapshots(scene: Scene) -> None:
+    scene.patch.setattr(limits, "LARGE_OBJECT_BYTES", 0)
+    async with unisono.client(ADDRESS, ADDRESS) as client:
+        visits = await client.replicated("visits", Counter)
+        *_, first = scene.gateway.connections
+        first.identity.large_snapshots.set_held(is_held=True)
+        first.close("")
+        added = visits.add()
+        await asyncio.sleep(1)
+        *_, second = scene.gateway.connections
+        await asyncio.sleep(25)
+        assert second in scene.gateway.connections
+        second.identity.large_snapshots.set_held(is_held=False)
+        assert await added == 1
+
+
+@beside_a_good_client
+async def test_shared_backlog_counts_for_each_follower(scene: Scene) -> None:
+    """The frames are shared, but each connection has its own list of them."""
+    scene.patch.setattr(limits, "BUFFER_BYTES_MAX", 1_000_000)
+    for rogue in [await Rogue.connect() for _ in range(20)]:
+        rogue.link.set_reading(is_reading=False)
+    for each in [*scene.gateway.connections][1:]:
+        each._link.core.queue(b"\0")  # as if the socket were full
+        for _ in range(10_000):
+            each.send(b"")
+    await asyncio.sleep(1)
+    assert 0 < scene.gateway.counters["slow_clients"] < 20
 
 
 @beside_a_good_client

@@ -16,7 +16,7 @@ from unisono._client.gateway.vetting import vet
 from unisono._client.remote import wire
 from unisono._client.remote.link import Link
 from unisono.replicated._core.lock_messages import Notification
-from unisono.replicated._core.operations import Attach, Forward, encode_operation
+from unisono.replicated._core.operations import Attach, Forward, RequestImage, encode_operation
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 
@@ -30,12 +30,15 @@ class Connection:
         stream: Socket,
         identity: Identity[Connection],
         pid: int | None,
+        expiry_ns: int | None,
     ) -> None:
         """Start serving an authenticated client. `pid` is given if the kernel has reported it."""
         self.client = b""
         """The client's ID, once it has said hello."""
         self.attempt = 0
         self.identity = identity
+        self.expiry_ns = expiry_ns
+        """When the client's certificate expires, which TLS only checks during the handshake."""
         self.names: set[bytes] = set()
         """The objects that the client follows."""
         self.is_attached = False
@@ -50,6 +53,8 @@ class Connection:
         self._reads_after: Budget | None = None
         """The budget for which reading is waiting."""
         self._outbox = Outbox()
+        self._awaited_name: bytes | None = None
+        """The large object whose snapshot is waiting for its turn."""
         self._writes_after: Budget | None = None
         self._is_status_due = False
         self._has_written = False
@@ -74,6 +79,7 @@ class Connection:
         return (
             self._link.is_open
             and not self._outbox.has_snapshot
+            and self._awaited_name is None
             and self._in_flight < limits.REQUESTS_IN_FLIGHT_MAX
             and self._bytes_in_flight < limits.REQUEST_BYTES_IN_FLIGHT_MAX
         )
@@ -172,11 +178,19 @@ class Connection:
         if self._session.is_stopping:
             self.close("the member has stopped")
             return
-        data = request.data and vet(request.data)
+        data = b""
+        if request.data:
+            data = encode_operation(vetted := vet(request.data))
+            if type(vetted) is RequestImage:  # it is answered later, on any member
+                self.charge(self._measure(vetted.name) * limits.IMAGE_SECONDS_PER_BYTE)
         operation = encode_operation(Forward(self.client, self.attempt, request.number, data))
         size = len(data) + limits.REQUEST_OVERHEAD_BYTES
         self._session.submit((operation,), partial(self._on_executed, request.number, size))
         self._count_in_flight(1, size)
+
+    def _measure(self, name: bytes) -> int:
+        target = self._session.catalog.objects.get(name)
+        return 0 if target is None else target.charged_bytes
 
     def _count_in_flight(self, count: int, size: int) -> None:
         self._in_flight += count
@@ -214,7 +228,19 @@ class Connection:
         if self.identity.subscriptions >= limits.IDENTITY_SUBSCRIPTIONS_MAX:
             self._host.counters["excess_clients"] += 1
             self.refuse(CsError.NO_RESOURCES, f"{self.identity.name} has too many open objects")
-            return
+        elif self._measure(name) < limits.LARGE_OBJECT_BYTES:
+            self._start_snapshot(name)
+        else:
+            self._awaited_name = name
+            self.identity.large_snapshots.wait(self._on_snapshot_turn)
+
+    def _on_snapshot_turn(self) -> None:
+        name, self._awaited_name = self._awaited_name, None
+        assert name is not None
+        self.identity.set_loading(self, is_loading=True)
+        self._metered(partial(self._start_snapshot, name))
+
+    def _start_snapshot(self, name: bytes) -> None:
         self._host.add_follower(self, name)
         self._outbox.add_snapshot(name, self._session.catalog.snapshot_of(name))
         self._cancel_write()
@@ -289,6 +315,8 @@ class Connection:
                 link.core.queue(self._host.status_frame)
             self._is_status_due, self._has_written = False, True
             self._outbox.move_to(link.core)
+            if not self._outbox.has_snapshot:
+                self.identity.set_loading(self, is_loading=False)
             link.flush()
             self._schedule_write()
             self._schedule_read()
@@ -300,7 +328,9 @@ class Connection:
         """The approximate memory that the member holds for this client alone."""
         core = self._link.core
         is_pinning = self._outbox.has_snapshot and core.unsent_bytes > 0
-        return core.decoder.buffered_bytes + core.unsent_bytes + is_pinning * limits.SNAPSHOT_BYTES
+        buffers = core.decoder.buffered_bytes + core.unsent_bytes
+        references = len(self._outbox.items) * limits.REFERENCE_BYTES
+        return buffers + references + is_pinning * limits.SNAPSHOT_BYTES
 
     @property
     def stalled_bytes(self) -> int:
@@ -336,6 +366,8 @@ class Connection:
         self._cancel_write()
         if self._reads_after is not None:
             self._reads_after.cancel(self._on_read_turn)
+        self.identity.large_snapshots.cancel(self._on_snapshot_turn)
+        self.identity.set_loading(self, is_loading=False)
         self._host.on_closed(self)
         if self.is_attached:
             self._abandon_session()

@@ -29,11 +29,11 @@ class Handshakes:
     def __init__(
         self,
         context: ssl.SSLContext,
-        on_authenticated: Callable[[Socket, str], object],
+        on_authenticated: Callable[[Socket, str, int], object],
         counters: Counter[str],
         count_max: int,
     ) -> None:
-        """`on_authenticated` receives each stream, and the name in the peer's certificate."""
+        """`on_authenticated` receives each stream, and the name and expiry of its certificate."""
         self.context = context
         self.on_authenticated = on_authenticated
         self.counters = counters
@@ -118,7 +118,8 @@ class _Handshake:
             self.fail("failed_handshakes")
         else:
             self._end()
-            owner.on_authenticated(WatchedSocket(self._tls), self._tls.peer_name)
+            tls = self._tls
+            owner.on_authenticated(WatchedSocket(tls), tls.peer_name, tls.peer_expiry_ns)
         owner.budget.charge(thread_time() - started_at)
 
 

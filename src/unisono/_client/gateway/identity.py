@@ -37,7 +37,10 @@ class Identity(Generic[C]):
         self.connections: dict[C, None] = {}
         """Oldest first."""
         self.budget = Budget(limits.IDENTITY_SHARE)
+        self.large_snapshots = Budget(limits.SNAPSHOT_SHARE)
+        """Held while too many connections are loading large objects. It is never charged."""
         self.subscriptions = 0
+        self._loading: set[C] = set()
         self._bytes_in_flight = 0
         self._expiries: deque[float] = deque(maxlen=limits.SESSIONS_GUARANTEED)
         """When the sessions that were left without a goodbye will be detached."""
@@ -53,6 +56,12 @@ class Identity(Generic[C]):
     def on_abandoned(self) -> None:
         """Count a session that outlives its connection."""
         self._expiries.append(asyncio.get_running_loop().time() + REMOTE_GRACE_SECONDS)
+
+    def set_loading(self, connection: C, *, is_loading: bool) -> None:
+        """Record whether a connection has an unfinished snapshot of a large object."""
+        if is_loading is not (connection in self._loading):
+            self._loading ^= {connection}
+            self.large_snapshots.set_held(is_held=len(self._loading) >= limits.LARGE_SNAPSHOTS_MAX)
 
     def add_in_flight(self, size: int) -> None:
         """Count uncommitted requests, behind which all others queue. `size` may be negative."""

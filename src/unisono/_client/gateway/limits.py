@@ -20,6 +20,8 @@ SESSIONS_GUARANTEED: Final = 1_024
 """The sessions that one identity may have on a member once half of the session table is in use."""
 SESSION_SECONDS: Final = 0.0005
 """The CPU time that is charged for committing the start and the end of a session."""
+IMAGE_SECONDS_PER_BYTE: Final = 4e-8
+"""The CPU time that is charged for making the members publish an object's image."""
 PROGRAM_BYTES_MAX: Final = 64 * KIB
 """Maximum size of a class fingerprint, which is enough for about a thousand commands."""
 REQUESTS_IN_FLIGHT_MAX: Final = 8
@@ -44,10 +46,18 @@ BACKLOG_BYTES_MAX: Final = 32 * MIB
 """How far a client may fall behind. It is then disconnected, and starts over from snapshots."""
 FRAME_OVERHEAD_BYTES: Final = 48
 """The memory that a queued frame takes besides its contents."""
+REFERENCE_BYTES: Final = 8
+"""The part of that which the clients that share a frame do not share."""
 BUFFER_BYTES_MAX: Final = 256 * MIB
 """The memory for all clients that are not reading, or have not finished sending a frame."""
 SNAPSHOT_BYTES: Final = 4 * MIB
 """What an unfinished snapshot is assumed to keep in memory."""
+LARGE_OBJECT_BYTES: Final = MIB
+LARGE_SNAPSHOTS_MAX: Final = 16
+"""Maximum number of one identity's unfinished snapshots of large objects. Further ones wait.
+
+Each holds a list of the object's keys, and adds a copy-on-write step to every change.
+"""
 WRITE_BYTES: Final = 64 * KIB
 """How much is written to one client at a time."""
 FAN_OUT_SHARE: Final = Share(0.25, 0.002)

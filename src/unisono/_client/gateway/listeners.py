@@ -167,11 +167,11 @@ class _TlsDoor:
             task.cancel()
             await asyncio.wait([task])
 
-    def admit(self, stream: Socket, name: str) -> None:
+    def admit(self, stream: Socket, name: str, expiry_ns: int) -> None:
         if name in self._revoked:
             self._gateway.reject(stream, _explain_revocation(name))
         else:
-            self._gateway.accept(stream, f"certificate {name}")
+            self._gateway.accept(stream, f"certificate {name}", expiry_ns=expiry_ns)
 
     async def _follow(self, path: Path) -> None:
         problem = ""

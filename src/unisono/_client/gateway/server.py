@@ -23,6 +23,7 @@ from unisono._client.gateway.connection import Connection
 from unisono._client.gateway.identity import Identity, find_memory_hogs
 from unisono._client.remote import wire
 from unisono._client.remote.link import SEND_FLAGS
+from unisono._os.wall_clock import wall_time
 from unisono.replicated._aio.member import Member
 from unisono.replicated._core.catalog import Feed
 from unisono.replicated._protocol.log import Entry, ViewRecord
@@ -105,8 +106,13 @@ class Gateway(Feed):
 
     # -- connections -------------------------------------------------------------------------------
 
-    def accept(self, stream: Socket, name: str, pid: int | None = None) -> None:
-        """Serve a client that has authenticated as `name`. `pid` is given if it is local."""
+    def accept(
+        self, stream: Socket, name: str, pid: int | None = None, expiry_ns: int | None = None
+    ) -> None:
+        """Serve a client that has authenticated as `name`.
+
+        `pid` is given if the client is local, and `expiry_ns` if it has shown a certificate.
+        """
         identity = self._identities.get(name) or self._identities.setdefault(name, Identity(name))
         if len(self.connections) >= self.connections_max:
             self.counters["excess_clients"] += 1
@@ -118,7 +124,7 @@ class Gateway(Feed):
                 _turn_away(stream, CsError.NO_RESOURCES, reason)
                 return
             next(reversed(largest.connections)).refuse(CsError.NO_RESOURCES, reason)
-        connection = Connection(self, stream, identity, pid)
+        connection = Connection(self, stream, identity, pid, expiry_ns)
         self.connections[connection] = identity.connections[connection] = None
 
     def reject(self, stream: Socket, reason: str) -> None:
@@ -169,8 +175,13 @@ class Gateway(Feed):
 
     def _check_liveness(self) -> None:
         self._liveness = self._loop.call_later(LIVENESS_INTERVAL_SECONDS, self._check_liveness)
+        now_ns = wall_time()
         for connection in [*self.connections]:
-            connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
+            if connection.expiry_ns is not None and connection.expiry_ns < now_ns:
+                self.counters["rejected_clients"] += 1
+                connection.refuse(CsError.ACCESS, "the client's credentials have expired")
+            else:
+                connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
         for connection in find_memory_hogs(self._identities.values()):
             self.counters["slow_clients"] += 1
             connection.close("the member has run out of buffer space")

@@ -11,13 +11,13 @@ from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
 from unisono.replicated._core.decoding_cost import check_cost
-from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
+from unisono.replicated._core.operations import Batch, Open, Operation, decode_operation
 from unisono.replicated._core.program import decode_program, describe_program
 
 _BUILTIN_PROGRAMS: Final = {name: describe_program(cls) for name, cls in BUILTIN_TYPES.items()}
 
 
-def vet(data: bytes) -> bytes:
+def vet(data: bytes) -> Operation:
     """Return a client's operation as it is to be logged. Raises WireError if it is not allowed."""
     try:
         operation = decode_operation(data)
@@ -30,7 +30,7 @@ def vet(data: bytes) -> bytes:
         operation = replace(operation, time_ns=wall_time())  # a client's clock is not trusted
     elif type(operation) is Open:
         operation = _vet_open(operation)
-    return encode_operation(operation)  # without any extra fields that the decoder has skipped
+    return operation
 
 
 def _vet_open(operation: Open) -> Open:

@@ -276,7 +276,9 @@ class RemoteSession(Session):
                     await self._wake.wait()
                 continue
             is_silent = version == link.core.version
-            is_stalled = answers == self._answers and (self._is_waiting or not self._welcome)
+            # Leaving while snapshots wait for their turn would only lose the place in the queue.
+            is_owed = self._is_waiting if self._is_attached else not self._welcome
+            is_stalled = answers == self._answers and is_owed
             if reason := monitor.tick(
                 self.status.problem,
                 self._timeout_factor,

@@ -50,6 +50,12 @@ class TlsStream:
         fields = dict(each[0] for each in subject) if isinstance(subject, tuple) else {}
         return str(fields.get("commonName") or certificate.get("serialNumber"))
 
+    @property
+    def peer_expiry_ns(self) -> int:
+        """When the peer's certificate expires, in nanoseconds since the Unix epoch."""
+        certificate: dict[str, object] = dict(self._tls.getpeercert() or {})
+        return ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 10**9
+
     def handshake(self) -> None:
         """Continue the handshake, and return if it is complete."""
         self._flush()
