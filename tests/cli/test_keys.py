@@ -78,7 +78,7 @@ def test_prefixes_select_the_same_keys_for_all_commands(run: Run) -> None:
 def test_watch_reports_an_expiry(run: Run) -> None:
     revision = json.loads(run("set short a 1 --ttl 0.01 --json")[1])["revision"]
     assert run(f"watch short a --after {revision} --count 1") == (0, f"{revision + 1}\texpire\ta\n")
-    assert run("watch short a --after 1") == (3, "")
+    assert run("watch short a --after 2 --count 1") == (3, "")
 
 
 def test_values_that_json_lacks_are_tagged(run: Run) -> None:

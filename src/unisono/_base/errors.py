@@ -246,7 +246,7 @@ class Compacted(UnisonoError):
         >>> carts = await node.replicated("carts", replicated.Dict)
         >>> await carts.set("42", ["tea"])
         >>> try:
-        ...     await anext(carts.watch(after=1))
+        ...     await anext(carts.watch(after=2))
         ... except replicated.Compacted:
         ...     print(len(carts.prefix("")), "cart")
         1 cart
