@@ -12,7 +12,7 @@ from unisono import UsageError
 from unisono._base.errors import WireError
 from unisono._client.gateway.vetting import vet
 from unisono.replicated._core.command_batch import CommandBatch
-from unisono.replicated._core.operations import Batch, Open, decode_operation, encode_operation
+from unisono.replicated._core.operations import Batch, Open, encode_operation
 from unisono.replicated._core.plain_values import encode, encode_plain
 from unisono.replicated._core.program import Parameter, Program, find_difference
 from unisono.replicated._core.values import decode_value, encode_value
@@ -92,7 +92,7 @@ def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
 
 def test_unknown_fields_of_a_fingerprint_do_not_reach_the_log() -> None:
     program = msgpack.encode(["A", None, False, {}, [[["extra"]]]])
-    logged = decode_operation(vet(encode_operation(Open(b"name", program, False, ()))))
+    logged = vet(encode_operation(Open(b"name", program, False, ())))
     assert logged.program == msgpack.encode(Program("A", None, False, {}))
 
 
