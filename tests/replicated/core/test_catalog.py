@@ -13,6 +13,7 @@ from unisono.replicated._core.catalog import PENDING_KEY, Catalog, is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.command_batch import CommandBatch
 from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.key_encoding import encode_key
 from unisono.replicated._core.operations import (
     Batch,
     Close,
@@ -409,7 +410,7 @@ def test_describe_and_export_need_no_classes() -> None:
     log = Log()
     catalog = log.replicas[0].catalog
     log.open(ANN, Dict)
-    log.call(ANN, *(put(number, "x" * 10_000) for number in range(300)))
+    log.call(ANN, *(put(encode_key(number), "x" * 10_000) for number in range(300)))
     ((name, class_name, _, size, *rest),) = catalog.describe()
     assert (name, class_name, *rest) == ("object", "Dict", True, 1)
     assert 2_700_000 < size < 3_300_000

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 import unisono
 from unisono._base.errors import UsageError
 from unisono.replicated import Counter, Dict, Queue, Set
+from unisono.replicated._core.key_encoding import encode_key
 from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
 from unisono.replicated._core.program import find_commands
 from unisono.replicated._core.replicated_object import CommandContext
@@ -38,6 +39,8 @@ def create(kind: Any) -> Any:
 def run(replica: Any, writer: str, number: int, name: str, *arguments: Any, time: int = 0) -> Any:
     """Execute a command as request `number` of `writer`."""
     replica._link.context = CommandContext((0, 0), writer, time, 0, 0, 0, number)
+    if arguments and name != "update" and not isinstance(replica, Counter):
+        arguments = encode_key(arguments[0]), *arguments[1:]
     if isinstance(replica, Dict):
         name, arguments = f"_{name}", (*arguments[:1], *map(encode, arguments[1:]))
         if name == "_update":
@@ -53,7 +56,7 @@ def merged(first: Any, *others: Any) -> Any:
     for name, value in vars(first).items():
         setattr(result, name, decode(encode(pack(value))))
     if isinstance(result, Dict):
-        result._indexes.load("_items", [*result], [])
+        result._indexes.load("_items", [*result._items], [])
     for other in others:
         result.merge(other)
     return result

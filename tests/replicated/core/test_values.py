@@ -180,6 +180,6 @@ def test_only_records_that_are_stored_as_tuples_can_be_keys() -> None:
     class Frozen:
         x: int
 
-    assert Codec(Pair).to_plain(Pair(1)) == (1,)
+    assert Codec(Pair).encode_key(Pair(1)) == Codec().encode_key((1,))
     with pytest.raises(UsageError, match="a Frozen cannot be a key"):
-        Codec(Frozen).to_plain(Frozen(1))
+        Codec(Frozen).encode_key(Frozen(1))

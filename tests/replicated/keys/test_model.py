@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from tests.replicated.core.test_catalog import ANN, NAME, Log, Replica
 from tests.support.cases import examples
 from unisono.replicated import Dict
+from unisono.replicated._core.key_encoding import encode_key
 from unisono.replicated._core.keys import history, sorted_list, table
 from unisono.replicated._core.keys.commands import Commands
 from unisono.replicated._core.keys.timers import Timer
@@ -19,7 +20,7 @@ from unisono.replicated._core.operations import Tick
 from unisono.replicated._core.plain_values import decode, encode
 from unisono.replicated._core.results import Failure
 
-KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", 7, (1, "x")]
+KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100
 STEPS = 80
 
@@ -140,7 +141,9 @@ class Comparison:
 
     def delete_prefix(self) -> None:
         prefix = self.random.choice(["", "a", "a/", "b/", "c"])
-        keys = [key for key in self.model.items if str(key).startswith(prefix)]
+        keys = [
+            key for key in self.model.items if (key if type(key) is str else "").startswith(prefix)
+        ]
         result = self.call(("_delete_prefix", prefix) if prefix else ("_clear",))
         assert result == ([len(keys), None] if prefix else len(keys))
         self.model.remove(keys, "delete")
@@ -164,8 +167,8 @@ class Comparison:
 
     def check(self, replica: Replica) -> None:
         items, model = replica.machine.object, self.model
-        assert ([*items], items.revision) == ([*model.items], model.revision)
-        assert {entry.key: [*entry[1:]] for entry in items.prefix("")} == model.items
+        assert ([*map(encode_key, items)], items.revision) == ([*model.items], model.revision)
+        assert {encode_key(entry.key): [*entry[1:]] for entry in items.prefix("")} == model.items
         assert [entry.key for entry in items.prefix("a")] == sorted({*KEYS[:4]} & {*model.items})
         events = {
             (kind, key, value and decode(value), revision)

@@ -68,7 +68,7 @@ _EXPORTERS: Final[dict[type[Replicated], Callable[[Any], Any]]] = {
     Counter: lambda counter: counter.value,
     Dict: lambda items: items._export(),
     Queue: lambda queue: [*queue._export()],
-    Set: lambda elements: [*elements._items],
+    Set: lambda elements: [*elements._export()],
 }
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, Generic, Self, cast
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono.replicated._core.calls import Call
+from unisono.replicated._core.key_encoding import check_stored_key, decode_key_for_display
 from unisono.replicated._core.keys.records import KEY_OVERHEAD_BYTES, measure_key
 from unisono.replicated._core.observed_remove import ObservedRemoveMap
 from unisono.replicated._core.replicated_object import (
@@ -56,10 +57,11 @@ class Set(ObservedRemoveMap, Generic[K], version=2):
 
         If several clients add the same element concurrently, only one gets True.
         """
-        return self._add(self._link.codec.to_plain(member))
+        return self._add(self._link.codec.encode_key(member))
 
     @command
     def _add(self, member: Any) -> bool:
+        check_stored_key(member)
         if self._is_mergeable:
             self._record_writes([member])
         if member in self._items:
@@ -71,10 +73,11 @@ class Set(ObservedRemoveMap, Generic[K], version=2):
 
     def discard(self, member: K) -> Call[bool]:
         """Remove `member`, and return True if it was present."""
-        return self._discard(self._link.codec.to_plain(member))
+        return self._discard(self._link.codec.encode_key(member))
 
     @command
     def _discard(self, member: Any) -> bool:
+        check_stored_key(member)
         if member in self._items:
             self._item_bytes -= KEY_OVERHEAD_BYTES + measure_key(member)
         return self._remove(member)
@@ -97,20 +100,24 @@ class Set(ObservedRemoveMap, Generic[K], version=2):
     def _describe_change(self, change: Change) -> Change:
         arguments = change.arguments
         with suppress(UsageError):
-            arguments = tuple(map(self._link.codec.from_plain, arguments))
+            arguments = tuple(map(self._link.codec.decode_key, arguments))
         return Change(change.command.removeprefix("_"), arguments, change.result, change.writer)
 
     def __repr__(self) -> str:
-        return _describe_items(self, iter(self._items), len(self))
+        return _describe_items(self, self._export(), len(self))
+
+    def _export(self) -> Iterator[Any]:
+        """Return the elements as plain values. One that is malformed remains encoded."""
+        return map(decode_key_for_display, self._items)
 
     def __contains__(self, member: object) -> bool:
         try:
-            return self._link.codec.to_plain(member) in self._items
+            return self._link.codec.encode_key(member) in self._items
         except UsageError:
             return False
 
     def __iter__(self) -> Iterator[K]:
-        return map(self._link.codec.from_plain, self._items)
+        return map(self._link.codec.decode_key, self._items)
 
     def __len__(self) -> int:
         return len(self._items)

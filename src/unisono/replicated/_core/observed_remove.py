@@ -24,7 +24,6 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any, Final, Self
 
-from unisono._base.errors import UsageError
 from unisono.replicated._core.plain_values import decode, encode, pack
 from unisono.replicated._core.replicated_object import Replicated
 
@@ -62,8 +61,6 @@ class ObservedRemoveMap(Replicated):
         writer = blake2b(context.writer_name.encode(), digest_size=_WRITER_BYTES).digest()
         version = _VERSION.pack(context.time_ns % 2**64, writer, context.number)
         for key in keys:
-            if isinstance(key, float | tuple) and decode(encode(pack(key))) != key:
-                raise UsageError("with writes='always', a key must not be or contain NaN")
             self._versions[key] = version
             self._siblings.pop(key, None)
         self._seen[writer] = context.number

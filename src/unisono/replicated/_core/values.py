@@ -11,11 +11,11 @@ of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare with `are_equ
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._core.decoding_cost import check_cost, check_written
+from unisono.replicated._core.key_encoding import StoredKey, decode_key, encode_key
 from unisono.replicated._core.plain_values import decode_unchecked, encode_plain
 from unisono.replicated._core.structured import Schema
 
@@ -71,17 +71,17 @@ def are_equal(first: bytes, second: bytes) -> bool:
 class Codec:
     """The conversions for one declared type. All raise UsageError for a value that does not fit."""
 
-    __slots__ = ("decode", "encode", "from_plain", "to_plain")
+    __slots__ = ("decode", "decode_key", "encode", "encode_key")
 
     def __init__(self, type_: Any = Any) -> None:
         self.encode: Callable[[Any], bytes] = encode_value
         self.decode: Callable[[bytes], Any] = decode_value
-        self.to_plain: Callable[[Any], Any] = _unchanged
-        """Validates and converts a key, which is stored without being encoded."""
-        self.from_plain: Callable[[Any], Any] = _unchanged
+        self.encode_key: Callable[[Any], StoredKey] = encode_key
+        self.decode_key: Callable[[StoredKey], Any] = decode_key
         if type_ is not Any and type_ is not object:
             schema = Schema(type_)
-            self.to_plain, self.from_plain = partial(_to_key, schema), schema.from_plain
+            self.encode_key = lambda key: encode_key(_to_key(schema, key))
+            self.decode_key = lambda stored: schema.from_plain(decode_key(stored))
             self.encode = lambda value: encode_value(schema.to_plain(value))
             self.decode = lambda data: schema.from_plain(decode_value(data))
 
@@ -96,10 +96,6 @@ def _to_key(schema: Schema, value: Any) -> Any:
             "stored with a dict or list: use a tuple or a NamedTuple of scalars"
         ) from None
     return key
-
-
-def _unchanged(value: Any) -> Any:
-    return value
 
 
 UNTYPED: Final = Codec()

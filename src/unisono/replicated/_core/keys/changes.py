@@ -21,7 +21,7 @@ def describe_change(items: Reads[Any, Any], change: Change) -> Change:
 def _decode(
     items: Reads[Any, Any], name: str, arguments: tuple[Any, ...], result: Any
 ) -> tuple[tuple[Any, ...], Any]:
-    to_key, decode = items._link.key_codec.from_plain, items._link.codec.decode
+    to_key, decode = items._link.key_codec.decode_key, items._link.codec.decode
 
     def to_value(data: object) -> Any:
         return decode(data) if type(data) is bytes and data != NULL else None

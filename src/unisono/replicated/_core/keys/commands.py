@@ -1,4 +1,4 @@
-"""The commands of a `Dict`. Their keys are plain values, and their values are encoded.
+"""The commands of a `Dict`. Their keys and values are encoded.
 
 Their names and signatures are stored with each object, so changing one breaks compatibility.
 """
@@ -7,6 +7,8 @@ from itertools import islice, takewhile
 from typing import Any, Final, cast
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
+from unisono.replicated._core.decoding_cost import SMALL_BYTES
+from unisono.replicated._core.key_encoding import StoredKey, decode_key_for_display
 from unisono.replicated._core.keys.records import (
     HEADER,
     HEADER_BYTES,
@@ -52,9 +54,9 @@ class Commands(Table):
         if expiries > KEYS_PER_STEP_MAX:
             limit = f"maximum {KEYS_PER_STEP_MAX}"
             raise UsageError(f"too many keys with an expiry in one command: {expiries} ({limit})")
-        if count > KEYS_PER_COMMAND_MAX or self._context.keys_named > KEYS_PER_BATCH_MAX:
-            limit = f"maximum {KEYS_PER_COMMAND_MAX}"
-            raise UsageError(f"too many keys in one command: {count} ({limit})")
+        check_key_count(count)
+        if self._context.keys_named > KEYS_PER_BATCH_MAX:
+            raise UsageError(f"too many keys in one batch (maximum {KEYS_PER_BATCH_MAX})")
 
     @property
     def _removals_left(self) -> int:
@@ -138,13 +140,15 @@ class Commands(Table):
     def _increment(self, key: Any, amount: int) -> int:
         validate_key(key)
         validate_number("amount", amount, -(2**63))
-        record = self._items[key]
+        record = self._items.get(key)
+        if record is None:
+            raise KeyError(_show_key(key))
         try:
             number = decode(record[HEADER_BYTES : HEADER_BYTES + _INTEGER_BYTES_MAX])
         except WireError:
             number = None
         if type(number) is not int:
-            raise UsageError(f"cannot increment {key!r}: its value is not an int")
+            raise UsageError(f"cannot increment {_show_key(key)!r}: its value is not an int")
         self._commit({key: encode(number + amount)}, {})
         return number + amount
 
@@ -285,6 +289,17 @@ class Commands(Table):
                 own.append(key)
         self._commit({}, {}, own, "expire")
         return leased + own
+
+
+def check_key_count(count: int) -> None:
+    """Raise UsageError if a command names too many keys."""
+    if count > KEYS_PER_COMMAND_MAX:
+        raise UsageError(f"too many keys in one command: {count} (maximum {KEYS_PER_COMMAND_MAX})")
+
+
+def _show_key(key: StoredKey) -> Any:
+    """Return a key for an error. A long one remains encoded, since every member would decode it."""
+    return decode_key_for_display(key) if len(key) <= SMALL_BYTES else key
 
 
 def _check_dict(argument: dict[Any, Any]) -> dict[Any, Any]:

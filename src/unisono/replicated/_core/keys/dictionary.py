@@ -8,7 +8,7 @@ from typing import Any, TypeVar, overload
 from unisono._base.errors import UsageError
 from unisono.replicated._core.calls import Call, Deferred, map_result
 from unisono.replicated._core.keys.changes import describe_change
-from unisono.replicated._core.keys.commands import NULL
+from unisono.replicated._core.keys.commands import NULL, check_key_count
 from unisono.replicated._core.keys.reads import Reads, check_prefix
 from unisono.replicated._core.keys.records import HEADER_BYTES, NO_EXPIRY, validate_number
 from unisono.replicated._core.keys.results import Put
@@ -28,8 +28,9 @@ class Dict(Reads[K, V], version=2):
     A write raises `QuotaExceeded` if it would exceed `set_limits` or the cluster's memory quota. A
     command that raises changes nothing.
 
-    Keys may be None, bool, int, float, str, bytes, UUIDs, dates or tuples of these. Values may be
-    any plain value, or of the type that the process has declared, as in `Dict[str, Session]`.
+    Keys may be None, bool, int, float, str, bytes, UUIDs, dates or tuples of these. A whole float
+    is stored as an int and an aware datetime in UTC, but `True` and `1` are different keys. Values
+    may be any plain value, or of a type that the process declares, as in `Dict[str, Session]`.
 
     Every change has a revision, which is higher than all earlier ones. Revisions are large numbers,
     and may jump.
@@ -63,7 +64,7 @@ class Dict(Reads[K, V], version=2):
             LeaseExpired: If the lease no longer exists.
         """
         link = self._link
-        arguments = link.key_codec.to_plain(key), link.codec.encode(value)
+        arguments = link.key_codec.encode_key(key), link.codec.encode(value)
         if ttl is not None or lease is not None:
             return self._set(*arguments, self._encode_expiry(ttl, lease))
         if link.driver is None or link.context is not None:
@@ -72,8 +73,9 @@ class Dict(Reads[K, V], version=2):
 
     def update(self, items: Mapping[K, V]) -> Call[None]:
         """Atomically set all the keys and values in `items`, of which there may be 10,000."""
-        to_plain, encode = self._link.key_codec.to_plain, self._link.codec.encode
-        return self._update({to_plain(key): encode(value) for key, value in dict(items).items()})
+        check_key_count(len(items := dict(items)))
+        encode_key, encode = self._link.key_codec.encode_key, self._link.codec.encode
+        return self._update({encode_key(key): encode(value) for key, value in items.items()})
 
     def setdefault(self, key: K, value: V) -> Call[V]:
         """Set `key` to `value` if it is missing, and return its current value."""
@@ -163,6 +165,7 @@ class Dict(Reads[K, V], version=2):
             if ttl is not None or lease is not None:
                 expiries[plain] = self._encode_expiry(ttl, lease)
         deletes = dict.fromkeys(map(self._encode_key, delete))
+        check_key_count(len(required) + len(puts) + len(deletes))
         return self._transaction(required, puts, expiries, deletes)
 
     def increment(self, key: K, amount: int = 1) -> Call[int]:
@@ -293,7 +296,7 @@ class Dict(Reads[K, V], version=2):
     # -- arguments ---------------------------------------------------------------------------------
 
     def _encode_key(self, key: K) -> Any:
-        return self._link.key_codec.to_plain(key)
+        return self._link.key_codec.encode_key(key)
 
     def _check_revision(self, revision: int) -> None:
         self._refuse_if_mergeable("comparing revisions")

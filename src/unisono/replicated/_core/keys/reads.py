@@ -6,13 +6,14 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from unisono._base.errors import UsageError
+from unisono.replicated._core.key_encoding import decode_key_for_display
 from unisono.replicated._core.keys.commands import Commands
 from unisono.replicated._core.keys.history import FIRST_REVISION, RawEvent
 from unisono.replicated._core.keys.records import HEADER, HEADER_BYTES, validate_number
 from unisono.replicated._core.keys.results import Entry, KeyEvent
 from unisono.replicated._core.keys.timers import Timer
 from unisono.replicated._core.replicated_object import ITEMS_SHOWN_MAX
-from unisono.replicated._core.values import UNTYPED, K, V, decode_for_display
+from unisono.replicated._core.values import K, V, decode_for_display
 
 T = TypeVar("T")
 
@@ -45,12 +46,12 @@ class Reads(Commands, Generic[K, V]):
     def get(self, key: K, default: Any = None) -> Any:
         """Return the local replica's value for `key`, or `default` if it is missing."""
         link = self._link
-        record = self._items.get(link.key_codec.to_plain(key))
+        record = self._items.get(link.key_codec.encode_key(key))
         return default if record is None else link.codec.decode(record[HEADER_BYTES:])
 
     def entry(self, key: K) -> Entry[K, V] | None:
         """Return the local replica's value and revisions for `key`, or None if it is missing."""
-        plain = self._link.key_codec.to_plain(key)
+        plain = self._link.key_codec.encode_key(key)
         return self._make_entry(plain) if plain in self._items else None
 
     def prefix(self, prefix: str) -> list[Entry[K, V]]:
@@ -67,7 +68,7 @@ class Reads(Commands, Generic[K, V]):
         link, record = self._link, self._items[key]
         revision, created, lease = HEADER.unpack_from(record)
         value = link.codec.decode(record[HEADER_BYTES:])
-        return Entry(link.key_codec.from_plain(key), value, revision, created, lease or None)
+        return Entry(link.key_codec.decode_key(key), value, revision, created, lease or None)
 
     def ttl(self, key: K) -> float | None:
         """Return an estimate of the seconds until `key` or its lease expires.
@@ -75,7 +76,7 @@ class Reads(Commands, Generic[K, V]):
         The result is None if the key is missing or does not expire. Do not base mutual exclusion on
         it: count the TTL from the moment at which you sent the renewal.
         """
-        plain = self._link.key_codec.to_plain(key)
+        plain = self._link.key_codec.encode_key(key)
         timer = self._key_timers.get(plain) or self._lease_timers.get(self._lease_of(plain))
         if timer is None:
             return None
@@ -125,7 +126,7 @@ class Reads(Commands, Generic[K, V]):
     def _make_event(self, event: RawEvent) -> KeyEvent[K, V]:
         link, (kind, key, data, revision) = self._link, event
         value = None if data is None else link.codec.decode(data)
-        return KeyEvent(kind, link.key_codec.from_plain(key), value, revision)
+        return KeyEvent(kind, link.key_codec.decode_key(key), value, revision)
 
     def keys(self) -> KeysView[K]:
         """Return a view of the local replica's keys, in the order of their creation."""
@@ -141,7 +142,10 @@ class Reads(Commands, Generic[K, V]):
 
     def __getitem__(self, key: K) -> V:
         link = self._link
-        value: V = link.codec.decode(self._items[link.key_codec.to_plain(key)][HEADER_BYTES:])
+        record = self._items.get(link.key_codec.encode_key(key))
+        if record is None:
+            raise KeyError(key)
+        value: V = link.codec.decode(record[HEADER_BYTES:])
         return value
 
     if not TYPE_CHECKING:  # type checkers catch these mistakes by themselves
@@ -154,13 +158,12 @@ class Reads(Commands, Generic[K, V]):
 
     def __contains__(self, key: object) -> bool:
         try:
-            return self._link.key_codec.to_plain(key) in self._items
+            return self._link.key_codec.encode_key(key) in self._items
         except UsageError:
             return False
 
     def __iter__(self) -> Iterator[K]:
-        codec = self._link.key_codec
-        return iter(self._items) if codec is UNTYPED else map(codec.from_plain, self._items)
+        return map(self._link.key_codec.decode_key, self._items)
 
     def __len__(self) -> int:
         return len(self._items)
@@ -173,7 +176,10 @@ class Reads(Commands, Generic[K, V]):
     def _export(self, count: int | None = None) -> dict[Any, Any]:
         """Return the first items as plain values. One that is malformed remains encoded."""
         items = islice(self._items.items(), count)
-        return {key: decode_for_display(record[HEADER_BYTES:]) for key, record in items}
+        return {
+            decode_key_for_display(key): decode_for_display(record[HEADER_BYTES:])
+            for key, record in items
+        }
 
     @property
     def _services(self) -> KeyServices:

@@ -4,11 +4,10 @@ A record is one `bytes` object: a header, followed by the value as its writer en
 """
 
 from struct import Struct
-from sys import float_info
 from typing import Any, Final
 
 from unisono._base.errors import UsageError
-from unisono.replicated._core.tracked_values import check_key
+from unisono.replicated._core.key_encoding import StoredKey, check_stored_key
 from unisono.replicated._limits import KEY_BYTES_MAX, TTL_SECONDS_MAX
 
 HEADER: Final = Struct("<QQQ")
@@ -20,21 +19,11 @@ KEY_OVERHEAD_BYTES: Final = 160
 """The approximate memory that a key occupies besides its own bytes and its record."""
 NO_EXPIRY: Final = -1
 """The TTL that removes a key's expiry."""
-_SCALAR_BYTES: Final = 32
-_KEY_DEPTH_MAX: Final = 16
 
 
-def measure_key(key: Any) -> int:
+def measure_key(key: StoredKey) -> int:
     """Return the approximate size of a key's contents."""
-    if type(key) is str:
-        return len(key) if key.isascii() else 4 * len(key)
-    if type(key) is tuple:
-        return sum(_SCALAR_BYTES + measure_key(each) for each in key)
-    if (
-        type(key) is int and key.bit_length() > float_info.max_exp
-    ):  # equal keys must have equal sizes
-        return key.bit_length() // 8
-    return len(key) if type(key) is bytes else _SCALAR_BYTES
+    return len(key) if type(key) is bytes or key.isascii() else 4 * len(key)
 
 
 def measure(key: Any, record: bytes) -> int:
@@ -44,16 +33,9 @@ def measure(key: Any, record: bytes) -> int:
 
 def validate_key(key: Any) -> None:
     """Raise UsageError unless `key` can be stored."""
-    if type(key) is not str:
-        check_key(key, _KEY_DEPTH_MAX)
-        if _contains_nan(key):
-            raise UsageError("a key must not be or contain NaN")
+    check_stored_key(key)
     if (size := measure_key(key)) > KEY_BYTES_MAX:
         raise UsageError(f"key too long: {size} bytes (maximum {KEY_BYTES_MAX})")
-
-
-def _contains_nan(key: Any) -> bool:
-    return any(map(_contains_nan, key)) if type(key) is tuple else key != key  # NaN
 
 
 def validate_number(name: str, number: object, low: int, high: int = 2**63 - 1) -> None:
