@@ -365,12 +365,14 @@ async def test_unfinished_snapshots_are_bounded_per_identity(scene: Scene) -> No
 @beside_a_good_client
 async def test_client_keeps_its_place_in_the_queue_for_snapshots(scene: Scene) -> None:
     scene.patch.setattr(limits, "LARGE_OBJECT_BYTES", 0)
-    async with unisono.client(ADDRESS, ADDRESS) as client:
+    async with unisono.client(ADDRESS, "node1:7001") as client:
         visits = await client.replicated("visits", Counter)
         *_, first = scene.gateway.connections
         first.identity.large_snapshots.set_held(is_held=True)
-        first.close("")
+        first._link.set_reading(is_reading=False)
         added = visits.add()
+        await asyncio.sleep(0.1)
+        first.close("")
         await asyncio.sleep(1)
         *_, second = scene.gateway.connections
         await asyncio.sleep(25)
