@@ -25,6 +25,8 @@ BATCH_BYTES: Final = 64 * KIB
 """Argument size above which a batch accepts no more commands."""
 STRING_DISCOUNT: Final = 4
 """How much less a string or bytes argument counts than a container, which takes longer to run."""
+DICT_ENTRY_BYTES: Final = 16
+"""What each entry of a dict argument counts besides its size, since it may be a key to write."""
 BATCHES_IN_FLIGHT_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
@@ -81,8 +83,10 @@ KEYS_PER_COMMAND_MAX: Final = 10_000
 """Maximum number of keys in an update or a transaction, which then takes about 50 ms."""
 KEYS_PER_STEP_MAX: Final = 2_000
 """Number of keys that a small log entry may remove, in about 10 ms, and that a lease may have."""
-KEYS_PER_BATCH_MAX: Final = KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + BATCH_BYTES // 2
-"""More than a well-formed batch can name. A key takes two bytes, and an expiry counts twice."""
+KEYS_PER_BATCH_MAX: Final = (
+    KEYS_PER_COMMAND_MAX + 2 * KEYS_PER_STEP_MAX + 3 * BATCH_BYTES // (2 * DICT_ENTRY_BYTES)
+)
+"""More than a well-formed batch can name. A key with an expiry takes two entries, and counts 3."""
 LEASES_MAX: Final = 20_000
 TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 WATCH_HISTORY_BYTES_MAX: Final = 4 * MIB

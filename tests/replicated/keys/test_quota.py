@@ -11,7 +11,7 @@ from tests.client.remote.simulation import Members
 from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
 from tests.replicated.keys.test_key_faults import simulate
 from unisono._base.limits import KIB, MIB
-from unisono.replicated import Dict, Queue, QuotaExceeded, Replicated, Set, command
+from unisono.replicated import Dict, Put, Queue, QuotaExceeded, Replicated, Set, command
 from unisono.replicated._core import results
 from unisono.replicated._core.keys.table import Table
 from unisono.replicated._core.keys.timers import Timer
@@ -187,6 +187,24 @@ def test_large_deletions_are_executed_in_separate_turns(monkeypatch: pytest.Monk
     monkeypatch.setattr(Table, "_discard_all", trace)
     simulate(work, size=1)
     assert order == ["clear", "turn"] * 4
+
+
+def test_batch_writes_a_bounded_number_of_keys() -> None:
+    log = Log()
+    log.open(ANN, Dict)
+    log.call(ANN, *(("_update", {f"{n}/{key}": b"1" for key in range(7_000)}) for n in range(3)))
+    assert len(log.replicas[0].machine.object) == 14_000
+
+
+def test_valid_batches_stay_within_that_bound() -> None:
+    async def work(members: Members) -> None:
+        items = await members.nodes[1].replicated("items", Dict)
+        short = dict.fromkeys("abcdefghijklmnopqrstuvwxyz", Put(0, ttl=0.1))
+        calls = [items.transaction(put=short) for _ in range(120)]
+        calls.append(items.transaction(delete=map(str, range(10_000))))
+        assert all(await asyncio.gather(*calls))
+
+    simulate(work, size=1)
 
 
 def open_with_timer() -> tuple[Log, Any]:

@@ -13,7 +13,12 @@ from msgspec import Raw
 from unisono._base.errors import WireError
 from unisono.replicated._core.decoding_cost import SMALL_BYTES, check_written
 from unisono.replicated._core.plain_values import ATOMS, encode_plain
-from unisono.replicated._limits import BATCH_BYTES, COMMANDS_PER_BATCH_MAX, STRING_DISCOUNT
+from unisono.replicated._limits import (
+    BATCH_BYTES,
+    COMMANDS_PER_BATCH_MAX,
+    DICT_ENTRY_BYTES,
+    STRING_DISCOUNT,
+)
 
 Run: TypeAlias = list[Any]
 """`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
@@ -53,8 +58,9 @@ class CommandBatch:
             if kind is str or kind is bytes:
                 size += len(each) // STRING_DISCOUNT
             elif kind not in ATOMS:
+                entries = sum([len(argument) for argument in arguments if type(argument) is dict])
                 arguments = tuple([Raw(encode_plain(argument)) for argument in arguments])
-                size = COMMAND_BYTES + sum(map(len, arguments))
+                size = COMMAND_BYTES + sum(map(len, arguments)) + DICT_ENTRY_BYTES * entries
                 if size > SMALL_BYTES:
                     for encoded in arguments:
                         check_written(bytes(encoded))
