@@ -212,3 +212,20 @@ def test_transaction_that_changes_nothing_returns_a_usable_revision() -> None:
             assert [(await each).key for each in events] == ["a", "a"]
 
     simulate(work, size=1)
+
+
+def test_watch_reports_that_the_cluster_has_lost_its_data() -> None:
+    async def work(members: Members) -> None:
+        async with open_items(members) as items:
+            await items.set("a", 1)
+            waiting, idle = asyncio.ensure_future(anext(items.watch())), items.watch()
+            members.kill()
+            members.start()
+            for event in waiting, anext(idle):
+                with pytest.raises(Compacted):
+                    await asyncio.wait_for(event, 30)
+            events = items.watch()
+            await items.set("b", 2)
+            assert (await anext(events)).key == "b"
+
+    simulate(work, size=1)

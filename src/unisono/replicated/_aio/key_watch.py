@@ -12,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final, Generic, Self, TypeVar
 
+from unisono._base.errors import Compacted
 from unisono.replicated._core.keys.history import EventGroup, RawEvent, Revisioned
 
 T = TypeVar("T")
@@ -31,6 +32,9 @@ class Watches:
         self._revision = 0
         """The revision up to which the events have been compared with the prefixes."""
         self._last_group: EventGroup | None = None
+        self._latest = source._revision
+        self.resets = 0
+        """How often the revision has gone back, because the cluster lost the object."""
 
     def read(self, after: int) -> EventGroup:
         """Return the group that contains the event after revision `after`."""
@@ -63,6 +67,10 @@ class Watches:
     def poll(self) -> None:
         """Wake the iterators for which there are new events."""
         source = self.source
+        if source._revision < self._latest:
+            self.resets += 1
+            self.wake_all()
+        self._latest = source._revision
         while self._waiting and self._revision < source._revision:
             if (
                 self._revision < source._compacted
@@ -102,6 +110,7 @@ class KeyWatch(Generic[T]):
         self._watches = watches
         self._prefix = prefix
         self._after = after
+        self._resets = watches.resets
         self._convert = convert
         self._ready: deque[RawEvent] = deque()
 
@@ -112,6 +121,8 @@ class KeyWatch(Generic[T]):
         groups = 0
         while not self._ready:
             self._watches.raise_if_failed()
+            if self._resets != self._watches.resets:
+                raise Compacted("the cluster has lost the Dict: read the keys and watch again")
             if self._after >= self._watches.source._revision:
                 await self._watches.wait(self._prefix, self._skip_to)
                 continue
