@@ -21,6 +21,11 @@ IMAGE_RECORD_BYTES: Final = 256 * KIB
 """Approximate maximum size of the snapshot records into which a dict is split."""
 COMMANDS_PER_BATCH_MAX: Final = 512
 """Maximum number of commands in one batch."""
+CLIENT_COMMANDS_PER_BATCH_MAX: Final = 32
+"""Maximum size of a remote client's batch for an application's class, which may be slow.
+
+A batch cannot be interrupted, so this bounds the delay that a client causes before it is throttled.
+"""
 BATCH_BYTES: Final = 64 * KIB
 """Argument size above which a batch accepts no more commands."""
 STRING_DISCOUNT: Final = 4

@@ -32,7 +32,7 @@ from unisono.replicated._core.operations import (
 )
 from unisono.replicated._core.plain_values import encode
 from unisono.replicated._core.program import Program, describe_program
-from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
+from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.testing import Cluster
 
 ADDRESS = "node1:7000"
@@ -240,10 +240,10 @@ def test_costly_commands_get_a_share_of_the_loop(
 @beside_a_good_client
 async def test_oversized_batch_is_not_executed(scene: Scene) -> None:
     work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
-    sizes = COMMANDS_PER_BATCH_MAX + 1, COMMANDS_PER_BATCH_MAX
+    sizes = CLIENT_COMMANDS_PER_BATCH_MAX + 1, CLIENT_COMMANDS_PER_BATCH_MAX
     rogue.submit(*(batch(b"work", "burn", 1, [0] * size) for size in sizes))
     await until(lambda: rogue.count(wire.Ack) == 2)
-    assert (await work.latest()).done == COMMANDS_PER_BATCH_MAX
+    assert (await work.latest()).done == CLIENT_COMMANDS_PER_BATCH_MAX
 
 
 @beside_a_good_client

@@ -26,7 +26,6 @@ from unisono.replicated._core.plain_values import ATOMS, copy_plain, encode
 from unisono.replicated._core.results import Failure
 from unisono.replicated._limits import (
     BATCHES_IN_FLIGHT_MAX,
-    COMMANDS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
 )
 
@@ -48,6 +47,7 @@ class Batcher:
         self._session = session
         self._name = name
         self._machine = machine
+        self._batch_size_max = machine.batch_size_max(session.client)
         self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._batches: deque[CommandBatch] = deque()
@@ -96,7 +96,7 @@ class Batcher:
                 "before sending more"
             )
             raise ClusterError(CsError.QUEUE_FULL, message)
-        batch = CommandBatch(min(COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX - self._count))
+        batch = CommandBatch(min(self._batch_size_max, COMMANDS_WAITING_MAX - self._count))
         future: Any = CommandFuture(loop=self._loop)
         is_full = batch.add(name, arguments, future)
         self._batches.append(batch)

@@ -81,12 +81,12 @@ class CommandBatch:
             yield [[name, len(arguments), [*arguments] or [None]]], waiting
 
 
-def check_runs(runs: Any) -> list[Run]:
+def check_runs(runs: Any, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:
     """Validate and return decoded runs. Raises WireError if they are malformed."""
     if type(runs) is not list or not all(map(_is_run, runs)):
         raise WireError("malformed batch: expected runs of [command, width, arguments]")
-    if sum(len(arguments) // (width or 1) for _, width, arguments in runs) > COMMANDS_PER_BATCH_MAX:
-        raise WireError(f"malformed batch: more than {COMMANDS_PER_BATCH_MAX} commands")
+    if sum(len(arguments) // (width or 1) for _, width, arguments in runs) > calls_max:
+        raise WireError(f"malformed batch: more than {calls_max} commands")
     return runs
 
 

@@ -34,6 +34,7 @@ from unisono.replicated._core.plain_values import (
     pack,
 )
 from unisono.replicated._core.program import decode_program, describe_program, find_commands
+from unisono.replicated._core.remote_clients import is_remote
 from unisono.replicated._core.replicated_object import (
     TOGETHER_ATTRIBUTE,
     Change,
@@ -42,6 +43,7 @@ from unisono.replicated._core.replicated_object import (
 )
 from unisono.replicated._core.results import Failure, Results
 from unisono.replicated._core.tracked_values import DictImage, TrackedDict
+from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX, COMMANDS_PER_BATCH_MAX
 from unisono.replicated._protocol.log import ViewRecord
 
 S = TypeVar("S", bound=Replicated)
@@ -129,6 +131,11 @@ class CommandMachine(Generic[S]):
         if expired and self.on_changes is not None:
             self.on_changes([Change("expired", tuple(expired))])
 
+    def batch_size_max(self, client: bytes) -> int:
+        """Return the number of commands that one batch of `client` may have."""
+        is_limited = self._is_verified and is_remote(client)
+        return CLIENT_COMMANDS_PER_BATCH_MAX if is_limited else COMMANDS_PER_BATCH_MAX
+
     def measure(self) -> int:
         """Return the approximate memory of a built-in object."""
         return self.cls._measure(vars(self.object)) + self.results.size
@@ -166,7 +173,7 @@ class CommandMachine(Generic[S]):
 
     def _run_batch(self, step: Calls, trace: list[Any]) -> None:
         batch = step.batch
-        runs = decode_runs(batch.runs)
+        runs = decode_runs(batch.runs, self.batch_size_max(step.client))
         context = CommandContext(
             step.writer,
             step.client.hex(),
@@ -380,10 +387,10 @@ def read_attributes(records: Iterable[bytes]) -> dict[str, Any]:
     return {name: copy_plain(value) for name, value in vars(machine.object).items()}
 
 
-def decode_runs(data: bytes) -> list[Run]:
+def decode_runs(data: bytes, calls_max: int = COMMANDS_PER_BATCH_MAX) -> list[Run]:
     """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
     try:
-        runs = check_runs(decode_unchecked(data))
+        runs = check_runs(decode_unchecked(data), calls_max)
         if not all(are_atom_types(map(type, arguments)) for _, _, arguments in runs):
             check_nesting(runs)
     except (WireError, ValueError, TypeError):
