@@ -79,6 +79,8 @@ OBJECT_BYTES: Final = 64 * KIB
 """What an empty object counts against the quota. It also bounds the work of a view change."""
 FREED_BYTES_PER_TURN: Final = 64 * KIB
 """Memory that an entry may free, about 300 keys, before the next waits for the event loop."""
+ADDED_BYTES_PER_TURN: Final = 384 * KIB
+"""The same for memory that it adds, which is more than a batch of single writes does."""
 RESULT_BYTES_MAX: Final = 32 * MIB
 """Size of the uncollected results that an object keeps. The oldest are discarded."""
 

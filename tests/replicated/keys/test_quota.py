@@ -16,11 +16,12 @@ from unisono.replicated._core import results
 from unisono.replicated._core.keys.table import Table
 from unisono.replicated._core.keys.timers import Timer
 from unisono.replicated._core.memory import RESERVE_BYTES_MIN
-from unisono.replicated._core.operations import ImageChunk, SetQuota, Tick, encode_operation
+from unisono.replicated._core.operations import Batch, ImageChunk, SetQuota, Tick, encode_operation
+from unisono.replicated._core.plain_values import encode
 from unisono.replicated._core.program import find_commands
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._protocol.configuration import Configuration
-from unisono.replicated._protocol.log import ViewRecord
+from unisono.replicated._protocol.log import Entry, ViewRecord
 
 BLOB = bytes(200 * KIB)
 
@@ -216,6 +217,19 @@ def open_with_timer() -> tuple[Log, Any]:
 
 def tick(log: Log, clock_ms: int, sender: bytes = ANN, serial: int = 2**62) -> None:
     log.append(sender, Tick(NAME, log.replicas[0].machine.object._tick_id, clock_ms, serial, 0))
+
+
+def test_replay_yields_after_a_large_write_and_after_a_tick() -> None:
+    log, _ = open_with_timer()
+    catalog = log.replicas[0].catalog
+
+    def yields(operation: Batch | Tick) -> bool:
+        return catalog.apply(Entry(9, b"", ANN, 0, (1, 1), encode_operation(operation)))
+
+    for count in 10, 3_000:
+        runs = encode([["_update", 1, [dict.fromkeys(map(str, range(count)), b"1")]]])
+        assert yields(Batch(NAME, Dict._version, count, 0, 0, 0, runs)) == (count > 10)
+    assert yields(Tick(NAME, 0, 0, 2**62, 0))
 
 
 def test_only_members_advance_the_clock() -> None:

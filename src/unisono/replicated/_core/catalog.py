@@ -56,7 +56,12 @@ from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
 from unisono.replicated._core.remote_clients import RemoteClient, RemoteClients, is_remote
 from unisono.replicated._core.replicated_object import Replicated
-from unisono.replicated._limits import FREED_BYTES_PER_TURN, PLAIN_DEPTH_MAX, QUOTA_BYTES
+from unisono.replicated._limits import (
+    ADDED_BYTES_PER_TURN,
+    FREED_BYTES_PER_TURN,
+    PLAIN_DEPTH_MAX,
+    QUOTA_BYTES,
+)
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
@@ -172,7 +177,7 @@ class Catalog:
     def apply(self, entry: Entry) -> bool:
         """Execute an operation. One that is malformed is counted and ignored.
 
-        Return True if it has freed so much that the caller should let other work run first.
+        Return True if it may have taken so long that the caller should let other work run first.
         """
         used_bytes = self.used_bytes
         try:
@@ -192,9 +197,11 @@ class Catalog:
                 self._execute(entry, decode_operation(operation.data), is_full=True)
             else:
                 self._execute(entry, operation)
+                if type(operation) is Tick:  # it is tiny, but may start thousands of timers
+                    return True
         except (DecodeError, UnicodeDecodeError, WireError):
             self.malformed_operations += 1
-        return used_bytes - self.used_bytes > FREED_BYTES_PER_TURN
+        return not -FREED_BYTES_PER_TURN <= self.used_bytes - used_bytes <= ADDED_BYTES_PER_TURN
 
     def _execute(self, entry: Entry, operation: Operation, *, is_full: bool = False) -> None:
         if type(operation) is Locking:  # the lock table has quotas of its own
