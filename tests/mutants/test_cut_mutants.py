@@ -10,9 +10,10 @@ from unisono.testing._simulator.cuts import Cut, one_way_cuts, run_cuts
 
 
 def is_caught(mutant: Mutant) -> bool:
-    """Return True if any run fails. In the first, no node can detect both broken pairs alone."""
+    """Return True if any run fails. The first two need the nodes to exchange reports."""
     two_pairs = ((NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)))
-    runs: list[tuple[int, tuple[Cut, ...], bool]] = [(4, two_pairs, True)]
+    deaf_to_two = ((NodeId(1), NodeId(2)), (NodeId(4), NodeId(2)))
+    runs: list[tuple[int, tuple[Cut, ...], bool]] = [(4, deaf_to_two, True), (4, two_pairs, True)]
     runs += [(3, cuts, is_secure) for is_secure in (False, True) for cuts in one_way_cuts(3, 1)]
     for count, cuts, is_secure in runs:
         try:
