@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import one_in
 from tests.support.seeds import five_thousand_seeds
 from tests.testing.simulator.full_stack import run_on_full_stack
 from unisono.replicated._protocol.configuration import Configuration
@@ -36,7 +37,7 @@ def test_many_seeds_pass(seeds: range) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 21))
+@pytest.mark.parametrize("seed", one_in(2, range(1, 21), pytest.mark.slow))
 def test_seed_passes_on_the_full_stack(seed: int, tmp_path: Path) -> None:
     assert run_on_full_stack(generate_plan(seed), tmp_path)["responses"]
 

@@ -132,7 +132,7 @@ def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "first",
-    [101, 126, *(pytest.param(first, marks=pytest.mark.slow) for first in (151, 176))],
+    [101, *(pytest.param(first, marks=pytest.mark.slow) for first in (126, 151, 176))],
 )
 def test_second_hundred_seeds_violate_no_property(first: int) -> None:
     log_events = run_seeds(range(first, first + 25))
