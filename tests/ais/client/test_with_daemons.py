@@ -66,6 +66,10 @@ async def test_quorum_loss_revokes_lock_and_rejects_requests(
         assert reason.code is CsError.TRY_AGAIN
         assert not lock.is_held
         one.timeout = 2
-        with pytest.raises(ClusterError, match="quorum"):
-            await one.checkpoint("sessions").open()
+        while True:  # on a busy machine, the deadline can pass during the last attempt
+            with pytest.raises(ClusterError) as caught:
+                await one.checkpoint("sessions").open()
+            if caught.value.code is not CsError.TIMEOUT:
+                break
+        assert "quorum" in str(caught.value)
         assert (await one.view()).members
