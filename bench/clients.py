@@ -117,7 +117,7 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
             return
         stream.sendall(wire.encode_frame(wire.Hello(wire.VERSION, os.urandom(32), 1, 1)))
         time.sleep(0.2)
-        runs = encode([["_set", 1, [None] * 1_000_000]])
+        runs = encode([["_set", 1, [None] * 65_000]])
         huge = encode_operation(Batch(b"prices", Dict._version, 1, 0, 0, 0, runs))
         subscribe = wire.encode_frame(wire.Subscribe(b"prices"))
         stream.sendall(subscribe)

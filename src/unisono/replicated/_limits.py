@@ -15,6 +15,10 @@ WRITERS_REMEMBERED_MAX: Final = 1_024
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
 """Maximum nesting depth of containers in a value or an object."""
+CLIENT_ITEMS_PER_BATCH_MAX: Final = 65_536
+"""Maximum number of list items, dict keys and dict values in a remote client's batch."""
+CLIENT_SCANNED_BYTES_MAX: Final = 8 * MIB
+"""Maximum total size of the containers in such a batch. Nested ones count at every level."""
 PROBES_PER_KEY_MAX: Final = 24
 """Maximum average number of hash collisions per key of a dict. Regular patterns cause up to 15."""
 IMAGE_RECORD_BYTES: Final = 256 * KIB

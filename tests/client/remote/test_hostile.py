@@ -16,7 +16,7 @@ from unisono._client.gateway.server import Gateway
 from unisono._client.remote import wire
 from unisono._client.remote.dial import dialer
 from unisono._client.remote.link import Link
-from unisono.replicated import Counter, Dict, Replicated, command
+from unisono.replicated import Counter, Dict, Put, Replicated, command
 from unisono.replicated._core import object_state
 from unisono.replicated._core.history import DIGEST_BYTES, Verdict
 from unisono.replicated._core.operations import (
@@ -244,6 +244,26 @@ async def test_oversized_batch_is_not_executed(scene: Scene) -> None:
     rogue.submit(*(batch(b"work", "burn", 1, [0] * size) for size in sizes))
     await until(lambda: rogue.count(wire.Ack) == 2)
     assert (await work.latest()).done == CLIENT_COMMANDS_PER_BATCH_MAX
+
+
+@beside_a_good_client
+async def test_batch_with_too_many_items_does_not_reach_the_log(scene: Scene) -> None:
+    work, rogue = await scene.client.replicated("work", Work), await Rogue.connect()
+    for argument in ([0] * 70_000, [[0] * 100] * 700, [[]] * 40_000):
+        with pytest.raises(unisono.ClusterError, match="too many items"):
+            await work.burn(argument)
+    await work.burn(0)
+    rogue.submit(batch(b"work", "burn", 1, [[[0] * 100] * 700]))
+    await until(lambda: not rogue.link.is_open)
+    assert not rogue.count(wire.Ack)
+
+
+@beside_a_good_client
+async def test_largest_dict_commands_fit_into_a_batch(scene: Scene) -> None:
+    keys = await scene.client.replicated("keys", Dict)
+    await keys.update({str(number): number for number in range(10_000)})
+    await keys.transaction(put={str(number): Put(0, ttl=1_000 + number) for number in range(2_000)})
+    assert (len(keys), keys["1999"]) == (10_000, 0)
 
 
 @beside_a_good_client

@@ -10,7 +10,7 @@ from unisono._client.gateway import limits
 from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
-from unisono.replicated._core.decoding_cost import check_cost
+from unisono.replicated._core.decoding_cost import check_client_batch
 from unisono.replicated._core.operations import Batch, Open, Operation, decode_operation
 from unisono.replicated._core.program import decode_program, describe_program
 
@@ -26,7 +26,7 @@ def vet(data: bytes) -> Operation:
     if len(operation.name) > NAME_BYTES_MAX:
         raise WireError(f"name too long: {len(operation.name)} bytes (maximum {NAME_BYTES_MAX})")
     if type(operation) is Batch:
-        check_cost(operation.runs)
+        check_client_batch(operation.runs)
         operation = replace(operation, time_ns=wall_time())  # a client's clock is not trusted
     elif type(operation) is Open:
         operation = _vet_open(operation)

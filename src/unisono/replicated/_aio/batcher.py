@@ -13,7 +13,14 @@ from functools import partial
 from threading import get_ident
 from typing import Any, Final, TypeAlias
 
-from unisono._base.errors import ClusterError, CommitUnknown, CsError, Diverged, UsageError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    CsError,
+    Diverged,
+    UsageError,
+    WireError,
+)
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
 from unisono.replicated._aio.command_future import CommandFuture
@@ -21,11 +28,14 @@ from unisono.replicated._aio.session import Session
 from unisono.replicated._core.calls import Call, Deferred
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine
+from unisono.replicated._core.decoding_cost import check_client_batch
 from unisono.replicated._core.operations import Batch, encode_operation
 from unisono.replicated._core.plain_values import ATOMS, copy_plain, encode
+from unisono.replicated._core.remote_clients import is_remote
 from unisono.replicated._core.results import Failure
 from unisono.replicated._limits import (
     BATCHES_IN_FLIGHT_MAX,
+    CLIENT_ITEMS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
 )
 
@@ -191,9 +201,11 @@ class Batcher:
         on_done = partial(self._on_done, number)
         if runs:
             version, seed = self._machine.cls._version, int.from_bytes(random_bytes(SEED_BYTES))
-            batch = Batch(
-                self._name, version, number, self._received, wall_time(), seed, encode(runs)
-            )
+            data = encode(runs)
+            # No byte counts as more than two items, so a small batch is always within the limits.
+            if 2 * len(data) > CLIENT_ITEMS_PER_BATCH_MAX and is_remote(self._session.client):
+                _check_size(data)
+            batch = Batch(self._name, version, number, self._received, wall_time(), seed, data)
             self._session.submit((encode_operation(batch),), on_done)
         self._in_flight[number] = commands, barriers
         if not runs:
@@ -222,6 +234,14 @@ class Batcher:
                 _finish_all(commands, results)
         if self._batches or self._barriers:
             self._schedule_flush()
+
+
+def _check_size(runs: bytes) -> None:
+    """Fail a batch here rather than at the member, which would disconnect the client."""
+    try:
+        check_client_batch(runs)
+    except WireError as error:
+        raise ClusterError(CsError.TOO_BIG, str(error)) from None
 
 
 async def _wait_for_thread(future: ThreadFuture[Any]) -> Any:

@@ -9,6 +9,7 @@ checked once, before they enter the log, and stored values by each process that 
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from decimal import Decimal
 from itertools import chain
 from sys import hash_info
@@ -23,14 +24,20 @@ from unisono.replicated._core.plain_values import (
     decode_unchecked,
     walk_levels,
 )
-from unisono.replicated._limits import PROBES_PER_KEY_MAX
+from unisono.replicated._limits import (
+    CLIENT_ITEMS_PER_BATCH_MAX,
+    CLIENT_SCANNED_BYTES_MAX,
+    PROBES_PER_KEY_MAX,
+)
 
 SMALL_BYTES: Final = 256
 """The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
 
-_ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+_ARRAYS: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
+"""The size of each kind of array header."""
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
 _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
+_MAY_CONTAIN_ITEMS: Final = frozenset({*_ARRAYS, *_MAP_HEADER_BYTES, 0xC7, *range(0xD4, 0xD9)})
 _SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5
@@ -40,14 +47,34 @@ _COLLISION: Final = "the keys of a dict have too many hash collisions: use strin
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
 
 
-def check_cost(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
-    """Raise WireError if `data` has colliding keys or is nested too deeply.
+@dataclass(slots=True)
+class _Budget:
+    items: int
+    scanned_bytes: int
+
+    def spend(self, items: int, scanned_bytes: int = 0) -> None:
+        self.items -= items
+        self.scanned_bytes -= scanned_bytes
+        if self.items < 0 or self.scanned_bytes < 0:
+            raise WireError(
+                f"the arguments have too many items (maximum {CLIENT_ITEMS_PER_BATCH_MAX} for a "
+                "client) or are nested too deeply for their size: split the command"
+            )
+
+
+def check_client_batch(runs: bytes) -> None:
+    """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
+    check_cost(runs, budget=_Budget(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX))
+
+
+def check_cost(data: bytes, small_bytes: int = SMALL_BYTES, budget: _Budget | None = None) -> None:
+    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds `budget`.
 
     Parts of up to `small_bytes` are not examined. Malformed data may or may not pass.
     """
     try:
         if len(data) > small_bytes:
-            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX)
+            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX, budget)
     except (DecodeError, ValueError, OverflowError, RecursionError) as error:
         raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
@@ -60,7 +87,7 @@ def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
         raise UsageError(f"the value cannot be replicated: {error}") from error
 
 
-def _check(data: memoryview, small_bytes: int, depth: int) -> None:
+def _check(data: memoryview, small_bytes: int, depth: int, budget: _Budget | None) -> None:
     start = _EXTENSION_HEADER_BYTES.get(data[0])
     if start is not None and data[start - 1] == TUPLE_CODE:
         data = data[start:]
@@ -71,18 +98,28 @@ def _check(data: memoryview, small_bytes: int, depth: int) -> None:
         return
     if not depth:
         raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+    if budget is not None:
+        budget.spend(_count_items(data), len(data))
     items = _split_map(data) if is_map else _split_array(data)
+    if budget is not None:  # a part that is not examined may have an item in every byte
+        small = (memoryview(each) for each in items if len(each) <= small_bytes)
+        budget.spend(sum(len(each) for each in small if each[0] in _MAY_CONTAIN_ITEMS))
     for each in [each for each in items if len(each) > small_bytes]:
-        _check(memoryview(each), small_bytes, depth - 1)
+        _check(memoryview(each), small_bytes, depth - 1, budget)
     if is_map:
         _check_keys(items[::2])
 
 
+def _count_items(data: memoryview) -> int:
+    """Return the number of items in an array, or of keys and values in a map."""
+    start = _ARRAYS.get(data[0]) or _MAP_HEADER_BYTES[data[0]]
+    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
+    return count if data[0] in _ARRAYS else 2 * count
+
+
 def _split_map(data: memoryview) -> list[Raw]:
     """Return a map's keys and values alternately, including those of repeated keys."""
-    start = _MAP_HEADER_BYTES[data[0]]
-    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
-    return _split_array(_array_header(2 * count) + data[start:])
+    return _split_array(_array_header(_count_items(data)) + data[_MAP_HEADER_BYTES[data[0]] :])
 
 
 def _array_header(count: int) -> bytes:
