@@ -130,9 +130,11 @@ def test_up_metric_follows_daemon_restart(tmp_path: Path) -> None:
         assert "cannot query the daemon: " in lines[-2]
 
 
-def _await_up(server: MetricsServer, expected: float) -> Values:
+def _await_up(server: MetricsServer, expected: float, stopped_pid: int = 0) -> Values:
     deadline = time.monotonic() + SECONDS_MAX
     while True:
+        if stopped_pid:  # any SIGCONT would undo a single signal
+            os.kill(stopped_pid, signal.SIGSTOP)
         values = server.scrape()
         if values["unisono_up",] == expected:
             return values
@@ -145,9 +147,8 @@ def test_hung_daemon_is_reported_as_down(instance: Path) -> None:
     with run_server("127.0.0.1:0", instance) as server:
         assert server.scrape()["unisono_up",] == 1
         pid = query_status(instance)["daemon"]["pid"]
-        os.kill(pid, signal.SIGSTOP)
         try:
-            assert _await_up(server, 0.0) == {("unisono_up",): 0.0}
+            assert _await_up(server, 0.0, pid) == {("unisono_up",): 0.0}
         finally:
             os.kill(pid, signal.SIGCONT)
         _await_up(server, 1.0)
