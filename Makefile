@@ -69,10 +69,9 @@ test: dev
 	@echo 'about a minute on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
-# These tests spend a third of their time waiting for timers, so they get more workers than cores.
 test-all: setup
 	@echo 'about 15 minutes on two idle cores; failures are reported immediately'
-	@$(BIN)/pytest -n $$(($(WORKERS) * 3 / 2)) --dist loadfile -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup
 	@$(BIN)/pytest -v -p no:randomly -m slow --record $(ACCEPTANCE_ARGS)
