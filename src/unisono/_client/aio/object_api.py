@@ -63,7 +63,8 @@ class ObjectApi(ABC):
 
         Raises:
             UsageError: If an argument is invalid. Awaiting the result raises it if the object is
-                already open on this node, or if the class is incompatible with the object.
+                already open here with another class, `writes` or `watch`, or if the class is
+                incompatible with the object.
             Diverged: On awaiting the result, if the replay fails as described above.
             StorageError: On awaiting the result, if the data directory cannot be used.
         """

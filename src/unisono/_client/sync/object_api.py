@@ -100,7 +100,7 @@ class ObjectApi(ABC):
         Raises:
             ClusterTimeout: If an enclosing `timeout` block expires.
             UsageError: If an argument is invalid, the node is not open, the object is already open
-                on this node, or the class is incompatible with the object.
+                here with another class, `writes` or `watch`, or the class is incompatible with it.
             Diverged: If the replay fails as described above.
             StorageError: If the data directory cannot be used.
         """

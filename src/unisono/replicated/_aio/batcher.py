@@ -237,7 +237,7 @@ class Batcher:
 
 
 def _check_size(runs: bytes) -> None:
-    """Fail a batch here rather than at the member, which would disconnect the client."""
+    """Raise ClusterError for a batch that would make the member disconnect this client."""
     try:
         check_client_batch(runs)
     except WireError as error:

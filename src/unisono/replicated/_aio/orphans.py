@@ -8,7 +8,10 @@ from unisono.replicated._limits import REMOTE_GRACE_SECONDS
 
 
 class OrphanReaper:
-    """Runs on every member, because the one that served a client may be gone as well."""
+    """Detaches clients that stay disconnected.
+
+    Every member runs one, because the member that served a client may be gone as well.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -33,11 +33,12 @@ from unisono.replicated._limits import (
 SMALL_BYTES: Final = 256
 """The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
 
-_ARRAYS: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
-"""The size of each kind of array header."""
+_ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
 _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
-_MAY_CONTAIN_ITEMS: Final = frozenset({*_ARRAYS, *_MAP_HEADER_BYTES, 0xC7, *range(0xD4, 0xD9)})
+_MAY_CONTAIN_ITEMS: Final = frozenset(
+    {*_ARRAY_HEADER_BYTES, *_MAP_HEADER_BYTES, 0xC7, *range(0xD4, 0xD9)}
+)
 _SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5
@@ -48,7 +49,9 @@ _split_array: Final = msgpack.Decoder(list[Raw]).decode
 
 
 @dataclass(slots=True)
-class _Budget:
+class _Allowance:
+    """The decoding work that the rest of a batch may still cause."""
+
     items: int
     scanned_bytes: int
 
@@ -64,17 +67,19 @@ class _Budget:
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
-    check_cost(runs, budget=_Budget(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX))
+    check_cost(runs, allowance=_Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX))
 
 
-def check_cost(data: bytes, small_bytes: int = SMALL_BYTES, budget: _Budget | None = None) -> None:
-    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds `budget`.
+def check_cost(
+    data: bytes, small_bytes: int = SMALL_BYTES, allowance: _Allowance | None = None
+) -> None:
+    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds `allowance`.
 
     Parts of up to `small_bytes` are not examined. Malformed data may or may not pass.
     """
     try:
         if len(data) > small_bytes:
-            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX, budget)
+            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX, allowance)
     except (DecodeError, ValueError, OverflowError, RecursionError) as error:
         raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
@@ -87,34 +92,34 @@ def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
         raise UsageError(f"the value cannot be replicated: {error}") from error
 
 
-def _check(data: memoryview, small_bytes: int, depth: int, budget: _Budget | None) -> None:
+def _check(data: memoryview, small_bytes: int, depth: int, allowance: _Allowance | None) -> None:
     start = _EXTENSION_HEADER_BYTES.get(data[0])
     if start is not None and data[start - 1] == TUPLE_CODE:
         data = data[start:]
-        if data[0] not in _ARRAYS:
+        if data[0] not in _ARRAY_HEADER_BYTES:
             raise WireError("a tuple must contain an array")
     is_map = data[0] in _MAP_HEADER_BYTES
-    if not is_map and data[0] not in _ARRAYS:
+    if not is_map and data[0] not in _ARRAY_HEADER_BYTES:
         return
     if not depth:
         raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
-    if budget is not None:
-        budget.spend(_count_items(data), len(data))
+    if allowance is not None:
+        allowance.spend(_count_items(data), len(data))
     items = _split_map(data) if is_map else _split_array(data)
-    if budget is not None:  # a part that is not examined may have an item in every byte
+    if allowance is not None:  # a part that is not examined may have an item in every byte
         small = (memoryview(each) for each in items if len(each) <= small_bytes)
-        budget.spend(sum(len(each) for each in small if each[0] in _MAY_CONTAIN_ITEMS))
+        allowance.spend(sum(len(each) for each in small if each[0] in _MAY_CONTAIN_ITEMS))
     for each in [each for each in items if len(each) > small_bytes]:
-        _check(memoryview(each), small_bytes, depth - 1, budget)
+        _check(memoryview(each), small_bytes, depth - 1, allowance)
     if is_map:
         _check_keys(items[::2])
 
 
 def _count_items(data: memoryview) -> int:
     """Return the number of items in an array, or of keys and values in a map."""
-    start = _ARRAYS.get(data[0]) or _MAP_HEADER_BYTES[data[0]]
+    start = _ARRAY_HEADER_BYTES.get(data[0]) or _MAP_HEADER_BYTES[data[0]]
     count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
-    return count if data[0] in _ARRAYS else 2 * count
+    return count if data[0] in _ARRAY_HEADER_BYTES else 2 * count
 
 
 def _split_map(data: memoryview) -> list[Raw]:

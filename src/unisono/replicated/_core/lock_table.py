@@ -384,7 +384,7 @@ class LockTable:
         self.counters = Counters()
         self.sessions: dict[Key, SessionRecord] = {}
         self._tickets: OrderedDict[Key, Ticket] = OrderedDict()
-        """In the order in which they joined their queues. The rest is derived from this."""
+        """All tickets, in the order in which they joined their queues."""
         self.accounts: dict[bytes, Account] = {}
         self._by_session: dict[Key, dict[Ticket, None]] = {}
         self._queues: dict[str, LockQueue] = {}
