@@ -7,15 +7,14 @@ import sys
 from collections.abc import Iterator
 from unittest.mock import patch
 
+from unisono._base.levels import Levels
 from unisono.ais._wire import versions
 
 NEW_RECORD = b"\xf0only at the next level"
 
 
 def main() -> int:
-    with patch.object(
-        versions, "LEVELS", versions.Levels(versions.LEVELS.low, versions.LEVELS.high + 1)
-    ):
+    with patch.object(versions, "LEVELS", Levels(versions.LEVELS.low, versions.LEVELS.high + 1)):
         from unisono.ais._daemon import main as daemon
         from unisono.ais._services.state import Snapshot, State
 

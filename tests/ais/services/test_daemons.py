@@ -4,6 +4,7 @@ import pytest
 
 from tests.ais.services.cluster import START_TIME, Client, Cluster, daemons_on, restored
 from unisono._base.errors import CsError
+from unisono._base.levels import Levels
 from unisono.ais._limits import AIS_GRACE_SECONDS
 from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.state import Snapshot, State
@@ -18,7 +19,7 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import Close, GetOutcome, RequestState
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import Levels, UnsupportedLevel
+from unisono.ais._wire.versions import UnsupportedLevel
 
 OPEN_REQUESTS = (
     ckpt.OpenCheckpoint(b"x", 7, ckpt.CheckpointAttributes(1, 9, 0, 1, 9, 0)),

@@ -9,6 +9,7 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
+from unisono._base.levels import Levels
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Right
 from unisono.ais._wire.lck import (
     Lock,
@@ -34,7 +35,6 @@ from unisono.ais._wire.objects import (
     Unlink,
 )
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import Levels
 
 PR, EX = LockMode.SHARED, LockMode.EXCLUSIVE
 NO_QUEUE, ORPHAN = LockFlag.NO_QUEUE, LockFlag.ORPHAN

@@ -18,6 +18,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 from tests.ais.services.test_random import OPEN_REQUESTS, RequestGenerator
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
+from unisono._base.levels import Levels
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._services import state as state_module
 from unisono.ais._services.absent_holders import Absence
@@ -28,7 +29,7 @@ from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import Announcement, Operation, OperationType
 from unisono.ais._wire.objects import Reply, Response
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS, Levels
+from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS
 from unisono.replicated._protocol.log import Entry, ViewRecord
 from unisono.replicated._protocol.messages import Message
 from unisono.replicated._protocol.snapshot import SnapshotHeader

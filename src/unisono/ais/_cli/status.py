@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from unisono._base.errors import WireError
+from unisono._base.levels import Levels
 from unisono._client import daemon_status
 from unisono._client.discovery import ais_status_endpoint, find_instance
-from unisono.ais._wire.versions import Levels
 
 
 def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any]:

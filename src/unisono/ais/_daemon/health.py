@@ -5,10 +5,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.ids import SECOND
+from unisono._base.levels import Levels
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._services.state import Origin
 from unisono.ais._wire import stream
-from unisono.ais._wire.versions import GROUP_PROTOCOL, Levels
+from unisono.ais._wire.versions import GROUP_PROTOCOL
 from unisono.replicated._admin.status import describe_cluster
 
 TWO_VOTERS: Final = (

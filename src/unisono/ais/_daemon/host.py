@@ -3,12 +3,13 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from unisono._base.levels import Levels
 from unisono._linux import peer
 from unisono.ais._daemon import ring_info
 from unisono.ais._daemon.admission import Admission
 from unisono.ais._daemon.user_names import HOST_NAMES, Names
 from unisono.ais._wire.clm import ClusterNode
-from unisono.ais._wire.versions import LEVELS, Levels
+from unisono.ais._wire.versions import LEVELS
 
 
 class Host(NamedTuple):

@@ -15,6 +15,7 @@ from typing import Final, Self
 import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
+from unisono._base.levels import Levels
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._os.entropy import random_bytes
@@ -22,7 +23,7 @@ from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.ring_lease import RingLease
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
-from unisono.ais._wire.versions import LEVELS, Levels
+from unisono.ais._wire.versions import LEVELS
 from unisono.replicated._aio.leases import default_lease
 from unisono.replicated._aio.lock_client import FAILURE_DETECTION_SECONDS
 

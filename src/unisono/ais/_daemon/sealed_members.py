@@ -11,6 +11,7 @@ from struct import Struct, error
 from typing import Final
 
 from unisono._base.errors import WireError
+from unisono._base.levels import Levels
 from unisono.ais._daemon.group_seal import PROOF, SALT_BYTES, GroupSeal
 from unisono.ais._daemon.proven_members import (
     PHASE_BYTES,
@@ -22,7 +23,6 @@ from unisono.ais._wire.versions import (
     GROUP_PROTOCOL,
     LEVELS,
     UNVERSIONED_GROUP_PROTOCOL,
-    Levels,
     PeerVersion,
 )
 from unisono.replicated._protocol.configuration import ProcessId

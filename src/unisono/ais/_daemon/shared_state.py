@@ -11,6 +11,7 @@ from pathlib import Path
 
 import unisono
 from unisono._base.errors import CommitUnknown, CsError
+from unisono._base.levels import Levels
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.clocks import Clocks
 from unisono.ais._daemon.deadline_timer import DeadlineTimer
@@ -59,7 +60,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
-from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, Levels
+from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
@@ -415,7 +416,7 @@ class SharedState:
     def _on_level_change(self) -> None:
         """Follow the state's format level. Raises UnsupportedLevel."""
         previous, level = self._level, self.state.level
-        self._levels.check(level)
+        check_level(level, self._levels)
         self._level = level
         if previous == NO_LEVEL:
             return

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
+from unisono._base.levels import Levels
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
@@ -93,7 +94,7 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import NUMBER, decode, encode
 from unisono.ais._wire.series import Series, decode_run
-from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, Levels
+from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
@@ -769,7 +770,7 @@ class Snapshot:
     def _add(self, kind: int, record: bytes) -> None:
         context = self.context
         if kind == _COMMON:
-            self._levels.check(decode(int, record[: NUMBER.size]))
+            check_level(decode(int, record[: NUMBER.size]), self._levels)
             shared = self.shared = decode(_SharedRecord, record)
             context.now, context.wall_offset = shared.now, shared.wall_offset
             context.last_id, context.state_id = shared.last_id, shared.state_id

@@ -10,10 +10,10 @@ from struct import Struct, error
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError, WireError
+from unisono._base.levels import Levels
 from unisono.ais._wire import ckpt, clm, evt, lck, msg, objects
 from unisono.ais._wire.identity import ConnectionId, NodeRule
 from unisono.ais._wire.records import decode, encode
-from unisono.ais._wire.versions import Levels
 
 MESSAGES: Final[dict[int, type[Any]]] = {
     **dict(enumerate(objects.MESSAGES, 1)),

@@ -14,29 +14,13 @@ There are three, and tests/ais/wire/golden records what each of them means:
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
+from unisono._base.levels import Levels
 
 GROUP_PROTOCOL: Final = 2
 UNVERSIONED_GROUP_PROTOCOL: Final = 1
 """The number that stands for the builds that announced no version and kept no data on disk."""
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
-
-
-class Levels(NamedTuple):
-    """An inclusive range of format levels."""
-
-    low: int
-    high: int
-
-    def __str__(self) -> str:
-        return f"{self.low}" if self.low == self.high else f"{self.low} to {self.high}"
-
-    def check(self, level: int) -> None:
-        """Raise `UnsupportedLevel` unless `level` is in the range."""
-        if level != NO_LEVEL and not self.low <= level <= self.high:
-            raise UnsupportedLevel(level, self)
-
-
 LEVELS: Final = Levels(1, 2)
 """The format levels that this release supports."""
 LOCK_DELAY_LEVEL: Final = 2
@@ -52,6 +36,12 @@ class UnsupportedLevel(StorageError):
             f"version mismatch: the state has format level {level}, but this daemon supports "
             f"level {supported}. No data was discarded. Run {remedy} release on this node"
         )
+
+
+def check_level(level: int, supported: Levels) -> None:
+    """Raise `UnsupportedLevel` unless a daemon with the `supported` levels can execute `level`."""
+    if level != NO_LEVEL and not supported.supports(level):
+        raise UnsupportedLevel(level, supported)
 
 
 class PeerVersion(NamedTuple):
