@@ -1,8 +1,8 @@
-"""Throughput and latency measurements on three-node Corosync and Unisono rings.
+"""Throughput and latency measurements on Corosync and Unisono rings.
 
 The reference is Debian's Corosync 3.1.7 with libcpg clients (bench/cpg_load.c). Both rings run side
 by side with their default scheduling and are measured alternately, so that background load affects
-them equally. Every wait has a timeout. In each row, a rolling CRC verifies that all three clients
+them equally. Every wait has a timeout. In each row, a rolling CRC verifies that all clients
 saw the same delivery order.
 """
 
@@ -58,15 +58,17 @@ class Row:
     def name(self) -> str:
         size = f"{self.size} B" if self.size < 1000 else f"{self.size // 1000} kB"
         if self.gap_us is not None:
+            if self.senders > 1:
+                return f"{size}, {self.senders} send and wait"
             return f"{size} alone, " + (
                 f"every {self.gap_us // 1000} ms" if self.gap_us else "back to back"
             )
         return f"{size}, {'one sends' if self.senders == 1 else 'all send'}"
 
-    def arguments(self, node: int) -> list[str]:
+    def arguments(self, node: int, nodes: int) -> list[str]:
         mode, pace = ("tput", self.seconds) if self.gap_us is None else ("ping", self.gap_us)
         is_sender = int(node <= self.senders)
-        numbers = (NODES, self.senders, is_sender, self.size, pace, self.count)
+        numbers = (nodes, self.senders, is_sender, self.size, pace, self.count)
         return [mode, *map(str, numbers)]
 
 
@@ -77,7 +79,7 @@ def measure(client: Client, row: Row) -> Metrics:
     """
     lab = client.lab
     for n in lab.nodes:
-        lab.join(n, [*client.argv, *row.arguments(n)])
+        lab.join(n, [*client.argv, *row.arguments(n, len(lab.nodes))])
     members = list(lab.clients.values())
     lab.wait("ready", lambda: all(c.last("ready") for c in members), 60)
     daemons, clients = [d.pid for d in lab.daemons.values()], [c.pid for c in members]
@@ -99,7 +101,7 @@ def measure(client: Client, row: Row) -> Metrics:
     metrics: Metrics = {
         "same": len({(r["delivered"], r["crc"]) for r in results}) == 1,
         "delivered": delivered,
-        "daemon_us_per_message": round(sum(used[:NODES]) / NODES / delivered * 1e6, 4),
+        "daemon_us_per_message": round(statistics.mean(used[: len(daemons)]) / delivered * 1e6, 4),
         "cpu_us_per_message": round(sum(used) / delivered * 1e6, 3),
         "other_cores": round(max(0.0, others), 2),
     }
@@ -107,7 +109,8 @@ def measure(client: Client, row: Row) -> Metrics:
         metrics["messages_s"] = round(delivered / span, 1)
         metrics["mb_s"] = round(results[0]["bytes"] / span / 1e6, 2)
     else:
-        metrics |= {"p50_us": pings[0]["p50_us"], "p99_us": pings[0]["p99_us"]}
+        metrics |= {key: max(ping[key] for ping in pings) for key in ("p50_us", "p99_us")}
+        metrics["round_us"] = round(span / delivered * row.senders * 1e6, 1)
     return metrics
 
 
@@ -199,7 +202,7 @@ def run_metadata() -> Metrics:
 
 
 def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = False) -> Lab:
-    """Start a ring of three daemons with default timers and scheduling.
+    """Start a ring of daemons with default timers and scheduling.
 
     Args:
         kinds: One letter per node, which selects the daemon to run.
