@@ -12,6 +12,7 @@
 #   make faults      inject faults into real daemons, with Corosync as the control (root, 10 minutes)
 #   make failover    compare failover times with etcd and Corosync (root, 10 minutes)
 #   make docs        build the documentation, with warnings as errors, and run its examples
+#   make deb         build the packages for Debian 13 in build/deb (as root, except on Debian 13)
 #   make rewrite     regenerate all generated files
 #   make all         check, docs, test, test-all
 #   make clean       remove the virtual environment, build output and caches
@@ -32,6 +33,7 @@ DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
 MODEL_ARGS ?=
+DEB_ARGS ?=
 
 # Always cache bytecode, outside the source tree. Otherwise every test worker and every daemon that it starts would
 # recompile all of its modules.
@@ -42,7 +44,7 @@ export PYTHON
 PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile
 
 .PHONY: run dev daemons spin setup demo check format test test-all acceptance sim mutants model bench \
-    faults failover docs rewrite all clean
+    faults failover docs deb rewrite all clean
 .NOTPARALLEL:
 
 run dev:
@@ -94,6 +96,9 @@ faults failover: dev daemons
 
 docs: dev
 	@BIN="$(BIN)" bash tools/docs.sh
+
+deb:
+	@bash tools/build_deb.sh $(DEB_ARGS)
 
 rewrite: dev
 	@BIN="$(BIN)" bash tools/rewrite.sh
