@@ -16,6 +16,7 @@ from tests.cli.view_status import (
     troubled,
 )
 from tests.support.cases import in_one_test
+from unisono._base.wire.stream_protocol import STREAM_LEVELS
 from unisono._cli.events import read_events
 from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono._cli.watch import poll
@@ -148,7 +149,8 @@ def test_only_newest_and_ongoing_events_are_kept() -> None:
 async def test_status_socket_is_used_if_clients_are_not_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(poll, "read_status", lambda *_: healthy(state="gather"))
+    status = healthy(state="gather") | {"stream_levels": STREAM_LEVELS}
+    monkeypatch.setattr(poll, "read_status", lambda *_: status)
     history = history_of()
     await anext(poll.poll(tmp_path, history, 1))
     daemon = history.snapshot.daemon

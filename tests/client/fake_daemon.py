@@ -18,6 +18,7 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.values import Reason
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
 from unisono._base.wire.batch import decode_batch
 from unisono._base.wire.stream_protocol import Member
 from unisono._linux.credentials import peer_credentials
@@ -55,7 +56,7 @@ class FakeDaemon:
         self.busy = 0
         """The number of upcoming joins and leaves to reject with TRY_AGAIN."""
         self.refuse_hello: CsError | None = None
-        self.version = stream_protocol.VERSION
+        self.announcement = stream_protocol.THIS_PROCESS
         self.reading = asyncio.Event()
         self.reading.set()
         self.echo_limit: int | None = None
@@ -155,8 +156,8 @@ class FakeDaemon:
             return
         self.frames.append(frame)
         match frame:
-            case stream_protocol.Hello():
-                self._on_hello(client)
+            case stream_protocol.Hello(announcement):
+                self._on_hello(client, announcement)
             case stream_protocol.Join(name, rings):
                 answer = self._join(client, name, rings)
                 client.send(stream_protocol.encode_reply(stream_protocol.Kind.JOIN, answer))
@@ -181,7 +182,7 @@ class FakeDaemon:
             case stream_protocol.Query(request):
                 client.send(stream_protocol.encode_answer(request, error=CsError.NOT_SUPPORTED))
 
-    def _on_hello(self, client: Client) -> None:
+    def _on_hello(self, client: Client, theirs: Announcement) -> None:
         rejection = self.refuse_hello
         if self.busy_hellos:
             self.busy_hellos -= 1
@@ -190,9 +191,12 @@ class FakeDaemon:
             client.send(stream_protocol.encode_reply(stream_protocol.Kind.HELLO, rejection))
             client.writer.close()
             return
-        client.send(
-            stream_protocol.encode_welcome(self.node_id, client.pid, self.ring, self.version)
-        )
+        if self.announcement.level_with(theirs) is not None:
+            client.send(stream_protocol.encode_welcome(self.node_id, client.pid, self.ring))
+            return
+        if self.announcement != UNVERSIONED_BUILD:
+            client.send(stream_protocol.encode_incompatible(self.announcement))
+        client.writer.close()
 
     def _busy_or_ok(self) -> CsError:
         if self.busy:

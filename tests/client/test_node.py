@@ -12,8 +12,13 @@ import pytest
 
 import unisono
 from tests.client.fake_daemon import FakeDaemon
+from unisono import blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.levels import Levels
+from unisono._base.version import VERSION
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
+from unisono._cli.reload import request_reload
 from unisono._client.discovery import cpg_endpoint, find_instance, stream_endpoint
 
 
@@ -106,7 +111,7 @@ async def test_connect_retries_busy_daemon(tmp_path: Path) -> None:
         daemon.busy_hellos = 3
         async with unisono.connect(tmp_path):
             pass
-        assert daemon.frames.count(stream_protocol.Hello(1)) == 4
+        assert daemon.frames.count(stream_protocol.Hello(stream_protocol.THIS_PROCESS)) == 4
 
 
 async def test_rejected_handshake_reports_reason(tmp_path: Path) -> None:
@@ -120,15 +125,26 @@ async def test_rejected_handshake_reports_reason(tmp_path: Path) -> None:
     assert str(caught.value) == text
 
 
-async def test_version_mismatch_is_rejected(
-    tmp_path: Path,
+@pytest.mark.parametrize(
+    ("announcement", "text"),
+    [
+        (Announcement(Levels(7, 8), "9.0.0"), "release 9.0.0.*level 7 to 8"),
+        (UNVERSIONED_BUILD, "a build before 0.2.0"),
+    ],
+)
+async def test_every_client_names_both_releases_of_a_mismatch(
+    tmp_path: Path, announcement: Announcement, text: str
 ) -> None:
     async with FakeDaemon(tmp_path) as daemon:
-        daemon.version = 2
-        with pytest.raises(ClusterError) as caught:
-            async with unisono.connect(tmp_path):
-                pass
-    assert caught.value.code is CsError.VERSION
+        daemon.announcement = announcement
+        for attempt in (
+            lambda: unisono.connect(tmp_path, reconnect=True).open(),
+            lambda: asyncio.to_thread(blocking.connect(tmp_path).open),
+            lambda: asyncio.to_thread(request_reload, tmp_path),
+        ):
+            with pytest.raises(ClusterError, match=f"{text}.*release {VERSION}") as caught:
+                await attempt()
+            assert caught.value.code is CsError.VERSION
 
 
 async def test_connect_times_out_on_silent_daemon(tmp_path: Path) -> None:

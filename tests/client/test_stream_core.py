@@ -6,9 +6,11 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.levels import Levels
 from unisono._base.limits import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch, Gap, Member, Reason, Ring, View
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._client.core import AddResult, EncodedBatch, State
 from unisono._client.limits import CLIENT_PENDING_QUERIES_MAX
@@ -312,8 +314,9 @@ def test_random_input_raises_only_wire_error(junk: bytes) -> None:
 
 def test_version_mismatch_is_rejected() -> None:
     core = StreamCore()
-    feed(core, stream_protocol.encode_welcome(1, 100, RING, version=2))
-    assert core.rejection is CsError.VERSION and core.state is State.HANDSHAKE
+    daemon = Announcement(Levels(7, 8), "9.0.0")
+    feed(core, stream_protocol.encode_incompatible(daemon))
+    assert core.incompatible_daemon == daemon and core.state is State.HANDSHAKE
 
 
 def test_events_remain_readable_after_failure() -> None:

@@ -25,6 +25,7 @@ class Kind(StrEnum):
     EXCLUDED = "excluded"
     CONFIG_MISMATCH = "config_mismatch"
     KEY_MISMATCH = "key_mismatch"
+    VERSION_MISMATCH = "version_mismatch"
     RELOAD_FAILED = "reload_failed"
 
     # These are about a link to a peer.

@@ -70,7 +70,7 @@ class PeerStatus(TypedDict):
 
 
 class RejectionStatus(TypedDict):
-    """A source whose packets failed authentication during the last minute."""
+    """A source whose packets were refused during the last minute, for their key or version."""
 
     source: str
     link: int
@@ -361,6 +361,17 @@ class Diagnosis(TypedDict):
     """Whether entries were omitted to keep the response within its size limit."""
 
 
+class ReleaseStatus(TypedDict):
+    """The software that a member runs."""
+
+    node: int
+    software: Literal["unisono", "corosync"]
+    release: str
+    """Empty for Corosync and for builds before 0.2.0, which do not announce it."""
+    levels: list[int]
+    """The lowest and the highest ring level that it supports."""
+
+
 class Status(TypedDict, total=False):
     """The complete status of a node. Each service contributes some of the keys."""
 
@@ -379,6 +390,12 @@ class Status(TypedDict, total=False):
     """Why the failover timeout has this value."""
     sync: SyncStatus
     all_unisono: bool
+    """Whether `ring_level` is above 0."""
+    ring_level: int
+    """The highest level that all members support, or 0 if they share only Corosync's protocol."""
+    releases: list[ReleaseStatus]
+    stream_levels: list[int]
+    """The lowest and the highest level of the stream protocol, which also covers this document."""
     quorate: bool
     clients: int
     log_events: dict[str, int]

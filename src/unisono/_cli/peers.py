@@ -74,6 +74,8 @@ def count_key_faults(transport: TransportStatus) -> int:
 
 def format_rejection(rejection: RejectionStatus) -> str:
     """Format a source of rejected packets in the same way as the daemon's log."""
+    if rejection["reason"] == "protocol-version":
+        return f"Refused {rejection['source']}: {rejection['help']}"
     node = rejection.get("node")
     text = (
         f"Invalid digest from {rejection['source']} link={rejection['link']} "

@@ -15,6 +15,7 @@ from unisono._cli.events import format_event, read_events, without_short_pauses
 from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
 from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
+from unisono._cli.releases import describe_level, describe_releases
 from unisono._linux.command import EXIT_INTERRUPTED, between
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
@@ -40,7 +41,7 @@ def parser() -> CommandParser:
             0: "no problem found",
             EXIT_NO_DAEMON: "cannot connect to the daemon",
             EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
-            EXIT_KEY_FAULTS: "packets failed authentication, or a peer uses an unknown key",
+            EXIT_KEY_FAULTS: "a peer is incompatible, fails authentication or uses an unknown key",
         },
     )
     add_instance(parser)
@@ -93,6 +94,8 @@ def _describe(status: Status) -> Iterator[str]:
     yield line("state", daemon.get("state"))
     yield line("ring", daemon.get("ring"))
     yield line("members", _format_members(status, names))
+    if releases := describe_releases(status, names.short):
+        yield line("releases", f"{releases}; {describe_level(status)}")
     yield from (line(state, text) for state, text in _describe_absences(status, names))
     shortage = status.get("quorum_shortage")
     yield line(
@@ -170,7 +173,8 @@ def _format_members(status: Status, names: Names) -> str:
     members = status.get("members", ())
     if len(members) < 2:
         return f"only {names.full(members[0])}" if members else "none yet"
-    kind = "all Unisono" if status.get("all_unisono") else "with Corosync members"
+    has_corosync = any(item["software"] == "corosync" for item in status.get("releases", ()))
+    kind = "with Corosync members" if has_corosync else "all Unisono"
     return f"{len(members)} nodes: {', '.join(map(names.short, members))} ({kind})"
 
 

@@ -31,10 +31,13 @@ from unisono._base.errors import (
 )
 from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid
+from unisono._base.levels import describe_mismatch
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import count_batch, decode_batch, single_payload
+from unisono._base.wire.stream_protocol import STREAM_PROTOCOL, THIS_PROCESS
 from unisono._client.commits import Commit, CommitTracker
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
@@ -117,6 +120,7 @@ class Core(ABC):
         "commits",
         "dropped_batches",
         "inbox",
+        "incompatible_daemon",
         "is_inherited",
         "lost",
         "me",
@@ -137,6 +141,8 @@ class Core(ABC):
         self.inbox: deque[EncodedBatch | BatchEvent] = deque()
         self.rejection: CsError | None = None
         """The error with which the daemon rejected the latest handshake, join or leave."""
+        self.incompatible_daemon: Announcement | None = None
+        """What the daemon announced, if it rejected the handshake for lack of a common level."""
         self.lost = ""
         """The reason why the connection ended, valid in state LOST."""
         self.is_inherited = False
@@ -489,6 +495,19 @@ def too_big_error(length: int) -> ClusterError:
     """Return the error for a message that exceeds the size limit."""
     text = f"Message too large: {length} bytes (maximum {MESSAGE_BYTES_MAX})"
     return ClusterError(CsError.TOO_BIG, text)
+
+
+def version_error(daemon: Announcement) -> ClusterError:
+    """Return the exception for a daemon that has no stream protocol level in common with us."""
+    text = describe_mismatch(
+        STREAM_PROTOCOL,
+        "unisonod",
+        theirs=daemon.levels,
+        ours=THIS_PROCESS.levels,
+        their_release=daemon.release,
+        remedy="Install the same release for both, and restart the one that was not upgraded",
+    )
+    return ClusterError(CsError.VERSION, text)
 
 
 def rejection_error(error: CsError, name: bytes) -> ClusterError:

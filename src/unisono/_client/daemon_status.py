@@ -4,7 +4,11 @@ import json
 from typing import Any, Final
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
+from unisono._base.levels import UNVERSIONED, Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.wire.announcement import Announcement
+from unisono._base.wire.stream_protocol import THIS_PROCESS
+from unisono._client.core import version_error
 from unisono._client.discovery import AIS_RUN_DIR, connect_stream
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint
@@ -35,6 +39,19 @@ def read_status(endpoint: Endpoint, timeout: float = TIMEOUT_SECONDS) -> dict[st
             status = None
     if not isinstance(status, dict):
         raise WireError(f"invalid response from {endpoint.path}: expected a JSON status")
+    return status
+
+
+def check_ring_status(status: dict[str, Any]) -> dict[str, Any]:
+    """Return a document from unisonod's status socket, which has no handshake, if it is compatible.
+
+    Raises:
+        ClusterError: With code VERSION, if it has no level in common with this process.
+    """
+    levels = Levels(*status.get("stream_levels", UNVERSIONED))
+    daemon = Announcement(levels, status.get("daemon", {}).get("version", ""))
+    if THIS_PROCESS.level_with(daemon) is None:
+        raise version_error(daemon)
     return status
 
 

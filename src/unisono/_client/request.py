@@ -15,13 +15,13 @@ from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
     ConnectionLost,
-    CsError,
     WireError,
     error_from_code,
 )
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
 from unisono._base.wire.framing import FrameDecoder
-from unisono._client.core import cs_error
+from unisono._client.core import cs_error, version_error
 from unisono._client.discovery import connect_stream, stream_endpoint
 from unisono._client.sync.retry import is_try_again, retry
 from unisono._linux.credentials import peer_credentials
@@ -77,7 +77,7 @@ def call(
 
 def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
     """Connect and complete the handshake, retrying while the daemon is forming its ring."""
-    attempt = partial(_handshake, directory, deadline, on_wait)
+    attempt = partial(_negotiate, directory, deadline, on_wait)
     try:
         return retry(attempt, is_try_again, min(time.monotonic() + _REPORT_AFTER_SECONDS, deadline))
     except ClusterError as error:
@@ -87,19 +87,34 @@ def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> 
     return retry(attempt, is_try_again, deadline)
 
 
-def _handshake(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
+def _negotiate(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
+    """Perform the handshake, and recognise a daemon before 0.2.0, which hangs up on our HELLO."""
+    try:
+        return _handshake(directory, deadline, on_wait, stream_protocol.THIS_PROCESS)
+    except ConnectionLost as lost:
+        try:
+            _handshake(directory, deadline, on_wait, UNVERSIONED_BUILD).close()
+        except ClusterError:
+            raise lost from lost.__cause__
+        raise version_error(UNVERSIONED_BUILD) from None
+
+
+def _handshake(
+    directory: Path | None, deadline: float, on_wait: WaitCallback, announcement: Announcement
+) -> socket.socket:
     stream = connect_stream(stream_endpoint(directory))
     pid = peer_credentials(stream).pid
     on_slow_handshake = partial(on_wait, f"the daemon (process {pid})")
     try:
         stream.settimeout(max(deadline - time.monotonic(), _TIMEOUT_SECONDS_MIN))
-        stream.sendall(stream_protocol.encode_hello())
+        stream.sendall(stream_protocol.encode_hello(announcement))
         match stream_protocol.decode_to_client(
             next(_read_frames(stream, deadline, on_slow_handshake))
         ):
-            case stream_protocol.Welcome(version):
-                if version != stream_protocol.VERSION:
-                    raise ClusterError(CsError.VERSION)
+            case stream_protocol.Welcome():
+                pass
+            case stream_protocol.Incompatible(daemon):
+                raise version_error(daemon)
             case stream_protocol.Reply(_, error):
                 raise error_from_code(cs_error(error))
             case other:

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from itertools import accumulate, dropwhile, islice
 from typing import Final, assert_never, cast
 
-from unisono._base.errors import CsError
 from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import Member, Ring
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import (
     HEADER_BYTES,
     WORD_BYTES,
@@ -110,9 +110,9 @@ class StreamCore(Core):
                 self._start = 0
                 output.popleft()
 
-    def start_handshake(self) -> None:
+    def start_handshake(self, announcement: Announcement = stream_protocol.THIS_PROCESS) -> None:
         """Queue a HELLO frame."""
-        self._queue_frame(stream_protocol.encode_hello())
+        self._queue_frame(stream_protocol.encode_hello(announcement))
 
     def _queue_frame(self, frame: Buffer) -> None:
         length = len(frame)
@@ -320,10 +320,9 @@ class StreamCore(Core):
                 self._on_response(request_id, error, bytes(body))
             case stream_protocol.Progress():
                 pass  # this core sends no request that reports progress
-            case stream_protocol.Welcome(version, node_id, pid, _):
-                if version == stream_protocol.VERSION:
-                    self._on_handshake(node_id, pid)
-                else:
-                    self._on_reply(CsError.VERSION)
+            case stream_protocol.Welcome(_, node_id, pid, _):
+                self._on_handshake(node_id, pid)
+            case stream_protocol.Incompatible(daemon):
+                self.incompatible_daemon = daemon
             case _:
                 assert_never(event)

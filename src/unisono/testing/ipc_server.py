@@ -115,9 +115,7 @@ class Connection:
             data = self._process_view(content)
         elif isinstance(content, stream_protocol.Welcome):
             pid = visible_pid(content.pid)
-            data = stream_protocol.encode_welcome(
-                content.node_id, pid, content.ring, content.version
-            )
+            data = stream_protocol.encode_welcome(content.node_id, pid, content.ring, content.level)
         elif (
             isinstance(content, stream_protocol.Answer) and content.request in self._member_queries
         ):

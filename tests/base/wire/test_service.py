@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.wire.announcement import ANNOUNCEMENT_BYTES
 from unisono._base.wire.ipc.cpg import encode_name
 from unisono._base.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
 from unisono._engine.totem.wire.pg import decode_prefix
@@ -231,9 +232,9 @@ SAMPLES: dict[str, tuple[bytes, Callable[[memoryview], object], object]] = {
     "ringreenable": (cfg.encode_ringreenable(4), cfg.decode_source_node, 4),
     "crypto_reconfig": (cfg.encode_crypto_reconfig(2), cfg.decode_crypto_reconfig, 2),
     "hello": (
-        extension.encode_hello(extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3), 7)),
+        extension.encode_hello(extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3))),
         extension.decode_hello,
-        extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3), 7),
+        extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3)),
     ),
     "batch": (
         extension.encode_batch(GROUP, 77, b"batch"),
@@ -255,7 +256,8 @@ def test_truncated_samples_are_rejected(name: str) -> None:
     encoded, decode, _ = SAMPLES[name]
     # A batch message has no length field. Its payload is validated separately.
     end = extension.HEADER_BYTES + len(GROUP) if name == "batch" else len(encoded)
-    for length in range(end):
+    unversioned = {end - ANNOUNCEMENT_BYTES} if name == "hello" else set()
+    for length in set(range(end)) - unversioned:
         with pytest.raises(WireError):
             decode(memoryview(encoded)[:length])
 

@@ -8,8 +8,10 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import RingId
+from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
 from unisono._base.wire.stream_protocol import Kind, Member
 
 U32 = st.integers(0, 0xFFFF_FFFF)
@@ -19,8 +21,13 @@ NAMES = st.binary(max_size=128)
 MEMBERS = st.lists(st.builds(Member, U32, U32, U32), max_size=5)
 RINGS = st.builds(RingId, U32, U64)
 
+ANNOUNCEMENTS = st.builds(
+    Announcement,
+    st.builds(Levels, st.integers(1, 9), st.integers(9, 255)),
+    st.text("0123456789.+dev", max_size=30),
+)
 TO_DAEMON = st.one_of(
-    st.builds(stream_protocol.Hello, U32),
+    st.builds(stream_protocol.Hello, ANNOUNCEMENTS | st.just(UNVERSIONED_BUILD)),
     st.builds(stream_protocol.Join, NAMES, st.booleans()),
     st.just(stream_protocol.Leave()),
     st.builds(stream_protocol.Send, st.binary(max_size=50), st.booleans()),
@@ -36,6 +43,7 @@ TO_DAEMON = st.one_of(
 )
 TO_CLIENT = st.one_of(
     st.builds(stream_protocol.Welcome, U32, U32, U32, RINGS),
+    st.builds(stream_protocol.Incompatible, ANNOUNCEMENTS),
     st.builds(stream_protocol.Reply, U32, I32),
     st.builds(stream_protocol.View, MEMBERS, MEMBERS, MEMBERS, st.booleans()),
     st.builds(stream_protocol.Ring, RINGS, st.lists(U32, max_size=5)),
@@ -47,8 +55,10 @@ TO_CLIENT = st.one_of(
 
 def encode(frame: stream_protocol.ToDaemon | stream_protocol.ToClient) -> bytes:
     match frame:
-        case stream_protocol.Hello(version):
-            return stream_protocol.encode_hello(version)
+        case stream_protocol.Hello(announcement):
+            return stream_protocol.encode_hello(announcement)
+        case stream_protocol.Incompatible(announcement):
+            return stream_protocol.encode_incompatible(announcement)
         case stream_protocol.Join(name, rings):
             return stream_protocol.encode_join(name, rings=rings)
         case stream_protocol.Leave():
@@ -63,8 +73,8 @@ def encode(frame: stream_protocol.ToDaemon | stream_protocol.ToClient) -> bytes:
             )
         case stream_protocol.Progress(request, body):
             return stream_protocol.encode_progress(request, body)
-        case stream_protocol.Welcome(version, node_id, pid, ring):
-            return stream_protocol.encode_welcome(node_id, pid, ring, version)
+        case stream_protocol.Welcome(level, node_id, pid, ring):
+            return stream_protocol.encode_welcome(node_id, pid, ring, level)
         case stream_protocol.Reply(kind, error):
             return stream_protocol.encode_reply(kind, error)
         case stream_protocol.View(members, joined, left, quorate):
@@ -201,4 +211,4 @@ def test_split_batch_matches_only_plain_batch_frames(
 
 def test_frame_bytes_reads_length_at_offset() -> None:
     stream = stream_protocol.encode_leave() + stream_protocol.encode_hello()
-    assert [stream_protocol.frame_bytes(stream, start) for start in (0, 8)] == [8, 12]
+    assert [stream_protocol.frame_bytes(stream, start) for start in (0, 8)] == [8, 40]

@@ -48,13 +48,13 @@ def test_welcome_carries_node_pid_and_ring() -> None:
     client = bus.stream_client(2, pid=99)
     ring = bus.nodes[NodeId(2)].ring
     assert ring is not None
-    assert client.welcome == stream.Welcome(stream.VERSION, NodeId(2), client.pid, ring)
+    assert client.welcome == stream.Welcome(stream.STREAM_LEVELS.high, NodeId(2), client.pid, ring)
 
 
 @in_one_test(
     "frame",
     [
-        stream.encode_hello(2),
+        stream.frame_header(stream.Kind.HELLO, 32) + bytes(32),
         stream.encode_hello()[:-1],
         b"",
         stream.encode_reply(stream.Kind.JOIN),

@@ -17,6 +17,27 @@ from unisono._base.ids import MS
 
 _Settings = TypeVar("_Settings")
 _ADDRESS_DIRECTIVE: Final = "nodelist.node.ringN_addr"
+FINGERPRINTED: Final = {
+    "ring": (
+        "token_timeout_ns", "token_warning_percent", "token_retransmit_ns", "hold_ns", "join_ns",
+        "send_join_ns", "consensus_ns", "merge_ns", "fail_recv_const", "seqno_unchanged_const",
+        "miss_count_const", "window_size", "max_messages", "all_unisono_window_size",
+        "all_unisono_max_messages", "cancel_token_hold_on_retransmit", "net_mtu_bytes",
+        "device_sync_timeout_ns",
+    ),
+    "failover": ("timeout_ns",),
+    "quorum": (
+        "votequorum", "expected_votes", "two_node", "wait_for_all", "last_man_standing",
+        "last_man_standing_window_ns", "auto_tie_breaker", "auto_tie_breaker_node",
+        "allow_downscale", "expected_votes_tracking", "device_model", "device_votes",
+        "device_timeout_ns", "device_sync_timeout_ns",
+    ),
+}  # fmt: skip
+"""The fields that `fingerprint` covers. Their names and order are part of ring level 1.
+
+Do not add to them: an older release ignores a new setting, so identical files would look different.
+A later level can append a second fingerprint to the hello.
+"""
 FULL_RESTART_ADVICE: Final = (
     "must be the same on all nodes: stop unisonod on all nodes, then start it again"
 )
@@ -52,9 +73,24 @@ def must_agree(directive: str) -> bool:
 
     The name is given as in `Change.directive`, for example `totem.interface 1 mcastport`.
     """
-    section, _, name = directive.replace(" ", ".").rpartition(".")
-    row = find(section.rstrip(".0123456789"), name)
+    section, _, name = schema_name(directive).rpartition(".")
+    row = find(section, name)
     return row is not None and row.must_match
+
+
+def schema_name(name: str) -> str:
+    """Remove the link number, node ID or position from a `Change.directive` or a CMAP name."""
+    return ".".join(part for part in name.replace(" ", ".").split(".") if not part.isdecimal())
+
+
+def unknown_directives(settings: Settings) -> list[str]:
+    """Return the keys in the configuration that this release ignores because it lacks them."""
+    names = {schema_name(name).rpartition(".") for name in settings.keys}
+    return sorted(
+        section + dot + key
+        for section, dot, key in names
+        if section not in SECTIONS or find(section, key) is None
+    )
 
 
 def compare(running: Settings, reloaded: Settings) -> Changes:
@@ -65,18 +101,14 @@ def compare(running: Settings, reloaded: Settings) -> Changes:
 def fingerprint(settings: Settings) -> int:
     """Return a non-zero checksum of the settings that all members should share.
 
-    It covers the ring settings, the quorum settings and each node's votes. Fields at their default
-    value are left out, so adding a setting in a later version does not change the checksum. Nodes
-    compare this value with each other, and the field names are part of it.
+    It covers each node's votes and those `FINGERPRINTED` fields that differ from their defaults.
     """
     shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
-    for part in (settings.ring, settings.failover, settings.quorum):
+    for section, names in FINGERPRINTED.items():
+        part = getattr(settings, section)
+        defaults = {field.name: field.default for field in fields(part)}
         shared += [
-            (field.name, value)
-            for field in fields(part)
-            if "directive" in field.metadata
-            and field.name != "votes"  # the local node's own, which the first item covers
-            and (value := getattr(part, field.name)) != field.default
+            (name, value) for name in names if (value := getattr(part, name)) != defaults[name]
         ]
     return crc32(repr(shared).encode()) or 1
 

@@ -40,6 +40,8 @@ class ConfigurationRead:
     problems: tuple[str, ...] = ()
     is_unlisted: bool = False
     """Whether the file is valid except that its nodelist does not contain this node."""
+    unknown: tuple[str, ...] = ()
+    """The keys in the file that this release does not have."""
 
 
 @event

@@ -14,10 +14,20 @@ from typing import Final, NamedTuple, TypeAlias
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.levels import Levels
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, NODES_MAX, STREAM_FRAME_BYTES_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._base.wire.announcement import (
+    UNVERSIONED_BUILD,
+    Announcement,
+    decode_announcement,
+    encode_announcement,
+)
 
-VERSION: Final = 1
+STREAM_LEVELS: Final = Levels(1, 1)
+"""The levels of the frames, of the JSON documents in them, and of the status socket's document."""
+THIS_PROCESS: Final = Announcement(STREAM_LEVELS)
+STREAM_PROTOCOL: Final = "stream protocol"
 JOIN_TRACK_RINGS: Final = 1
 """JOIN flag that subscribes to RING frames."""
 SEND_SAFE: Final = 1
@@ -46,6 +56,7 @@ class Kind(IntEnum):
     BATCH = 68
     ANSWER = 69
     PROGRESS = 70
+    INCOMPATIBLE = 71
 
 
 WITH_DIAGNOSIS: Final = b"diagnosis"
@@ -87,9 +98,9 @@ class Member(NamedTuple):
 
 @event
 class Hello:
-    """A client's first frame, which announces its protocol version."""
+    """A client's first frame, which announces its levels."""
 
-    version: int
+    announcement: Announcement
 
 
 @event
@@ -144,10 +155,17 @@ class Keyring:
 class Welcome:
     """The reply to HELLO. `pid` is the client's process ID as the kernel reported it."""
 
-    version: int
+    level: int
     node_id: NodeId
     pid: Pid
     ring: RingId
+
+
+@event
+class Incompatible:
+    """The reply to a HELLO that has no level in common with the daemon, which then disconnects."""
+
+    announcement: Announcement
 
 
 @event
@@ -204,11 +222,11 @@ class Progress:
 
 
 ToDaemon: TypeAlias = Hello | Join | Leave | Send | Query | Keyring
-ToClient: TypeAlias = Welcome | Reply | View | Ring | Batch | Answer | Progress
+ToClient: TypeAlias = Welcome | Incompatible | Reply | View | Ring | Batch | Answer | Progress
 
 _HEADER: Final = Struct("<IBBH")
 _LENGTH: Final = Struct("<I")
-_HELLO: Final = Struct("<I")
+_UNVERSIONED_HELLO_BODY: Final = b"\1\0\0\0"
 _QUERY: Final = Struct("<II")
 _KEYRING: Final = Struct("<IB3xI")
 _WELCOME: Final = Struct("<IIIIQ")
@@ -225,7 +243,7 @@ KIND_HEADER: Final = Struct("<4xB3x")
 """The kind field alone, for dispatching without unpacking the whole header."""
 assert KIND_HEADER.size == HEADER_BYTES
 assert _HEADER.size == HEADER_BYTES
-assert _HELLO.size == _PROGRESS.size == 4
+assert _PROGRESS.size == 4
 assert _KEYRING.size == 12
 assert _WELCOME.size == 24
 assert _VIEW.size == _MEMBER.size == 12
@@ -313,8 +331,11 @@ def decode_frame(frame: memoryview) -> tuple[int, int, memoryview]:
 # -- Client to daemon ------------------------------------------------------------------------------
 
 
-def encode_hello(version: int = VERSION) -> bytes:
-    return frame_header(Kind.HELLO, 4) + _HELLO.pack(version)
+def encode_hello(announcement: Announcement = THIS_PROCESS) -> bytes:
+    """Encode a HELLO. Given `UNVERSIONED_BUILD`, encode the one that builds before 0.2.0 accept."""
+    is_unversioned = announcement == UNVERSIONED_BUILD
+    body = _UNVERSIONED_HELLO_BODY if is_unversioned else encode_announcement(announcement)
+    return frame_header(Kind.HELLO, len(body)) + body
 
 
 def encode_join(name: bytes, *, rings: bool = False) -> bytes:
@@ -384,7 +405,9 @@ def split_send(frame: memoryview) -> memoryview | None:
 
 
 def decode_hello(frame: memoryview) -> Hello:
-    return Hello(*_unpack_exact(_HELLO, decode_frame(frame)[2]))
+    body = decode_frame(frame)[2]
+    is_unversioned = bytes(body) == _UNVERSIONED_HELLO_BODY
+    return Hello(UNVERSIONED_BUILD if is_unversioned else decode_announcement(body))
 
 
 def decode_join(frame: memoryview) -> Join:
@@ -423,8 +446,13 @@ _TO_DAEMON: Final[dict[int, Callable[[memoryview], ToDaemon]]] = {
 # -- Daemon to client ------------------------------------------------------------------------------
 
 
-def encode_welcome(node_id: int, pid: int, ring: RingId, version: int = VERSION) -> bytes:
-    return frame_header(Kind.WELCOME, 24) + _WELCOME.pack(version, node_id, pid, *ring)
+def encode_welcome(node_id: int, pid: int, ring: RingId, level: int = STREAM_LEVELS.low) -> bytes:
+    return frame_header(Kind.WELCOME, 24) + _WELCOME.pack(level, node_id, pid, *ring)
+
+
+def encode_incompatible(announcement: Announcement) -> bytes:
+    body = encode_announcement(announcement)
+    return frame_header(Kind.INCOMPATIBLE, len(body)) + body
 
 
 def encode_reply(kind: int, error: int = CsError.OK) -> bytes:
@@ -513,9 +541,11 @@ def decode_to_client(frame: memoryview) -> ToClient:
             (request,) = _unpack_prefix(_PROGRESS, body)
             return Progress(request, body[_PROGRESS.size :])
         case Kind.WELCOME:
-            version, node_id, pid, rep, seq = _unpack_exact(_WELCOME, body)
+            level, node_id, pid, rep, seq = _unpack_exact(_WELCOME, body)
             ring = RingId(NodeId(rep), RingSeq(seq))
-            return Welcome(version, NodeId(node_id), Pid(pid), ring)
+            return Welcome(level, NodeId(node_id), Pid(pid), ring)
+        case Kind.INCOMPATIBLE:
+            return Incompatible(decode_announcement(body))
         case _:
             raise WireError(f"unexpected frame kind {kind} from daemon")
 

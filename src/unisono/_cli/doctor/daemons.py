@@ -134,6 +134,10 @@ def _explain_failure(commands: Commands, error: Exception) -> Report:
         text = f"{commands.name} is running but does not respond: it is paused or overloaded"
         remedy = f"If it remains unresponsive, {commands.restart}"
         return Report(State.FROZEN, [Finding(text, remedy, Cause.PAUSED)])
+    if code is CsError.VERSION:
+        text = f"{commands.name} cannot be checked: {str(error).partition('. ')[0]}"
+        remedy = f"If it has been running since before an upgrade or a rollback, {commands.restart}"
+        return Report(State.UNKNOWN, [Finding(text, remedy, Cause.VERSION_MISMATCH)])
     remedy = f"Check {commands.log} for details"
     if code in (CsError.ACCESS, CsError.SECURITY) or isinstance(error, PermissionError):
         remedy = _NEEDS_PRIVILEGES

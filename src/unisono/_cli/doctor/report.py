@@ -41,6 +41,7 @@ class Cause(StrEnum):
     INTERFACE_MISSING = "interface_missing"
     CONFIG_MISMATCH = "config_mismatch"
     KEY_MISMATCH = "key_mismatch"
+    VERSION_MISMATCH = "version_mismatch"
     CLIENT_BACKLOG = "client_backlog"
     CLOCK_OFFSET = "clock_offset"
     JOINING = "joining"

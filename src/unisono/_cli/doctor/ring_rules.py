@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.quorum import DEFAULT_CLUSTER_NAMES
 from unisono._base.incidents import Kind
-from unisono._cli.doctor import link_rules, membership_rules, node_rules
+from unisono._cli.doctor import link_rules, membership_rules, node_rules, version_rules
 from unisono._cli.doctor.evidence import LEAD_SECONDS, RECOVERY_SECONDS, Evidence, Period
 from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 
@@ -25,6 +25,8 @@ CLOCK_OFFSET_MS_MIN: Final = 1_000
 """Clock offset worth reporting, because it reorders merged log lines."""
 _WAIT_FOR_ALL: Final = "wait_for_all"
 _CAUSE_RULES: Final = (
+    version_rules.check_refused,
+    version_rules.check_members,
     node_rules.check_configuration,
     node_rules.check_interfaces,
     node_rules.check_disks,
@@ -86,7 +88,7 @@ def _reforming(evidence: Evidence) -> Finding:
 def _is_exit_after_rejection(finding: Finding, findings: Sequence[Finding]) -> bool:
     """Return True for the exit of a node that was turned away, which is a symptom or a repair."""
     return finding.cause in (Cause.STOPPED, Cause.CRASHED) and any(
-        other.cause in (Cause.CONFIG_MISMATCH, Cause.KEY_MISMATCH)
+        other.cause in (Cause.CONFIG_MISMATCH, Cause.KEY_MISMATCH, Cause.VERSION_MISMATCH)
         and set(finding.nodes) <= set(other.nodes)
         and _period(other).overlaps(_period(finding))
         and _period(other).start <= _period(finding).start + LEAD_SECONDS

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, WireError
 from unisono._cli.doctor.ring_rules import is_reforming
-from unisono._client.daemon_status import read_status
+from unisono._client.daemon_status import check_ring_status, read_status
 from unisono._client.discovery import status_endpoint
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def read_ring_status(instance: Path | None) -> Status:
 
 def _read(instance: Path | None) -> Status:
     try:
-        return cast("Status", read_status(status_endpoint(instance)))
+        return cast("Status", check_ring_status(read_status(status_endpoint(instance))))
     except (ConnectionLost, WireError):
         # The daemon is absent, older or busy, or denies access. The stream protocol says which.
         with blocking.connect(instance, protocol="stream") as node:

@@ -12,7 +12,7 @@ from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import WATCH_TIMEOUT_SECONDS
 from unisono._cli.watch.history import History, Timestamp
 from unisono._client.aio import node as aio
-from unisono._client.daemon_status import read_status
+from unisono._client.daemon_status import check_ring_status, read_status
 from unisono._client.discovery import status_endpoint
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ async def _query_status_socket(instance: Path | None) -> Status | None:
     try:
         endpoint = status_endpoint(instance)
         status = await asyncio.to_thread(read_status, endpoint, WATCH_TIMEOUT_SECONDS)
+        check_ring_status(status)
     except (UnisonoError, OSError):
         return None
     status.pop("groups", None)

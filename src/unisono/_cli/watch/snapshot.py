@@ -62,6 +62,8 @@ class Node:
     links: tuple[Link, ...]
     """The local node's links to this node."""
     report: Report | None
+    release: str = ""
+    """What a member runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +96,7 @@ class Daemon:
     groups_total: int
     warnings: tuple[str, ...]
     series: TimeSeries | None
+    ring_level: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

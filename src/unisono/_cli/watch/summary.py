@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from unisono._cli.health import UNHEALTHY_STATES, Names, describe_health, describe_own_exclusion
 from unisono._cli.limits import WATCH_GROUPS_MAX
 from unisono._cli.peers import format_rejection
+from unisono._cli.releases import release_name
 from unisono._cli.watch.matrix import read_reports
 from unisono._cli.watch.snapshot import Daemon, Group, Node
 
@@ -42,6 +43,7 @@ def summarize_status(status: Status) -> Daemon:
         groups_total=len(groups) + status.get("groups_left_out", 0),
         warnings=tuple(_warnings(status)),
         series=status["diagnosis"]["series"] if "diagnosis" in status else None,
+        ring_level=status.get("ring_level"),
     )
 
 
@@ -63,6 +65,7 @@ def _nodes(status: Status) -> Iterator[Node]:
     names, reports, local = Names(status), read_reports(status), status.get("node_id", 0)
     addresses = status.get("daemon", {}).get("nodelist", {})
     local_links = reports[local].links if local in reports else ()
+    releases = {item["node"]: release_name(item) for item in status.get("releases", ())}
     for node in sorted({*status.get("nodes", ()), *status.get("members", ())}):
         state, cause = _state(status, node)
         yield Node(
@@ -74,6 +77,7 @@ def _nodes(status: Status) -> Iterator[Node]:
             addresses=tuple(addresses.get(str(node), ())),
             links=tuple(link for link in local_links if link.node == node),
             report=reports.get(node),
+            release=releases.get(node, ""),
         )
 
 

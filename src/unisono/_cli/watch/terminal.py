@@ -127,7 +127,13 @@ def _nodes(daemon: Daemon | None, room: int) -> list[Text]:
         shown, folded = sorted(ranked[:count], key=lambda node: node.node_id), ranked[count:]
     id_width = max((len(str(node.node_id)) for node in shown), default=0)
     name_width = min(NAME_WIDTH_MAX, max((len(node.name) for node in shown), default=0))
-    lines = [_heading("nodes", note), *(_node(node, id_width, name_width) for node in shown)]
+    releases = {node.release for node in daemon.nodes} - {""}
+    release_width = max(map(len, releases)) if len(releases) > 1 else 0
+    if releases:
+        release = "" if release_width else f"release {releases.pop()}, "
+        note = f"{release}ring level {daemon.ring_level}; {note}"
+    lines = [_heading("nodes", note)]
+    lines += (_node(node, id_width, name_width, release_width) for node in shown)
     return [*lines, _folded(folded)] if folded else lines
 
 
@@ -148,11 +154,13 @@ def _folded(nodes: Sequence[Node]) -> Text:
     return Text(f"  and {len(nodes)} healthy members: {names}", STYLE_DIM)
 
 
-def _node(node: Node, id_width: int, name_width: int) -> Text:
+def _node(node: Node, id_width: int, name_width: int, release_width: int) -> Text:
     name = Text(node.name)
     name.truncate(name_width, overflow="ellipsis", pad=True)
     line = Text.assemble((f"  {node.node_id:>{id_width}} ", STYLE_DIM), name, "  ")
     line.append(f"{node.state:<6}  ", _STATE_STYLES.get(node.state, STYLE_ERROR))
+    if release_width and node.release:
+        line.append(f"{node.release:<{release_width}}  ")
     if node.cause:
         return line.append(node.cause)
     if node.is_local:

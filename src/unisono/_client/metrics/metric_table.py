@@ -107,7 +107,20 @@ _RING: Final = (
         "ring_representative", "ring.rep",
         "ID of the ring's representative, which differs between partitions.",
     ),
-    _gauge("ring_all_unisono", "all_unisono", "1 if every member runs Unisono.", converter=flag),
+    _gauge("ring_all_unisono", "all_unisono", "1 if the ring level is above 0.", converter=flag),
+    _gauge(
+        "ring_level", "ring_level",
+        "Format level that the members have negotiated; 0 for Corosync's protocol only.",
+    ),
+    _gauge(
+        "member_software_info", "releases[node].software",
+        "Always 1; the label is unisono or corosync.", "node", "software", converter=text_label,
+    ),
+    _gauge(
+        "member_release_info", "releases[node].release",
+        "Always 1; the label holds the member's release, or is empty if it announces none.",
+        "node", "release", converter=text_label,
+    ),
     _gauge("members", "members", "Nodes in the ring, including the local node.", converter=length),
     _gauge("quorate", "quorate", "1 if this partition has quorum.", converter=flag),
     _gauge(

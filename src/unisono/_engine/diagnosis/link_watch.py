@@ -23,6 +23,10 @@ REJECTION_QUIET_SECONDS: Final = 10
 _READINGS_MIN: Final = {Kind.NO_CONTACT: 2, Kind.ONE_WAY: 2, Kind.LATENCY: 3, Kind.MTU: 3}
 """How many consecutive readings must show a condition, because each can also be transient."""
 _KEY_REASONS: Final = ("key-differs", "retired-key", "crypto-differs", "corrupt-or-forged")
+_REJECTION_KINDS: Final = {
+    **dict.fromkeys(_KEY_REASONS, Kind.KEY_MISMATCH),
+    "protocol-version": Kind.VERSION_MISMATCH,
+}
 _LINK_KINDS: Final = (*_READINGS_MIN, Kind.LOSS, Kind.LINK_DOWN)
 
 
@@ -125,7 +129,7 @@ class LinkWatch:
             self._history.begin(subject, since, detail, value)
 
     def _check_rejections(self, transport: "TransportStatus", now: Nanos) -> None:
-        """Record peers that cannot be authenticated.
+        """Record peers that cannot be authenticated or are incompatible.
 
         Anyone can send such packets, so only those that claim a silent, configured peer count.
         """
@@ -138,8 +142,8 @@ class LinkWatch:
         for rejection in transport.get("complaints", ()):
             node = rejection["node"]
             if node in silent and rejection["seconds_ago"] < REJECTION_QUIET_SECONDS:
-                is_key = rejection["reason"] in _KEY_REASONS
-                subject = Subject(Kind.KEY_MISMATCH if is_key else Kind.CONFIG_MISMATCH, node or 0)
+                kind = _REJECTION_KINDS.get(rejection["reason"], Kind.CONFIG_MISMATCH)
+                subject = Subject(kind, node or 0)
                 if subject not in current:
                     self._history.begin(subject, now, _describe_rejection(rejection))
                 current.add(subject)
@@ -149,4 +153,6 @@ class LinkWatch:
 
 
 def _describe_rejection(rejection: "RejectionStatus") -> str:
+    if _REJECTION_KINDS.get(rejection["reason"]) is Kind.VERSION_MISMATCH:
+        return rejection["help"]
     return f"packets are rejected ({rejection['reason']}): {rejection['help']}"

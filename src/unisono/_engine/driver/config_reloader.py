@@ -12,7 +12,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple, TypeAlias
 
-from unisono._base.config.changes import compare
+from unisono._base.config.changes import compare, unknown_directives
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
@@ -157,14 +157,18 @@ class ConfigReloader:
     def _report(self, result: _LoadResult) -> None:
         requests, self._in_progress = self._in_progress, []
         changes, problems = None, result.problems
+        unknown: tuple[str, ...] = ()
         if result.loaded is not None:
             running, reloaded = self._running(), result.loaded.settings
             problems = find_conflicts(running, reloaded, self._members())
             changes = None if problems else compare(running, reloaded)
+            unknown = tuple(unknown_directives(reloaded))
             for warning in result.loaded.warnings:
                 self._warn(warning)
         for effect in requests:
-            self._on_result(ConfigurationRead(effect.ticket, changes, problems, result.is_unlisted))
+            self._on_result(
+                ConfigurationRead(effect.ticket, changes, problems, result.is_unlisted, unknown)
+            )
         self._start()
 
 

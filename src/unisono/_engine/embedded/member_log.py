@@ -69,7 +69,6 @@ REASONS: Final = {
     "key-differs": "has a different key: copy one member's key file to all others",
     "cluster-name": "has the same key but a different cluster name: use the same on all members",
     "retired-key": "uses a retired key: copy this member's key file to it",
-    "protocol-version": "runs a different version of unisono: upgrade all members to the same one",
     "wrong-address": "is configured with another address than the one it sends from",
 }
 """Advice for each rejection reason that the transport reports."""

@@ -308,6 +308,8 @@ class ServiceManager:
             "failover_reason": failover.reason,
             "sync": self._sync.status(),
             "all_unisono": context.all_unisono,
+            "ring_level": context.level,
+            "releases": self._sync.releases,
             "quorate": context.is_quorate,
             "clients": len(self._connections),
             "log_events": {

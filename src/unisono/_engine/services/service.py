@@ -47,6 +47,7 @@ from unisono._base.ring_interface import (
     ReformRing,
     SyncFinished,
 )
+from unisono._base.wire.announcement import COROSYNC_LEVEL, THIS_NODE
 from unisono._base.wire.ipc.qb import REQUEST_HEADER, encode_status
 from unisono._base.wire.service.extension import Hello, SettingsFingerprints
 from unisono._base.wire.service.header import GROUP_SERVICES
@@ -110,6 +111,7 @@ class ServiceContext:
         "access",
         "all_unisono",
         "all_unisono_ring",
+        "announcement",
         "counters",
         "diagnosis",
         "pauses",
@@ -125,6 +127,7 @@ class ServiceContext:
         "is_transitional",
         "key",
         "keys_changed",
+        "level",
         "members",
         "node_id",
         "now",
@@ -174,8 +177,11 @@ class ServiceContext:
         """Whether synchronisation has finished on this ring, so that application messages flow."""
         self.holds_clients = False
         """Whether client requests are paused even though synchronisation has finished."""
+        self.announcement = THIS_NODE
+        self.level = COROSYNC_LEVEL
+        """The ring level that the last complete synchronisation negotiated."""
         self.all_unisono = False
-        """Whether all members ran Unisono at the last complete synchronisation."""
+        """Whether `level` allows Unisono's extensions, which all members then support."""
         self.hellos: Agreement[Hello] = Agreement()
         """The hello messages that Unisono members sent when the ring formed."""
         self.all_unisono_ring: RingId = NO_RING

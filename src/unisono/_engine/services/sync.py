@@ -1,7 +1,7 @@
 """Service synchronisation after a configuration change (Corosync: exec/sync.c).
 
 The members first exchange their service lists. Each service then runs one phase, which ends when
-every member's barrier has been delivered. Unisono members also send a hello to identify themselves.
+every member's barrier has been delivered. Unisono members also send a hello with their levels.
 
 All messages carry the ring id, and a new configuration aborts all services in any phase. Services
 are initialised when the configuration arrives, not when their phase starts. There is no timeout:
@@ -20,6 +20,7 @@ from unisono._base.ring_interface import (
     Multicast,
     SyncFinished,
 )
+from unisono._base.wire.announcement import COROSYNC_LEVEL
 from unisono._base.wire.service.extension import Hello, decode_hello, encode_hello
 from unisono._base.wire.service.header import GROUP_EXTENSION, GROUP_SYNC
 from unisono._base.wire.service.sync import (
@@ -28,10 +29,11 @@ from unisono._base.wire.service.sync import (
     encode_barrier,
     encode_service_build,
 )
+from unisono._engine.services.releases import list_releases, negotiate
 from unisono._engine.services.service import ServiceContext
 
 if TYPE_CHECKING:
-    from unisono._base.status import SyncStatus
+    from unisono._base.status import ReleaseStatus, SyncStatus
 
 
 class SyncState(Enum):
@@ -57,6 +59,7 @@ class Sync:
         "_services",
         "_survivors",
         "aborted",
+        "releases",
         "state",
     )
 
@@ -74,6 +77,8 @@ class Sync:
         self._phase = 0
         self.state = SyncState.WAITING
         self.aborted = 0
+        self.releases: list[ReleaseStatus] = []
+        """What the members ran at the last complete synchronisation."""
 
     @property
     def phase_service(self) -> int | None:
@@ -123,7 +128,7 @@ class Sync:
         self._survivors = frozenset()
         for service in context.services:
             service.sync_init(survivors)
-        hello = Hello(event.ring, context.settings_held)
+        hello = Hello(event.ring, context.settings_held, context.announcement)
         service_list = encode_service_build(event.ring, sorted(self._participants))
         context.effects.append(Multicast(GROUP_SYNC, service_list))
         context.effects.append(Multicast(GROUP_EXTENSION, encode_hello(hello)))
@@ -186,7 +191,9 @@ class Sync:
     def _finish(self) -> None:
         context = self._context
         self.state = SyncState.FINISHED
-        context.all_unisono = context.hellos.is_complete
+        self.releases = list_releases(context.hellos)
+        context.level = negotiate(context.hellos)
+        context.all_unisono = context.level > COROSYNC_LEVEL
         context.all_unisono_ring = context.ring if context.all_unisono else NO_RING
         context.is_synced = True
         for service in context.services:

@@ -286,6 +286,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.MEMBER_SILENT: LogMessage(
         _WARNING, "TOTEM", "Node {a} is unreachable, forming new configuration", per_subject=True
     ),
+    LogEvent.NODE_INCOMPATIBLE: LogMessage(_WARNING, "TOTEM", "Refused {text}"),
     LogEvent.INVALID_DIGEST: LogMessage(_WARNING, "TOTEM", "{text}"),
     LogEvent.SESSION_OLD: LogMessage(
         _WARNING,

@@ -6,6 +6,7 @@ from typing import Any
 from tests.engine.net.links.network import LinkedNetwork
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, NodeId
+from unisono._base.wire.announcement import THIS_NODE
 from unisono._engine.net.knet.context import KnetContext
 from unisono._engine.net.knet.events import CryptoDiffers
 from unisono._engine.net.knet.machine import KnetTransport
@@ -46,7 +47,8 @@ class Network(LinkedNetwork[KnetTransport]):
         return super().plan(number, compression=self.compression, **changes)
 
     def make(self, number: int, random: Random) -> KnetTransport:
-        context = KnetContext(NodeId(number), self.crypto[number], random.randbytes)
+        announcement = self.announcements.get(number, THIS_NODE)
+        context = KnetContext(NodeId(number), self.crypto[number], random.randbytes, announcement)
         return KnetTransport(self.plan(number), context, self.now)
 
     def is_formed(self) -> bool:

@@ -11,6 +11,7 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
+from unisono._base.wire.announcement import Announcement
 from unisono._engine.net.links.events import (
     Begin,
     ControlReceived,
@@ -46,6 +47,8 @@ class LinkedNetwork(Harness[M]):
         self.links = links
         self.mode = mode
         self.limit = limit
+        self.announcements: dict[int, Announcement] = {}
+        """The nodes that run another release from their next start."""
         self.incarnations: dict[int, int] = {}
         self.frames: dict[int, list[tuple[int, bytes]]] = {}
         self.events: dict[int, list[object]] = {}

@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
+from unisono._base.version import VERSION
+from unisono._base.wire.announcement import THIS_NODE, UNVERSIONED_BUILD
 from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
 from unisono._engine.net.links.rejected_packets import (
@@ -80,8 +82,10 @@ def test_plaintext_line_names_sender() -> None:
 
 
 def test_version_mismatch_line_shows_both_versions() -> None:
-    line = RejectedPackets().note(A, 0, None, Reason.PROTOCOL_VERSION, at(0), theirs="2", ours="1")
-    assert line is not None and "reason=protocol-version theirs=2 ours=1 packets=1" in line
+    rejected = RejectedPackets()
+    [entry] = rejected.note_incompatible(A, None, 0, THIS_NODE, UNVERSIONED_BUILD, at(0))
+    assert "a build before 0.2.0" in entry.text and f"release {VERSION}" in entry.text
+    assert not rejected.note_incompatible(A, None, 0, THIS_NODE, UNVERSIONED_BUILD, at(1))
 
 
 # -- rate limiting ---------------------------------------------------------------------------------
@@ -231,16 +235,11 @@ def test_status_entries_expire_after_a_minute() -> None:
 # -- classification --------------------------------------------------------------------------------
 
 
-def test_classify_detects_other_ust_version() -> None:
+def test_classify_checks_the_ust_header_version() -> None:
     packet = bytearray(Header(PacketType.PAIR, 0, 1, NodeId(3), 0, 1).encode())
     assert classify(packet) is Reason.CORRUPT_OR_FORGED
-    for version, reason in (
-        (2, Reason.PROTOCOL_VERSION),
-        (3, Reason.PROTOCOL_VERSION),
-        (15, Reason.OTHER_TRANSPORT),
-    ):
-        packet[1] = version << 4 | 5
-        assert classify(memoryview(packet)) is reason
+    packet[1] = 15 << 4 | 5
+    assert classify(memoryview(packet)) is Reason.OTHER_TRANSPORT
 
 
 def test_classify_detects_plaintext_totem() -> None:

@@ -7,6 +7,7 @@ from unisono._base.config.settings import LinkSettings
 from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, NodeId
+from unisono._base.wire.announcement import THIS_NODE
 from unisono._engine.net.ust.context import Context, Keyring
 from unisono._engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono._engine.net.ust.machine import SecureTransport
@@ -60,6 +61,7 @@ class Network(LinkedNetwork[SecureTransport]):
             NodeId(number), "demo", keyring, CIPHERS["aes256"], random.randbytes,
             random.randbytes(16), static_keys=self.static_keys.get(number, {}),
             wall_ms=lambda: self.wall_ms.get(number, 0),
+            announcement=self.announcements.get(number, THIS_NODE),
         )  # fmt: skip
         return SecureTransport(self.plan(number), context, self.now)
 

@@ -1,4 +1,4 @@
-"""Tests for encoding and decoding UST/1 packets."""
+"""Tests for encoding and decoding the secure transport's packets."""
 
 from collections.abc import Callable
 
@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
+from unisono._base.wire.announcement import THIS_NODE
 from unisono._engine.net.ust.wire import fragments, handshake, records
 from unisono._engine.net.ust.wire.header import (
     Flag,
@@ -85,7 +86,7 @@ def test_handshake_packets_round_trip() -> None:
     noise = bytes(range(handshake.NOISE_HELLO_BYTES))
     packet = handshake.encode_hello(HELLO, NodeId(2), noise) + macs
     assert decode_header(packet) == HELLO
-    assert handshake.decode_hello(packet) == (2, noise, macs[:16], macs[16:])
+    assert handshake.decode_hello(packet) == (2, noise, macs[:16], macs[16:], THIS_NODE)
     noise = bytes(range(handshake.NOISE_ANSWER_BYTES))
     packet = handshake.encode_answer(HELLO, NodeId(2), 77, noise) + macs
     assert handshake.decode_answer(packet) == (2, 77, noise, macs[:16], macs[16:])
@@ -105,10 +106,10 @@ def test_handshake_packets_round_trip() -> None:
 def test_handshake_packet_of_wrong_size_is_rejected(
     decode: Callable[[bytes], object], size: int
 ) -> None:
-    decode(bytes(size))
+    decode(b"\1" * size)
     for wrong in [*range(size), size + 1, 2 * size]:
         with pytest.raises(WireError):
-            decode(bytes(wrong))
+            decode(b"\1" * wrong)
 
 
 @given(st.binary(min_size=16, max_size=16), U32, U32, U64, U64, U32)

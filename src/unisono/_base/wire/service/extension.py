@@ -14,6 +14,13 @@ from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.ipc_interface import Service
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, HELD_GROUPS_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._base.wire.announcement import (
+    THIS_NODE,
+    UNVERSIONED_BUILD,
+    Announcement,
+    decode_announcement,
+    encode_announcement,
+)
 from unisono._base.wire.service.header import make_id
 
 FIRST_ID: Final = make_id(Service.STREAM, 0)
@@ -29,8 +36,9 @@ KEYRING: Final = FIRST_ID + KIND_KEYRING
 RELOAD: Final = FIRST_ID + KIND_RELOAD
 HELD: Final = FIRST_ID + KIND_HELD
 VERSION: Final = 1
+"""The second byte of every message: the ring level that introduced its layout."""
 _HEADER: Final = Struct("<BBHI")
-_HELLO: Final = Struct("<BBHIIIQII")
+_HELLO: Final = Struct("<BB2xIIIQ4xI")
 HEADER_BYTES: Final = 8
 assert _HEADER.size == HEADER_BYTES
 assert _HELLO.size == 32
@@ -47,11 +55,15 @@ class SettingsFingerprints:
 
 @event
 class Hello:
-    """A Unisono daemon's announcement during synchronisation. `features` is reserved."""
+    """A Unisono daemon's first message in a synchronisation, sent before the level is known.
+
+    A later release may append fields. Builds before 0.2.0 send no announcement, and drop a hello
+    that has one, so they take its sender for Corosync.
+    """
 
     ring: RingId
     settings: SettingsFingerprints
-    features: int = 0
+    announcement: Announcement = THIS_NODE
 
 
 @event
@@ -66,17 +78,10 @@ class Batch:
 def encode_hello(hello: Hello) -> bytes:
     rep, seq = hello.ring
     settings = hello.settings
-    return _HELLO.pack(
-        KIND_HELLO,
-        VERSION,
-        0,
-        settings.next,
-        rep,
-        settings.previous,
-        seq,
-        hello.features,
-        settings.active,
+    head = _HELLO.pack(
+        KIND_HELLO, VERSION, settings.next, rep, settings.previous, seq, settings.active
     )
+    return head + encode_announcement(hello.announcement)
 
 
 def batch_prefix(name: bytes, pid: int) -> bytes:
@@ -128,14 +133,16 @@ def decode_held(message: memoryview) -> frozenset[bytes]:
 
 
 def decode_hello(message: memoryview) -> Hello:
-    if len(message) != _HELLO.size or message[1] != VERSION:
+    if len(message) < _HELLO.size or message[1] != VERSION:
         raise WireError(
-            f"invalid hello of {len(message)} bytes: expected {_HELLO.size} bytes and version "
-            f"{VERSION}"
+            f"invalid hello of {len(message)} bytes: expected at least {_HELLO.size} bytes and "
+            f"version {VERSION}"
         )
-    _, _, _, pending, rep, previous, seq, features, active = _HELLO.unpack(message)
+    _, _, pending, rep, previous, seq, active = _HELLO.unpack_from(message)
     settings = SettingsFingerprints(active, pending, previous)
-    return Hello(RingId(NodeId(rep), RingSeq(seq)), settings, features)
+    is_unversioned = len(message) == _HELLO.size
+    theirs = UNVERSIONED_BUILD if is_unversioned else decode_announcement(message, _HELLO.size)
+    return Hello(RingId(NodeId(rep), RingSeq(seq)), settings, theirs)
 
 
 def decode_batch(message: memoryview) -> Batch:

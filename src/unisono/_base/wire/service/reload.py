@@ -23,7 +23,7 @@ assert _PROPOSAL.size == 8
 assert _REPORT.size == 12
 _KIND_PROPOSAL: Final = 1
 _KIND_REPORT: Final = 64
-_LISTS: Final = ("applied", "refused", "problems")
+_LISTS: Final = ("applied", "refused", "problems", "unknown")
 _SCALARS: Final = {
     "settings": 0,
     "crypto": "",
@@ -31,6 +31,7 @@ _SCALARS: Final = {
     "votes_summary": "",
     "config_version": 0,
     "is_unlisted": False,
+    "release": "",
 }
 """The other fields of a report, with the values that they have if they are absent."""
 
@@ -57,7 +58,8 @@ class Report:
     `crypto` is the fingerprint of the resulting knet ciphers and key, or empty if absent.
     `votes` is the fingerprint of everything that determines quorum, or 0 if absent, and
     `votes_summary` describes it. `removes` lists the members that are missing from the node's file,
-    and `is_unlisted` is true if the node itself is missing from it.
+    and `is_unlisted` is true if the node itself is missing from it. `unknown` lists the keys in the
+    file that the node's `release` lacks. Keys that a later release adds to the body are ignored.
     """
 
 
@@ -106,7 +108,7 @@ def _decode_body(data: bytes) -> dict[str, Any]:
     validated: dict[str, Any] = {"is_cut": bool(body.get("is_cut"))}
     for name in _LISTS:
         entries = body.get(name, [])
-        is_entry = _is_text if name == "problems" else _is_change
+        is_entry = _is_change if name in ("applied", "refused") else _is_text
         if not isinstance(entries, list) or not all(map(is_entry, entries)):
             raise WireError(f"reload report has a malformed {name!r} list")
         validated[name] = entries

@@ -17,8 +17,8 @@ let nodeNames = new Map();
 
 /* -- components -------------------------------------------------------------------------------- */
 
-function node({ node_id, name, is_local, state, cause, addresses }) {
-  const facts = [`node ${node_id}${is_local ? " (local)" : ""}`, addresses.join(" ")].filter(Boolean).join(" · ");
+function node({ node_id, name, is_local, state, cause, addresses, release }) {
+  const facts = [`node ${node_id}${is_local ? " (local)" : ""}`, addresses.join(" "), release].filter(Boolean).join(" · ");
   return html("li", { class: STATE_CLASSES[state] ?? "missing", title: facts },
     html("h2", {}, html("span", {}, name), html("span", { class: "state" }, state)),
     html("p", { class: "identity" }, facts),
@@ -59,7 +59,8 @@ function drawHead({ daemon, error, time, now }) {
   $("error").hidden = !$("error").textContent;
   const facts = !daemon ? [] : [daemon.quorate && daemon.quorum_reason,
     daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from ${daemon.name}`,
-    `ring ${daemon.ring} ${daemon.state}`, `transport ${daemon.transport}`,
+    `ring ${daemon.ring} ${daemon.state}`, daemon.ring_level != null && `ring level ${daemon.ring_level}`,
+    `transport ${daemon.transport}`,
     `daemon ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
   if (now - time > 2) facts.push(`last response ${duration(now - time)} ago`);
   update($("facts"), facts.filter(Boolean).map((fact) => html("span", {}, fact)));

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from unisono._base.ids import NodeId
+from unisono._base.wire.announcement import THIS_NODE, Announcement
 from unisono._engine.net.knet.packet_seal import PacketCrypto
 
 Entropy: TypeAlias = Callable[[int], bytes]
@@ -19,3 +20,4 @@ class KnetContext:
     """This node's ID, from 1 to 65535 because knet stores it in 16 bits."""
     crypto: PacketCrypto
     entropy: Entropy = field(repr=False)
+    announcement: Announcement = THIS_NODE

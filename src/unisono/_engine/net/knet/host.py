@@ -54,9 +54,11 @@ class Host:
         "links", "node", "statistics", "unsent",
     )  # fmt: skip
 
-    def __init__(self, node: NodeId, config: LinkConfig, now: Nanos, nonce: bytes) -> None:
+    def __init__(
+        self, node: NodeId, config: LinkConfig, now: Nanos, control: ControlChannel
+    ) -> None:
         self.node = node
-        self.control = ControlChannel(nonce)
+        self.control = control
         self.links = Links(
             to_knet_settings(config.links[node]),
             config.link_mode,
@@ -185,7 +187,6 @@ class Host:
             self.statistics[packet.link].record_received("pmtu", MTU_BYTES + packet.fill)
             return MtuReply(me, packet.link, packet.size, packet.max_version)
         self.statistics[packet.link].record_received("ping", PING_BYTES)
-        self.control.on_ping(packet.clock)
         if not packet.seq:
             self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
@@ -213,7 +214,7 @@ class Host:
 
     def make_ping(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
         """Build a ping. `seq` is the sequence number of our last message to any host."""
-        clock = encode_clock(probe.time_ns, self.control.nonce)
+        clock = encode_clock(probe.time_ns, self.control.nonce, self.control.levels)
         return Ping(me, probe.link, clock, seq if self._has_sent else 0, is_timed)
 
     def make_mtu_probe(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:

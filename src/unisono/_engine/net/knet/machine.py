@@ -13,9 +13,11 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, QuorumRequired, RingInstalled, SendAll, SendTo
+from unisono._base.wire.announcement import decode_announcement, encode_announcement
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.health.timing import NEVER
 from unisono._engine.net.knet.context import KnetContext
+from unisono._engine.net.knet.control import ControlChannel
 from unisono._engine.net.knet.events import (
     CryptoDiffers,
     Effect,
@@ -77,7 +79,7 @@ A timeout is needed because `FinishCrypto` may have been lost too, and the old s
 plaintext.
 """
 _REASONS: Final = (
-    "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected",
+    "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected", "incompatible",
 )  # fmt: skip
 
 
@@ -355,7 +357,7 @@ class KnetTransport:
                     self._dropped["wrong_link"] += 1
                 else:
                     has_control = True
-                    self._on_control_packet(packet, host, now)
+                    self._on_control_packet(packet, host, source, now)
             except WireError:
                 self._dropped["malformed"] += 1
             if message is not None and not self._is_misdirected(message):
@@ -396,20 +398,37 @@ class KnetTransport:
             self._deadline = due  # no other timer has changed
 
     def _on_control_packet(
-        self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, now: Nanos
+        self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, source: str, now: Nanos
     ) -> None:
         """Handle any packet other than data."""
         if isinstance(packet, Control):
             if host.control.accept(packet) and packet.topic in TOPICS:
-                self._on_control_message(host.node, TOPICS[packet.topic], packet.payload, now)
+                self._on_control_message(packet, source, now)
         elif isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
         else:
+            self._on_probe(packet, host, now)
+
+    def _on_probe(self, packet: Ping | MtuProbe, host: Host, now: Nanos) -> None:
+        """Answer a ping or an MTU probe, or tell an incompatible host which release this is."""
+        if isinstance(packet, Ping):
+            host.control.on_ping(packet.clock)
+        if host.control.is_incompatible:
+            self._dropped["incompatible"] += 1
+            announcement = encode_announcement(self._context.announcement)
+            self._send_control(host.node, Topic.RELEASE, announcement, now)
+        else:
             self._send_packet(host, host.on_probe(packet, self._context.me, now))
 
-    def _on_control_message(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+    def _on_control_message(self, packet: Control, source: str, now: Nanos) -> None:
+        node, topic, payload = packet.host, TOPICS[packet.topic], packet.payload
         if topic is Topic.HEALTH:
             self._health.on_report(node, payload, now)
+        elif topic is Topic.RELEASE:
+            ours, theirs = self._context.announcement, decode_announcement(payload)
+            self._effects += self._rejected.note_incompatible(
+                source, node, packet.link, ours, theirs, now
+            )
         else:
             self._effects.append(ControlReceived(node, topic, payload))
 
@@ -423,7 +442,9 @@ class KnetTransport:
     # -- hosts and links ---------------------------------------------------------------------------
 
     def _make_host(self, node: NodeId, config: LinkConfig, now: Nanos) -> Host:
-        return Host(node, config, now, self._context.entropy(NONCE_BYTES))
+        context = self._context
+        control = ControlChannel(context.entropy(NONCE_BYTES), context.announcement.levels)
+        return Host(node, config, now, control)
 
     def _start_host(self, host: Host, now: Nanos) -> None:
         host.links.resume(now)

@@ -36,6 +36,8 @@ class Topic(IntEnum):
     HEALTH = 1
     DIAGNOSIS = 2
     CONFIGURATION = 3
+    RELEASE = 4
+    """The sender's announcement, with which knet answers the pings of an incompatible host."""
 
 
 TOPICS: Final = {int(topic): topic for topic in Topic}

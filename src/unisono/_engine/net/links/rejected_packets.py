@@ -1,15 +1,17 @@
-"""Rate-limited logging of packets that this node cannot authenticate.
+"""Rate-limited logging of packets that this node cannot authenticate, or refuses for their version.
 
-Every line starts with "Invalid digest", like Corosync's message in totemcrypto.c, and names the
-source, the cause and the remedy. Memory use and log volume stay bounded even with spoofed source
-addresses. Only key fingerprints are ever logged.
+A line about authentication starts with "Invalid digest", like Corosync's message in totemcrypto.c.
+Every line names the source, the cause and the remedy. Memory use and log volume stay bounded even
+with spoofed source addresses. Only key fingerprints are ever logged.
 """
 
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log
+from unisono._base.wire.announcement import RING_PROTOCOL, Announcement
 from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.ust.wire import header as ust
 from unisono._engine.totem.wire import srp
@@ -65,9 +67,7 @@ _REMEDIES: Final = {
         "the peer's key has been removed from this node; copy this node's authkey to the peer "
         "(scp -p), then restart unisonod there"
     ),
-    Reason.PROTOCOL_VERSION: (
-        "the secure transport versions differ; run the same release on all nodes"
-    ),
+    Reason.PROTOCOL_VERSION: "the releases are incompatible; run the same release on all nodes",
     Reason.CRYPTO_DIFFERS: (
         "the packet does not match this node's authkey, crypto_cipher and crypto_hash; use the "
         "same values on all nodes"
@@ -81,19 +81,13 @@ _REMEDIES: Final = {
         "totem section of corosync.conf on all nodes"
     ),
 }
-_LATER_VERSIONS: Final = (1, 2)
-"""How many versions ahead a peer may be; few, since knet ciphertext can resemble our header."""
 
 
 def classify(packet: Buffer) -> Reason:
-    """Guess the origin of a packet that is not valid UST/1."""
+    """Guess the origin of a packet that the secure transport cannot read."""
     size = len(packet)
-    if size >= 2 and packet[0] == ust.MAGIC:
-        version = packet[1] >> 4
-        if version == ust.VERSION:
-            return Reason.CORRUPT_OR_FORGED
-        if version - ust.VERSION in _LATER_VERSIONS:
-            return Reason.PROTOCOL_VERSION
+    if size >= 2 and packet[0] == ust.MAGIC and packet[1] >> 4 == ust.VERSION:
+        return Reason.CORRUPT_OR_FORGED
     if size >= srp.HEADER_LAYOUT.size and srp.HEADER_LAYOUT.unpack_from(packet)[0] == srp.MAGIC:
         return Reason.UNENCRYPTED_PEER
     return Reason.OTHER_TRANSPORT
@@ -103,7 +97,8 @@ class _Entry:
     """The rejected packets of one source address and reason."""
 
     __slots__ = (
-        "last_at", "link", "logged_at", "node", "ours", "source", "theirs", "total", "unlogged",
+        "help", "last_at", "link", "logged_at", "node", "ours", "source", "theirs", "total",
+        "unlogged",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -112,6 +107,8 @@ class _Entry:
         self.node: NodeId | None = None
         self.theirs = ""
         self.ours = ""
+        self.help = ""
+        """The explanation, if it depends on more than the reason."""
         self.logged_at: Nanos | None = None
         self.last_at = Nanos(0)
         self.total = 0
@@ -142,13 +139,14 @@ class RejectedPackets:
         *,
         theirs: str = "",
         ours: str = "",
+        explanation: str = "",
     ) -> str | None:
         """Count a packet from `source` (address:port), and return a log line if one is due."""
         key = self._key_for((host_of(source), reason), now)
         entry = self._entries.pop(key, None) or _Entry()
         self._entries[key] = entry
         entry.source, entry.link, entry.node = source, link, node
-        entry.theirs, entry.ours = theirs, ours
+        entry.theirs, entry.ours, entry.help = theirs, ours, explanation
         entry.last_at = now
         entry.total += 1
         entry.unlogged += 1
@@ -158,6 +156,21 @@ class RejectedPackets:
         line = _format_line(entry, reason, now, is_shared=key == _OVERFLOW)
         entry.logged_at, entry.unlogged = now, 0
         return line
+
+    def note_incompatible(
+        self,
+        source: str,
+        node: NodeId | None,
+        link: int,
+        ours: Announcement,
+        theirs: Announcement,
+        now: Nanos,
+    ) -> list[Log]:
+        """Count a packet from a node that shares no ring level, and return any log event due."""
+        text = ours.describe_mismatch(RING_PROTOCOL, f"node {node}" if node else source, theirs)
+        if self.note(source, link, node, Reason.PROTOCOL_VERSION, now, explanation=text) is None:
+            return []
+        return [Log(LogEvent.NODE_INCOMPATIBLE, node or 0, link, f"{source}: {text}")]
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
         """Return the entries active in the last minute, with their total packet counts."""
@@ -171,7 +184,7 @@ class RejectedPackets:
                 "theirs": entry.theirs,
                 "ours": entry.ours,
                 "seconds_ago": _seconds(now - entry.last_at),
-                "help": "" if reason is None else _REMEDIES[reason].format(peer=entry.source),
+                "help": "" if reason is None else _explain(entry, reason, entry.source),
             }
             for (_host, reason), entry in self._entries.items()
             if now - entry.last_at < STATUS_RETENTION_NS
@@ -206,12 +219,16 @@ def host_of(source: str) -> str:
     return source.partition(":")[0] if source.count(":") == 1 else source
 
 
+def _explain(entry: _Entry, reason: Reason, peer: str) -> str:
+    return entry.help or _REMEDIES[reason].format(peer=peer)
+
+
 def _format_line(entry: _Entry, reason: Reason, now: Nanos, *, is_shared: bool) -> str:
     claims = "-" if entry.node is None else str(entry.node)
     fingerprints = f" theirs={entry.theirs} ours={entry.ours}" if entry.theirs or entry.ours else ""
     since = 0 if entry.logged_at is None else _seconds(now - entry.logged_at)
     peer = "the peer" if entry.node is None else f"node {entry.node}"
-    text = _REMEDIES[reason].format(peer=peer)
+    text = _explain(entry, reason, peer)
     if is_shared:
         text = f"and from other sources (more than {BAD_PACKET_SOURCES_MAX} in total); {text}"
     return (

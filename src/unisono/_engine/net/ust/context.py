@@ -10,6 +10,7 @@ from typing import Final
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import NodeId
+from unisono._base.wire.announcement import THIS_NODE, Announcement
 from unisono._engine.net.ust.sender_keys import Cipher
 from unisono._engine.net.ust.session import Session
 
@@ -68,6 +69,7 @@ class Context:
     """The static keys for each peer at security level 2; empty at level 1."""
     sessions: dict[int, tuple[NodeId, Session]] = field(default_factory=dict)
     """The sessions that can receive packets, by local session index."""
+    announcement: Announcement = THIS_NODE
 
     def new_index(self) -> int:
         """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""

@@ -85,7 +85,8 @@ class Handshakes:
         index = context.new_index()
         payload = encode_payload(self._payload(index))
         noise = handshake.write(context.entropy(_EPHEMERAL_BYTES), payload)
-        packet = encode_hello(self._header(PacketType.HELLO, keys), self._node, noise)
+        header = self._header(PacketType.HELLO, keys)
+        packet = encode_hello(header, self._node, noise, context.announcement)
         packet, mac1 = self._append_macs(packet, keys, now)
         self._outstanding = OutstandingHello(handshake, keys, index, mac1, now)
         return packet

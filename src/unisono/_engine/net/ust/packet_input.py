@@ -11,6 +11,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
+from unisono._base.wire.announcement import UNVERSIONED_BUILD, Announcement
 from unisono._engine.limits import BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
@@ -21,7 +22,14 @@ from unisono._engine.net.ust.handshake_limiter import HandshakeLimiter, Handshak
 from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.session import Forged, Replayed
 from unisono._engine.net.ust.wire.handshake import decode_answer, decode_cookie, decode_hello
-from unisono._engine.net.ust.wire.header import MAGIC, VERSION, Header, PacketType, decode_header
+from unisono._engine.net.ust.wire.header import (
+    MAGIC,
+    VERSION,
+    Header,
+    PacketType,
+    decode_header,
+    is_unversioned,
+)
 
 if TYPE_CHECKING:
     from unisono._base.status import RejectionStatus
@@ -29,7 +37,7 @@ if TYPE_CHECKING:
 REASONS: Final = (
     "malformed", "not_ust", "stranger", "impostor", "other_key", "forged_handshake",
     "handshake_failed", "cookies_sent", "hellos_repeated", "hellos_dropped", "session_unknown",
-    "pair_forged", "pair_replayed",
+    "pair_forged", "pair_replayed", "incompatible",
 )  # fmt: skip
 """The reasons for dropping a packet. A HELLO that is answered with a cookie counts as dropped."""
 
@@ -80,9 +88,7 @@ class PacketInput:
         """Process one packet, and return the channel that now has effects, if any. Never raises."""
         if len(packet) < 1 or packet[0] != MAGIC or (len(packet) > 1 and packet[1] >> 4 != VERSION):
             self.counters["not_ust"] += 1
-            reason = classify(packet)
-            is_version = reason is Reason.PROTOCOL_VERSION
-            self.log_rejection(reason, origin, now, str(packet[1] >> 4) if is_version else "")
+            self._on_foreign_packet(packet, origin, now)
             return None
         try:
             header = decode_header(packet)
@@ -110,14 +116,21 @@ class PacketInput:
 
     def log_rejection(self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "") -> None:
         """Record a packet with a wrong or missing key, and log it unless rate-limited."""
-        ours = ""
-        if theirs:
-            is_version = reason is Reason.PROTOCOL_VERSION
-            ours = str(VERSION) if is_version else self._context.keyring.active.fingerprint
+        ours = self._context.keyring.active.fingerprint if theirs else ""
         source, node, link = origin
         line = self._rejected.note(source, link, node, reason, now, theirs=theirs, ours=ours)
         if line is not None:
             self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
+
+    def _on_foreign_packet(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
+        if is_unversioned(packet, origin.node):
+            self._log_incompatible(UNVERSIONED_BUILD, origin, now)
+        else:
+            self.log_rejection(classify(packet), origin, now)
+
+    def _log_incompatible(self, theirs: Announcement, origin: Origin, now: Nanos) -> None:
+        ours = self._context.announcement
+        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now)
 
     def _channel_for(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
         """Return the sender's channel, or None if it is unknown or does not match the address."""
@@ -198,6 +211,9 @@ class PacketInput:
         if hello.destination != self._context.me:
             self.counters["impostor"] += 1
             self.log_rejection(Reason.WRONG_ADDRESS, origin, now)
+        elif self._context.announcement.level_with(hello.announcement) is None:
+            self.counters["incompatible"] += 1
+            self._log_incompatible(hello.announcement, origin._replace(node=channel.node), now)
         elif limiter.is_busy() and not limiter.has_valid_cookie(origin.source, packet, now):
             if not limiter.may_send_cookie(hello):
                 self.counters["hellos_dropped"] += 1

@@ -373,7 +373,10 @@ class Reload:
         request.reports = {node_id: make_report(node_id, request.number, result, ())}
         valid = result.changes is not None or result.is_unlisted
         removed = frozenset((node_id,) if result.is_unlisted else ())
-        text = "some members do not run Unisono; see their logs for the result on those nodes"
+        text = (
+            "some members run Corosync or an incompatible release, so each node has reloaded on "
+            "its own; see the other nodes' logs for their results"
+        )
         self._finish(
             request, CsError.OK if valid else CsError.INVALID_PARAM, text, Decision({}, removed)
         )

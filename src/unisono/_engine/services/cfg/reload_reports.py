@@ -1,7 +1,8 @@
 """The report that each member makes on a reload, and the decision that follows from all of them.
 
 The decision is a function of the reports alone, so every member reaches the same one. A reload is
-vetoed unless all nodes that stay have a valid file, count the same votes and can still communicate.
+vetoed unless all nodes that stay have a valid file, count the same votes, can still communicate and
+know every setting that changes.
 """
 
 from collections import Counter
@@ -9,11 +10,13 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 from zlib import crc32
 
-from unisono._base.config.changes import fingerprint
+from unisono._base.config.changes import fingerprint, schema_name
 from unisono._base.config.grammar import join_truncated
 from unisono._base.config.reload_interface import ConfigurationRead
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
+from unisono._base.levels import clean_release
+from unisono._base.version import VERSION
 from unisono._base.wire.service.reload import Report
 
 _CRYPTO_SALT: Final = b"unisono/reload/knet"
@@ -41,6 +44,8 @@ def make_report(
         "refused": [],
         "problems": list(result.problems),
         "is_unlisted": result.is_unlisted,
+        "unknown": list(result.unknown),
+        "release": VERSION,
     }
     if result.changes is not None:
         settings = result.changes.settings
@@ -74,6 +79,7 @@ def decide(leader: NodeId, reports: Reports) -> Decision:
     leaving = removed if 2 * len(consenting) > len(reports) else removed & consenting
     staying = {node: report for node, report in reports.items() if node not in leaving}
     vetoes = (
+        *_unknown_settings(staying),
         *_different_crypto(staying),
         *_different_votes(staying, reference),
         *_invalid_files(staying),
@@ -97,6 +103,22 @@ def _invalid_files(reports: Reports) -> Iterator[tuple[NodeId, str]]:
         if not report.is_valid:
             problems = join_truncated(report.body["problems"], _LISTED_PROBLEMS_MAX)
             yield node, f"invalid configuration: {problems or 'see the log of that node'}"
+
+
+def _unknown_settings(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    """Yield the nodes that would ignore a change which a later release on another node applies."""
+    changed = {
+        schema_name(directive)
+        for report in reports.values()
+        for directive, _, _ in report.body["applied"]
+    }
+    for node, report in reports.items():
+        if names := sorted(changed.intersection(report.body["unknown"])):
+            reason = (
+                f"its release {clean_release(report.body['release'])} does not have the setting "
+                f"{join_truncated(names, _LISTED_PROBLEMS_MAX)}; upgrade all nodes first"
+            )
+            yield node, reason
 
 
 def _different_votes(reports: Reports, reference: NodeId) -> Iterator[tuple[NodeId, str]]:

@@ -21,6 +21,7 @@ from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
 from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.announcement import UNVERSIONED_BUILD
 from unisono._base.wire.batch import HEADER_BYTES, WORD_BYTES, count_batch, decode_batch
 from unisono._base.wire.ipc.cpg import Fragment
 from unisono._base.wire.service import extension as ring
@@ -104,8 +105,11 @@ class Stream(Service):
         self.context.holds_clients = self.in_flight > 0 and not self.context.all_unisono
 
     def status(self) -> "Status":
-        """Return the numbers of CPG messages and batches received."""
-        return {"messages": {"cpg": self._cpg.delivered, "batches": self.delivered}}
+        """Return the numbers of CPG messages and batches received, and the supported levels."""
+        return {
+            "messages": {"cpg": self._cpg.delivered, "batches": self.delivered},
+            "stream_levels": list(stream.STREAM_LEVELS),
+        }
 
     # -- sending -----------------------------------------------------------------------------------
 
@@ -243,13 +247,16 @@ class Stream(Service):
     # -- requests ----------------------------------------------------------------------------------
 
     def _on_hello(self, client: StreamClient, frame: memoryview) -> bytes:
-        hello = stream.decode_hello(frame)
-        if hello.version != stream.VERSION:
-            raise WireError(
-                f"unsupported stream protocol version {hello.version}: expected {stream.VERSION}"
-            )
-        client.set_handlers(self._session_requests)
-        return stream.encode_welcome(self.context.node_id, client.pid, self.context.ring)
+        ours, theirs = stream.THIS_PROCESS, stream.decode_hello(frame).announcement
+        if (level := ours.level_with(theirs)) is not None:
+            client.set_handlers(self._session_requests)
+            return stream.encode_welcome(self.context.node_id, client.pid, self.context.ring, level)
+        refusal = stream.encode_incompatible(ours)
+        if theirs == UNVERSIONED_BUILD:  # it knows only this reply
+            refusal = stream.encode_reply(stream.Kind.HELLO, CsError.VERSION)
+        self.context.reply(client.client, refusal)
+        peer = f"process {client.pid}"
+        raise WireError(ours.describe_mismatch(stream.STREAM_PROTOCOL, peer, theirs))
 
     def _on_join(self, client: StreamClient, frame: memoryview) -> bytes:
         join = stream.decode_join(frame)

@@ -10,8 +10,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
+from unisono._base.levels import Levels
 from unisono._base.limits import LINKS_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._base.wire.announcement import RING_LEVELS
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 VERSION: Final = 1
@@ -52,10 +54,10 @@ _MTU: Final = Struct("<BB2sBxBH")
 MTU_BYTES: Final = 9
 assert _MTU.size == MTU_BYTES
 _CLOCK: Final = Struct("<QQ")
-_MARKED_CLOCK: Final = Struct("<I4sI4s")
-"""Seconds, nonce, nanoseconds and marker: a timespec whose unused high halves are filled."""
+_MARKED_CLOCK: Final = Struct("<I4sI2sBB")
+"""Seconds, nonce, nanoseconds, marker and ring levels: a timespec with its unused halves filled."""
 assert _MARKED_CLOCK.size == _CLOCK.size
-_MARKER: Final = b"Unis"
+_MARKER: Final = b"Uv"
 """No valid timespec ends with these bytes, in either byte order."""
 NONCE_BYTES: Final = 4
 _CONTROL: Final = Struct(">BBHBxB16s4sQB")
@@ -144,23 +146,32 @@ def is_clear(packet: Buffer) -> bool:
     return is_known and max_version <= VERSION and not packet[_HEAD.size - 1]
 
 
-def encode_clock(time_ns: int, nonce: bytes | None = None) -> bytes:
-    """Encode a monotonic time as libknet does or, given a nonce, marked as Unisono's."""
+def encode_clock(time_ns: int, nonce: bytes | None = None, levels: Levels = RING_LEVELS) -> bytes:
+    """Encode a monotonic time as libknet does or, given a nonce, marked with Unisono's levels."""
     seconds, nanoseconds = divmod(time_ns, 1_000_000_000)
     if nonce is None:
         return _CLOCK.pack(seconds, nanoseconds)
-    return _MARKED_CLOCK.pack(seconds, nonce, nanoseconds, _MARKER)
+    return _MARKED_CLOCK.pack(seconds, nonce, nanoseconds, _MARKER, *levels)
 
 
 def nonce_of(clock: bytes) -> bytes | None:
     """Return the nonce in a ping's clock, or None if the ping is not from Unisono."""
-    return clock[4 : 4 + NONCE_BYTES] if clock.endswith(_MARKER) else None
+    return clock[4 : 4 + NONCE_BYTES] if _is_marked(clock) else None
+
+
+def levels_of(clock: bytes) -> Levels | None:
+    """Return the ring levels in a ping's clock, or None if the ping is not from Unisono."""
+    return Levels(clock[-2], clock[-1]) if _is_marked(clock) else None
+
+
+def _is_marked(clock: bytes) -> bool:
+    return clock[-4:-2] == _MARKER
 
 
 def decode_clock(clock: bytes) -> int:
     """Decode a ping's timestamp into nanoseconds on the pinging host's clock."""
-    if clock.endswith(_MARKER):
-        seconds, _nonce, nanoseconds, _marker = _MARKED_CLOCK.unpack(clock)
+    if _is_marked(clock):
+        seconds, _nonce, nanoseconds, *_ = _MARKED_CLOCK.unpack(clock)
     else:
         seconds, nanoseconds = _CLOCK.unpack(clock)
     return int(seconds) * 1_000_000_000 + int(nanoseconds)

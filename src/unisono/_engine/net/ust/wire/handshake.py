@@ -9,6 +9,13 @@ from typing import Final, NamedTuple
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import Buffer
+from unisono._base.wire.announcement import (
+    ANNOUNCEMENT_BYTES,
+    THIS_NODE,
+    Announcement,
+    decode_announcement,
+    encode_announcement,
+)
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES, Header
 
 MAC_BYTES: Final = 16
@@ -24,11 +31,12 @@ assert _PAYLOAD.size == 40
 assert _ANSWER_KEY.size == 44
 NOISE_HELLO_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + TAG_BYTES
 NOISE_ANSWER_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + _ANSWER_KEY.size + TAG_BYTES
-HELLO_BYTES: Final = HEADER_BYTES + _DESTINATION.size + NOISE_HELLO_BYTES + 2 * MAC_BYTES
+_ANNOUNCEMENT_AT: Final = HEADER_BYTES + _DESTINATION.size + NOISE_HELLO_BYTES
+HELLO_BYTES: Final = _ANNOUNCEMENT_AT + ANNOUNCEMENT_BYTES + 2 * MAC_BYTES
 ANSWER_BYTES: Final = HEADER_BYTES + _ANSWER.size + NOISE_ANSWER_BYTES + 2 * MAC_BYTES
 COOKIE_BYTES: Final = HEADER_BYTES + _COOKIE.size
 NO_MAC: Final = bytes(MAC_BYTES)
-assert (HELLO_BYTES, ANSWER_BYTES, COOKIE_BYTES) == (148, 196, 68)
+assert (HELLO_BYTES, ANSWER_BYTES, COOKIE_BYTES) == (180, 196, 68)
 
 
 class Payload(NamedTuple):
@@ -59,6 +67,8 @@ class Hello(NamedTuple):
     noise: bytes
     mac1: bytes
     mac2: bytes
+    announcement: Announcement = THIS_NODE
+    """Covered by MAC1 but not encrypted, so that refusing a peer needs no key agreement."""
 
 
 class Answer(NamedTuple):
@@ -78,9 +88,13 @@ class Cookie(NamedTuple):
     sealed: bytes
 
 
-def encode_hello(header: Header, destination: NodeId, noise: bytes) -> bytes:
+def encode_hello(
+    header: Header, destination: NodeId, noise: bytes, announcement: Announcement = THIS_NODE
+) -> bytes:
     """Encode a HELLO without its two trailing MACs."""
-    return header.encode() + _DESTINATION.pack(destination) + noise
+    return (
+        header.encode() + _DESTINATION.pack(destination) + noise + encode_announcement(announcement)
+    )
 
 
 def encode_answer(header: Header, destination: NodeId, session: int, noise: bytes) -> bytes:
@@ -94,11 +108,12 @@ def encode_cookie(header: Header, nonce: bytes, sealed: bytes) -> bytes:
 
 
 def decode_hello(packet: Buffer) -> Hello:
-    """Decode a HELLO, or raise `WireError` if it is not 148 bytes long."""
+    """Decode a HELLO, or raise `WireError` if it is malformed."""
     data = _check_size(packet, HELLO_BYTES)
     (destination,) = _DESTINATION.unpack_from(data, HEADER_BYTES)
-    noise, mac1, mac2 = _split_macs(data, HEADER_BYTES + _DESTINATION.size)
-    return Hello(NodeId(destination), noise, mac1, mac2)
+    body, mac1, mac2 = _split_macs(data, HEADER_BYTES + _DESTINATION.size)
+    announcement = decode_announcement(body, NOISE_HELLO_BYTES)
+    return Hello(NodeId(destination), body[:NOISE_HELLO_BYTES], mac1, mac2, announcement)
 
 
 def decode_answer(packet: Buffer) -> Answer:

@@ -9,7 +9,10 @@ from unisono._base.ids import NodeId
 from unisono._base.ring_interface import Buffer
 
 MAGIC: Final = 0x55
-VERSION: Final = 1
+VERSION: Final = 2
+"""The version of the header and the HELLO, which announces the ring levels that cover the rest."""
+_UNVERSIONED: Final = 1
+"""The header version of the builds before 0.2.0, whose other formats changed without notice."""
 TAG_BYTES: Final = 16
 """The size of the authentication tag."""
 _LAYOUT: Final = Struct(">BBHIIIQ")
@@ -86,13 +89,22 @@ def is_group(packet: Buffer) -> bool:
     return len(packet) >= HEADER_BYTES and packet[0] == MAGIC and packet[1] == _GROUP
 
 
+def is_unversioned(packet: Buffer, sender: NodeId | None) -> bool:
+    """Return True for a packet of a build before 0.2.0 that comes from `sender`, if given."""
+    if len(packet) < HEADER_BYTES:
+        return False
+    magic, first, flags, _, claimed, _, _ = _LAYOUT.unpack_from(packet)
+    is_plausible = flags <= _KNOWN_FLAGS[PacketType.GROUP] and sender in (None, claimed)
+    return bool(magic == MAGIC and first >> 4 == _UNVERSIONED and is_plausible)
+
+
 def encode_nonce(salt: int, counter: int) -> bytes:
     """Encode the 12-byte AEAD nonce."""
     return salt.to_bytes(4, "big") + counter.to_bytes(8, "big")
 
 
 def decode_header(packet: Buffer) -> Header:
-    """Decode a packet's header, or raise `WireError` if it is not valid UST/1."""
+    """Decode a packet's header, or raise `WireError` if it is not valid."""
     if len(packet) < HEADER_BYTES:
         raise WireError(f"packet too short: {len(packet)} bytes, expected at least {HEADER_BYTES}")
     magic, first, flags, key, sender, salt, counter = _LAYOUT.unpack_from(packet)

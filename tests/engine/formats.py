@@ -1,0 +1,224 @@
+"""Descriptions of the engine's formats, which `test_formats` compares with those in `golden`.
+
+Each has the encoding of sample messages, and the layouts and numbers that the wire modules define,
+which also reveals additions. `python -m tests.engine.formats` records the formats of a new level.
+"""
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from enum import Enum
+from pathlib import Path
+from struct import Struct
+from types import ModuleType
+from typing import get_args, get_type_hints, is_typeddict
+
+from tests.engine.services.bus import settings
+from unisono._base import status
+from unisono._base.config.changes import FINGERPRINTED, Change, Changes, fingerprint
+from unisono._base.config.reload_interface import ConfigurationRead
+from unisono._base.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
+from unisono._base.crypto.keys import derive, group_key
+from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
+from unisono._base.levels import Levels
+from unisono._base.wire import batch
+from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.announcement import RING_LEVELS, Announcement
+from unisono._base.wire.service import extension, keyring, reload
+from unisono._client.metrics import metric_table
+from unisono._engine.daemon import nodelist_check
+from unisono._engine.diagnosis import wire as diagnosis
+from unisono._engine.diagnosis.history import Incident, Subject
+from unisono._engine.net.health import reports as health
+from unisono._engine.net.knet.wire import packets as knet
+from unisono._engine.net.links.events import Topic
+from unisono._engine.net.ust.wire import fragments, handshake, header, records
+from unisono._engine.services.cfg.reload_reports import make_report
+from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay
+from unisono._engine.totem.wire.srp import encode_join
+from unisono._runtime.blackbox.wire import dump_file, ring
+
+GOLDEN = Path(__file__).with_name("golden")
+ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+RING = RingId(TWO, RingSeq(12))
+RELEASE = Announcement(Levels(3, 4), "1.2.3")
+KID = b"kid0"
+
+
+def _hex(samples: Mapping[str, bytes]) -> Iterator[str]:
+    return (f"{name}: {data.hex()}" for name, data in samples.items())
+
+
+def _numbers(enum: type[Enum]) -> str:
+    return ",".join(str(member.value) for member in enum)
+
+
+def _definitions(name: str, module: ModuleType) -> str:
+    """List a module's layouts and enum values, without the names, which may change freely."""
+    items = list(vars(module).values())
+    items += [item for table in items if isinstance(table, dict) for item in table.values()]
+    layouts = {item.format for item in items if isinstance(item, Struct)}
+    enums = {
+        _numbers(item)
+        for item in items
+        if isinstance(item, type) and issubclass(item, Enum) and item.__module__ == module.__name__
+    }
+    return " ".join((f"{name} defines:", *filter(None, sorted(layouts)), *sorted(enums)))
+
+
+def _reload_report() -> bytes:
+    running = settings(1, 3)
+    crypto = KnetSettings(cipher="aes256", hash="sha256", secret=bytes(128))
+    running = replace(running, transport=replace(running.transport, knet=crypto))
+    changes = Changes(running, (Change("totem.token", "1", "2"),), (Change("totem.x", "", "3"),))
+    report = make_report(TWO, 5, ConfigurationRead(1, changes, unknown=("totem.y",)), (ONE,))
+    report.body["release"] = RELEASE.release
+    return reload.encode_report(report)
+
+
+def _fingerprints() -> Iterator[str]:
+    """Yield the fingerprint with each setting changed in turn, by the name that enters it."""
+    base = replace(
+        settings(1, 3), ring=RingSettings(), failover=Failover(), quorum=QuorumSettings()
+    )
+    yield f"fingerprint: {fingerprint(base)}"
+    for section, names in FINGERPRINTED.items():
+        for name in names:
+            changed = replace(base, **{section: replace(getattr(base, section), **{name: 12_345})})
+            yield f"fingerprint with {section}.{name}: {fingerprint(changed)}"
+
+
+def _ring_messages() -> dict[str, bytes]:
+    hello = extension.Hello(RING, extension.SettingsFingerprints(5, 6, 7), RELEASE)
+    command = keyring.KeyCommand(keyring.KeyAction.USE, KID)
+    state = keyring.KeyState(9, KID, b"next", b"prev", (b"gone",))
+    return {
+        "hello": extension.encode_hello(hello),
+        "batch": extension.encode_batch(b"group", 77, batch.encode_batch([b"a", b"bc"])),
+        "held": extension.encode_held([b"a", b"bc"]),
+        "key command": extension.encode_keyring(keyring.encode_key_command(command)),
+        "key state": keyring.encode_key_state(state),
+        "reload proposal": extension.encode_reload(reload.encode_proposal(5)),
+        "reload report": _reload_report(),
+        "refusal": encode_join(make_refusal(Refusal(ONE, [THREE]), TWO, RING.seq)),
+        "relayed refusal": encode_join(make_relay(TWO, ONE, THREE, RING.seq)),
+    }
+
+
+def _transport_packets() -> dict[str, bytes]:
+    head = header.Header(header.PacketType.HELLO, 0, 3, TWO, 4, 5)
+    payload = handshake.Payload(b"b" * 16, 1, 2, 3, 4)
+    keys = derive(bytes(128), "cluster")
+    clock = knet.encode_clock(3_000_000_007, b"once", RELEASE.levels)
+    every_record: list[records.Record] = [
+        records.Pad(2), records.Key(1, b"k" * 32, 2, 3), records.KeyAck(4), records.NeedKey(5),
+        records.Rotate(True, KID, 9, 1, b"chunk"), records.Ping(1, 6), records.Pong(1, 7),
+        records.Bye(), records.Corrupted(8), records.Peers(((b"\xc0\0\2\1", 5405),)),
+        records.Control(1, b"control"),
+    ]  # fmt: skip
+    return {
+        "ust hello": handshake.encode_hello(head, ONE, b"noise", RELEASE),
+        "ust answer": handshake.encode_answer(head, ONE, 6, b"noise"),
+        "ust cookie": handshake.encode_cookie(head, b"n" * 12, b"s" * 32),
+        "ust payload": handshake.encode_payload(payload, handshake.KeyGrant(5, b"k" * 32, 6)),
+        "ust group header": header.encode_group_header(1, 3, TWO, 4, 5),
+        "ust records": records.encode_records(every_record),
+        "ust keys": keys.kid + keys.psk + keys.mac1 + keys.cookie + group_key(bytes(32), 1, 2),
+        "knet clock": clock,
+        "knet control": knet.encode_packet(knet.Control(TWO, 1, clock, b"mine", 3, 4, b"control")),
+    }
+
+
+def _control_messages() -> dict[str, bytes]:
+    report = health.Report({ONE: health.Entry(health.Verdict.SLOW, True, False)}, 5, 6)
+    cells = [diagnosis.Cell(1, 2, True, False, True, 3, 4, 5)]
+    row = diagnosis.encode_row(1, diagnosis.Request(2), 3, diagnosis.Summary(4, 5, 6, 7), cells)
+    incident = Incident(1, Subject("loss", 2, 3), 4 * MS, 5 * MS, 6 * MS, 7, 8, "detail", 9)
+    return {
+        "health report": health.encode_report(health.Envelope(TWO, 3, 4, report)),
+        "diagnosis request": diagnosis.encode_request(1, Nanos(2)),
+        "diagnosis row": b"".join(row),
+        "diagnosis incidents": b"".join(diagnosis.encode_incidents(1, [incident], Nanos(20 * MS))),
+    }
+
+
+def describe_ring_protocol() -> Iterator[str]:
+    yield from _hex(_ring_messages() | _transport_packets() | _control_messages())
+    yield from _fingerprints()
+    yield f"topics: {_numbers(Topic)}"
+    kinds = (str(value) for name, value in vars(extension).items() if name.startswith("KIND_"))
+    yield f"extension kinds: {','.join(kinds)}"
+    modules = {
+        "extension": extension, "keyring": keyring, "reload": reload, "health": health,
+        "diagnosis": diagnosis, "nodelist check": nodelist_check, "ust header": header,
+        "ust handshake": handshake, "ust records": records, "ust fragments": fragments,
+    }  # fmt: skip
+    yield from (_definitions(name, module) for name, module in modules.items())
+
+
+def describe_stream_protocol() -> Iterator[str]:
+    member, payloads = stream.Member(TWO, Pid(3), 4), batch.encode_batch([b"a", b"bc"])
+    samples = {
+        "hello": stream.encode_hello(RELEASE),
+        "join": stream.encode_join(b"group", rings=True),
+        "leave": stream.encode_leave(),
+        "send": stream.encode_send(payloads, safe=True),
+        "query": stream.encode_query(1, 2, stream.WITH_DIAGNOSIS),
+        "keyring": stream.encode_keyring(1, 2, KID, force=True, timeout_ms=3),
+        "welcome": stream.encode_welcome(1, 3, RING, 4),
+        "incompatible": stream.encode_incompatible(RELEASE),
+        "reply": stream.encode_reply(2, 3),
+        "view": stream.encode_view([member] * 3, [member] * 2, [member], quorate=True),
+        "ring": stream.encode_ring(RING, [1, 2]),
+        "batch": stream.encode_batch_frame(1, 2, payloads, stream.BATCH_TRANSITIONAL),
+        "answer": stream.encode_answer(1, b"body", 2),
+        "progress": stream.encode_progress(1, b"body"),
+    }
+    yield from _hex(samples)
+    yield _definitions("stream", stream)
+
+
+def describe_blackbox() -> Iterator[str]:
+    start = ring.encode_header(ring.RingHeader(64, b"b" * 16, 1, 2, 3, 4, 5))
+    line = ring.BlackboxRecord(1, 2, 3, 4, 5, 6, "function", text="text")
+    yield from _hex(
+        {
+            "dump": dump_file.encode_dump(start + b"cells", dump_file.DIED, 1, 2),
+            "event": ring.encode_record(1, 2, ring.BlackboxRecord(1, 2, 3, 4, 5)),
+            "line": ring.encode_record(1, 2, line),
+        }
+    )
+    yield from (_definitions("ring", ring), _definitions("dump", dump_file))
+
+
+def list_status_keys() -> Iterator[str]:
+    """Yield the path of each key of the status document, and the name of each metric."""
+
+    def walk(hint: object, path: str) -> Iterator[str]:
+        if is_typeddict(hint):
+            for key, child in get_type_hints(hint).items():
+                yield f"{path}.{key}"
+                yield from walk(child, f"{path}.{key}")
+        for argument in get_args(hint):
+            yield from walk(argument, path)
+
+    yield from walk(status.Status, "status")
+    yield from (family.name for family in metric_table.FAMILIES)
+
+
+Describe = Callable[[], Iterator[str]]
+LAYOUTS: dict[str, Describe] = {
+    f"ring-level-{RING_LEVELS.high}.txt": describe_ring_protocol,
+    f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
+    f"blackbox-{ring.VERSION}-dump-{dump_file.VERSION}.txt": describe_blackbox,
+}
+"""The formats that must not change at all, by the file that records them."""
+EXTENSIBLE: dict[str, Describe] = {
+    f"status-level-{stream.STREAM_LEVELS.high}.txt": list_status_keys
+}
+"""The formats that may gain entries within a level."""
+
+if __name__ == "__main__":
+    for file_name, describe in (LAYOUTS | EXTENSIBLE).items():
+        if "--unreleased" in sys.argv or not (GOLDEN / file_name).exists():
+            (GOLDEN / file_name).write_text("".join(f"{text}\n" for text in describe()))
