@@ -29,6 +29,7 @@ from unisono._linux.process import raise_descriptor_limit
 from unisono.replicated import Dict
 from unisono.replicated._core.operations import Batch, encode_operation
 from unisono.replicated._core.plain_values import encode
+from unisono.replicated._levels import LEVELS
 
 KEY = bytes(range(256))
 MEMBERS = 3
@@ -115,7 +116,8 @@ def attack_once(stream: socket.socket, attack: str, deadline: float) -> None:
     with stream:
         if attack == "handshake flood":
             return
-        stream.sendall(wire.encode_frame(wire.Hello(wire.VERSION, os.urandom(32), 1, 1)))
+        hello = wire.Hello(wire.VERSION, os.urandom(32), 1, 1, levels=LEVELS)
+        stream.sendall(wire.encode_frame(hello))
         time.sleep(0.2)
         runs = encode([["_set", 1, [None] * 65_000]])
         huge = encode_operation(Batch(b"prices", Dict._version, 1, 0, 0, 0, runs))

@@ -11,8 +11,13 @@ import pytest
 
 from tests.support.loopback import LOOP
 from unisono import blocking, replicated
+from unisono._base.levels import Levels
+from unisono._base.version import VERSION
 from unisono._cli.store import command
 from unisono.replicated import Dict
+from unisono.replicated._aio import member
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._storage import records
 
 LISTEN = f"{LOOP}.73.1:17473"
 VALUE = {"bytes": b"\xff", "keys": {1: (2,)}, "nan": float("nan"), "text": "é\x1b\x9b\ud800"}
@@ -75,8 +80,8 @@ def test_live_and_offline_inspection_agree(
     def inspect(path: Path, state: str) -> None:
         status = json.loads(store("status", path, "--json").out)
         assert status["is_live"] == status["is_available"] == (state == "present")
-        (member,) = json.loads(store("members", path, "--json").out)
-        assert (member["name"], member["role"], member["state"]) == (LISTEN, "voter", state)
+        (row,) = json.loads(store("members", path, "--json").out)
+        assert (row["name"], row["role"], row["state"]) == (LISTEN, "voter", state)
         objects = json.loads(store("objects", path, "--json").out)
         assert [(each["name"], each["class_name"]) for each in objects] == [("orders", "Dict")]
         assert json.loads(store("show", path, "orders", "--json").out) == {"x": VALUE_AS_JSON}
@@ -163,3 +168,24 @@ def test_progress_is_shown_only_on_a_terminal(
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
     assert json.loads(store("verify", data_dir, "--json").out)["is_intact"]
     assert "Verifying" in terminal.getvalue()
+
+
+def test_level_is_shown_and_raised_after_confirmation(
+    store: Store, node: blocking.Node, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    level = LEVELS.high
+    assert json.loads(store("raise-level", data_dir, "--json").out)["level"] == level
+    node.close()
+    assert "no member is running" in store("raise-level", data_dir, "--yes").err
+    monkeypatch.setattr(member, "LEVELS", Levels(level, level + 1))
+    monkeypatch.setattr(records, "LEVELS", member.LEVELS)
+    with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as upgraded:
+        upgraded.replicated("orders", Dict)
+        status = store("status", data_dir).out
+        assert f"{level} (all members support {level + 1}: see" in status
+        assert f"{VERSION} {member.LEVELS}" in " ".join(status.split())
+        assert "--yes" in store("raise-level", data_dir).err
+        assert upgraded.store.status().level == level
+        raised = json.loads(store("raise-level", data_dir, "--yes", "--json").out)
+        assert raised == {"previous_level": level, "level": level + 1}
+        assert upgraded.store.raise_level().level == level + 1

@@ -50,7 +50,7 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
+set -g _shtab_unisono_commands demo run member ready get set delete watch send listen lock locks status view doctor reload keygen credentials keyring 'keyring show' 'keyring install' 'keyring use' 'keyring remove' blackbox store 'store status' 'store members' 'store objects' 'store show' 'store quota' 'store verify' 'store backup' 'store restore' 'store add-member' 'store remove-member' 'store replace-member' 'store raise-level' 'store force-new-cluster' ais fence cmapctl cfgtool quorumtool cpgtool notifyd link-tools metrics sim version
 set -g _shtab_unisono_opts_with_value --address --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --class --cluster --commit --config --conflict-exit-code --count --credentials --daemon --data-dir --days --exit-when-idle --failover --failover-timeout --grace --hash --heartbeat --hosts --html --if --input --instance --interface --ip-family --ipaddr --ipport --jobs --key-file --kill --lease --libqb --lines --listen --members --multicast-address --name --namespace --nodes --output --peers --probe --profile --random-file --restart --revision --revoked-file --seconds --seed --seeds --serial-device --serial-params --serve --set --shrink --since --size --stack --timeout --ttl --type --voters --vsock -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
@@ -312,6 +312,12 @@ complete -c unisono -n '_shtab_unisono_using store replace-member' -s h -l help 
 complete -c unisono -n '_shtab_unisono_using store replace-member' -l json -d 'print the result as JSON'
 complete -c unisono -n '_shtab_unisono_using store replace-member' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
 complete -c unisono -n '_shtab_unisono_using store replace-member; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_directories)" -d 'data directory of a member'
+complete -c unisono -n '_shtab_unisono_using store; and test $_shtab_unisono_npos -eq 0' -a raise-level -d 'Complete an upgrade, which rules out a rollback.'
+complete -c unisono -n '_shtab_unisono_using store raise-level' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using store raise-level' -l json -d 'print the result as JSON'
+complete -c unisono -n '_shtab_unisono_using store raise-level' -l yes -d 'do not ask for confirmation'
+complete -c unisono -n '_shtab_unisono_using store raise-level' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
+complete -c unisono -n '_shtab_unisono_using store raise-level; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_directories)" -d 'data directory of a member'
 complete -c unisono -n '_shtab_unisono_using store; and test $_shtab_unisono_npos -eq 0' -a force-new-cluster -d 'Start over from one member'"'"'s data, without a majority.'
 complete -c unisono -n '_shtab_unisono_using store force-new-cluster' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using store force-new-cluster' -l json -d 'print the result as JSON'

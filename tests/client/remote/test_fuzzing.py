@@ -17,8 +17,8 @@ from tests.support.cases import one_in
 from unisono._base.errors import WireError
 from unisono._client.gateway.vetting import vet
 from unisono.replicated._core import operations
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES
 from unisono.replicated._core.catalog import Catalog
-from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
 from unisono.replicated._core.command_machine import CommandMachine
 from unisono.replicated._core.lock_messages import Commands
 from unisono.replicated._core.operations import Attach, Batch, Detach, Forward, Locking, Open

@@ -32,6 +32,7 @@ from unisono.replicated._core.operations import (
 )
 from unisono.replicated._core.plain_values import encode
 from unisono.replicated._core.program import Program, describe_program
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._limits import CLIENT_COMMANDS_PER_BATCH_MAX
 from unisono.testing import Cluster
 
@@ -66,7 +67,8 @@ class Rogue:
         self.link = Link(await dial(ADDRESS), self._on_input, lambda _: None)
         _rogues.append(self)
         if says_hello:
-            self.send(wire.Hello(wire.VERSION, next(_secrets).to_bytes(wire.SECRET_BYTES), 1, 1))
+            secret = next(_secrets).to_bytes(wire.SECRET_BYTES)
+            self.send(wire.Hello(wire.VERSION, secret, 1, 1, levels=LEVELS))
             await until(lambda: self.count(wire.Welcome) or not self.link.is_open)
         return self
 

@@ -10,6 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from unisono import UsageError
+from unisono._base.levels import Levels
+from unisono._base.version import VERSION
 from unisono.replicated._admin import socket_server
 from unisono.replicated._admin.socket_client import NotRunning, RequestFailed, send_request
 from unisono.replicated._admin.socket_protocol import (
@@ -122,3 +124,14 @@ async def test_unusable_socket_is_only_logged(
     (tmp_path / SOCKET_NAME).mkdir()
     async with AdminServer(tmp_path, echo).run():
         assert "Cannot listen" in caplog.text
+
+
+async def test_request_of_another_release_is_refused_with_both_releases(tmp_path: Path) -> None:
+    class NewRequest(Flush, frozen=True, tag="NewRequest"):
+        pass
+
+    requests = Flush(60, versions=Levels(7, 8), release="9.0"), NewRequest(60, release="9.0")
+    async with AdminServer(tmp_path, echo).run():
+        for request in requests:
+            with pytest.raises(RequestFailed, match=rf"member \(release {VERSION}\).*release 9\.0"):
+                await asyncio.to_thread(send_request, tmp_path, request, bool)

@@ -162,7 +162,8 @@ def test_results_and_exceptions_survive_an_image() -> None:
     assert repr([each.error for each in failures]) == (
         "[SoldOut('tea', 3), LookupError('milk'), UnisonoError('Strange: '), "
         "UnisonoError('TooFew: only 3 left'), UsageError('command steal is not available "
-        "in all replicas yet: start the new release everywhere first')]"
+        "in all replicas yet: start the new release everywhere first, and for a built-in type run "
+        "`unisono store raise-level`')]"
     )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
+from unisono._base.levels import Levels
 from unisono.replicated._protocol.configuration import Configuration, ProcessId, Voter
 from unisono.replicated._protocol.local_state import LocalState
 from unisono.replicated._protocol.log import Entry, Participant, Position, ViewRecord, make_entry
@@ -67,6 +68,8 @@ def report(
         "configurations": configurations,
         "is_damaged": False,
         "has_caught_up": False,
+        "levels": Levels(1, 1),
+        "release": "0.2.0",
     }
     return DoViewChange(**fields | changes)
 

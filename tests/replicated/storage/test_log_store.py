@@ -122,7 +122,7 @@ def test_other_format_version_is_refused(
         create(tmp_path)
     (tmp_path / missing).unlink(missing_ok=True)
     before = read_files(tmp_path)
-    with pytest.raises(StorageError, match=r"format version 1, but .* only version 2"):
+    with pytest.raises(StorageError, match=r"storage format level 1, but .* level 2"):
         load(tmp_path)
     assert read_files(tmp_path) == before
 

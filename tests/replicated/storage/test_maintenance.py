@@ -103,7 +103,7 @@ def test_damaged_backup_is_refused(tmp_path: Path) -> None:
     variants = [data + b"\0", *(data[:n] for n in offsets), *(flip(data, n) for n in offsets)]
     for number, variant in enumerate(variants):
         (tmp_path / str(number)).write_bytes(variant)
-        with pytest.raises(StorageError, match=r"not a backup|damaged|format version"):
+        with pytest.raises(StorageError, match=r"not a backup|damaged|version mismatch"):
             restore(tmp_path / str(number), tmp_path / "new")
     assert not (tmp_path / "new").exists()
 

@@ -38,6 +38,7 @@ _VERBS: Final = {
     "add-member": ("make a running member a voter", "data_dir name", "timeout"),
     "remove-member": ("take away a member's vote", "data_dir name", "timeout"),
     "replace-member": ("replace a voter with a running member", "data_dir old new", "timeout"),
+    "raise-level": ("complete an upgrade, which rules out a rollback", "data_dir", "yes timeout"),
     "force-new-cluster": (
         "start over from one member's data, without a majority",
         "data_dir",

@@ -24,6 +24,7 @@ from unisono.replicated._admin.socket_protocol import (
     GetStatus,
     ListObjects,
     Quota,
+    RaiseLevel,
     Request,
     ShowObject,
 )
@@ -210,6 +211,27 @@ def _change_voters(options: Namespace, add: tuple[str, ...], remove: tuple[str, 
     return _Outcome([*map(asdict, status.members)], format_members(status))
 
 
+# -- upgrades --------------------------------------------------------------------------------------
+
+
+def _raise_level(options: Namespace) -> _Outcome:
+    not_running = UsageError(f"no member is running in {options.data_dir}: start it first")
+    before = _ask(options, options.data_dir, GetStatus(options.timeout), StoreStatus)
+    if before is None:
+        raise not_running
+    if any(each.levels and each.levels[1] > before.level for each in before.members):
+        confirm(
+            f"The cluster cannot return to format level {before.level}. Members and clients of "
+            "releases that lack the new level will be refused.",
+            is_confirmed=options.yes,
+        )
+    status = _ask(options, options.data_dir, RaiseLevel(options.timeout), StoreStatus)
+    if status is None:
+        raise not_running
+    line = f"The cluster uses format level {status.level}, the highest that this member supports."
+    return _Outcome({"previous_level": before.level, "level": status.level}, [line])
+
+
 _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "status": _status,
     "members": _members,
@@ -222,5 +244,6 @@ _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "add-member": lambda options: _change_voters(options, (options.name,), ()),
     "remove-member": lambda options: _change_voters(options, (), (options.name,)),
     "replace-member": lambda options: _change_voters(options, (options.new,), (options.old,)),
+    "raise-level": _raise_level,
     "force-new-cluster": _force_new_cluster,
 }

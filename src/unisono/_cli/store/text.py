@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterable, Sequence
 
+from unisono._base.levels import Levels
 from unisono.replicated._admin.status import StoreStatus
 from unisono.replicated._core.catalog import ObjectInfo
 
@@ -17,6 +18,8 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
         ("commit index", status.commit_index),
         ("last index", status.last_index),
         ("voters", f"{len(status.voters)} (intended: {status.size})"),
+        ("format level", _format_level(status)),
+        *(("refused", each) for each in status.mismatches),
     ]
     if status.removed:
         rows.append(("removed", ", ".join(status.removed)))
@@ -26,13 +29,21 @@ def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
     return [*_format_table(rows), "", *format_members(status)]
 
 
+def _format_level(status: StoreStatus) -> str:
+    available = min((each.levels[1] if each.levels else 0 for each in status.members), default=0)
+    if available > status.level > 0:
+        return f"{status.level} (all members support {available}: see `unisono store raise-level`)"
+    return str(status.level or "-")
+
+
 def format_members(status: StoreStatus) -> list[str]:
     """Return a table of the members."""
     rows = []
     for each in status.members:
         notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
-        rows.append((each.name, each.role, each.state, each.id, ", ".join(notes)))
-    return _format_table([("NAME", "ROLE", "STATE", "ID", ""), *rows])
+        versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
+        rows.append((each.name, each.role, each.state, *versions, each.id, ", ".join(notes)))
+    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "ID", ""), *rows])
 
 
 def format_objects(objects: Iterable[ObjectInfo]) -> list[str]:

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from functools import partial
 
 from unisono._base.errors import CommitUnknown, CsError, WireError
+from unisono._base.levels import UNVERSIONED, Levels, clean_release, describe_mismatch
+from unisono._base.version import VERSION
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.gateway import limits
 from unisono._client.gateway.budget import Budget
@@ -47,6 +49,7 @@ class Connection:
         self._pid = pid
         self._scope = ""
         """The scope of the client's process ID, provided that the kernel has confirmed that ID."""
+        self._levels, self._release = UNVERSIONED, ""
         self._is_attaching = False
         self._budget = Budget(limits.CONNECTION_SHARE)
         self._in_flight = self._bytes_in_flight = 0
@@ -135,15 +138,39 @@ class Connection:
                 raise WireError(f"unexpected message {type(message).__name__}")
 
     def _on_hello(self, hello: wire.Hello) -> None:
+        self._levels, self._release = hello.levels, clean_release(hello.release)
         if hello.version != wire.VERSION:
-            versions = f"version {hello.version} of the protocol, and the member {wire.VERSION}"
-            self.refuse(CsError.VERSION, f"the client speaks {versions}: upgrade the older one")
+            self._refuse_version(
+                "client protocol", wire.VERSION, Levels(hello.version, hello.version)
+            )
+            return
+        if not self.check_level(self._session.catalog.level):
             return
         self.client, self.attempt = derive_client_id(hello.secret), hello.attempt
         self._scope = hello.scope if hello.pid == self._pid else ""
         self._pid = self._pid or hello.pid
         self._send_status()
         self.attach()
+
+    def check_level(self, level: int) -> bool:
+        """Refuse the client and return False if the cluster has a format level that it lacks."""
+        if not level or self._levels.supports(level):
+            return True
+        self._refuse_version("format", level, self._levels)
+        return False
+
+    def _refuse_version(self, what: str, level: int, supported: Levels) -> None:
+        """Close the connection with a reason that is worded for the client's process."""
+        self._host.counters["incompatible_clients"] += 1
+        reason = describe_mismatch(
+            what,
+            "the member",
+            theirs=Levels(level, level),
+            ours=supported,
+            their_release=VERSION,
+            our_release=self._release or "unknown",
+        )
+        self.refuse(CsError.VERSION, reason)
 
     def attach(self) -> None:
         """Commit the client's session, unless the request would just wait in the member's queue."""
@@ -156,14 +183,16 @@ class Connection:
             self._refuse_session()
         else:
             self.identity.budget.charge(limits.SESSION_SECONDS)
-            operation = Attach(self.client, self.attempt, self._pid or 0)
+            operation = Attach(
+                self.client, self.attempt, self._pid or 0, self._levels.high, self._release
+            )
             self._session.submit((encode_operation(operation),), self._on_attached)
 
     def _on_attached(self, _unknown: CommitUnknown | None) -> None:
         row = self._session.catalog.remote_clients.find(self.client, self.attempt)
         if row is None or row.gateway != self._session.client:
             self._refuse_session()
-        elif not self._link.is_open:
+        elif not (self._link.is_open and self.check_level(self._session.catalog.level)):
             self._abandon_session()
         else:
             self.is_attached = True

@@ -222,10 +222,11 @@ class Gateway(Feed):
         return self.cpu_time() - self._executing[2] if is_last else 0.0
 
     def on_view(self, index: int, view: ViewRecord) -> None:
-        """Queue a view record for all clients."""
+        """Queue a view record for the clients that support its level, and refuse the rest."""
         frame = wire.encode_frame(wire.ViewStarted(index, view))
-        for connection in self._attached.values():
-            connection.send(frame)
+        for connection in [*self._attached.values()]:
+            if connection.check_level(view.configuration.level):
+                connection.send(frame)
 
     def on_client(self, client: bytes) -> None:
         """Close the connection that has been serving `client`, because it is now fenced."""

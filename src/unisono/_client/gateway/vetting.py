@@ -9,7 +9,7 @@ from unisono._base.errors import WireError
 from unisono._client.gateway import limits
 from unisono._client.remote.wire import NAME_BYTES_MAX
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._core.catalog_snapshot import BUILTIN_TYPES
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES
 from unisono.replicated._core.decoding_cost import check_client_batch
 from unisono.replicated._core.operations import Batch, Open, Operation, decode_operation
 from unisono.replicated._core.program import decode_program, describe_program

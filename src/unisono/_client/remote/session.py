@@ -17,6 +17,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
+from unisono._base.version import VERSION
 from unisono._client.remote import wire
 from unisono._client.remote.cluster_pin import ClusterPin
 from unisono._client.remote.dial import Dial
@@ -31,6 +32,7 @@ from unisono.replicated._aio.session import LOG, Session
 from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._core.operations import Open, decode_operation
 from unisono.replicated._core.remote_clients import derive_client_id
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._protocol import snapshot
 from unisono.replicated._protocol.client import Client, CommitCallback
 
@@ -77,6 +79,9 @@ class RemoteSession(Session):
         """Increases with each message that brings a request nearer to completion."""
         self._refusal: Exception | None = None
         """The last failure that trying again will not cure."""
+        self._versions = LEVELS, VERSION
+        self._incompatible: set[str] = set()
+        """The members that have refused this release since the last success."""
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._link: Link | None = None
@@ -235,6 +240,8 @@ class RemoteSession(Session):
                 if not failures % len(self._addresses):
                     if self._refusal is not None and not self._answered.done():
                         self._answered.set_exception(self._refusal)
+                    elif self._incompatible.issuperset(self._addresses):
+                        raise ClusterError(CsError.VERSION, self.explain_unavailability())
                     await asyncio.sleep(delay * (1 + random_bytes(1)[0] / 256) / 2)
                     delay = min(2 * delay, RETRY_SECONDS_MAX)
                     self._timeout_factor = min(2 * self._timeout_factor, TIMEOUT_FACTOR_MAX)
@@ -258,7 +265,8 @@ class RemoteSession(Session):
         was_synced = self._progress
         self._link = link = Link(stream, self._on_input, self._on_closed)
         try:
-            self._send(wire.Hello(wire.VERSION, self._secret, attempt, os.getpid(), self._scope))
+            process = os.getpid(), self._scope
+            self._send(wire.Hello(wire.VERSION, self._secret, attempt, *process, *self._versions))
             await self._supervise(link)
         finally:
             link.close("the client was closed")
@@ -375,6 +383,7 @@ class RemoteSession(Session):
         self._is_session_lost, self._is_attached, self._is_resuming = False, True, True
         self._timeout_factor = 1
         self._problems.clear()
+        self._incompatible.clear()
         waiting = len(requests.pending)
         self._on_event(Synced((), 0))
         self._on_status()
@@ -402,6 +411,8 @@ class RemoteSession(Session):
             self._refusal = ConfigError(f"{self.address}: {error}")
         elif isinstance(error, ClusterError) and error.code in _PERMANENT:
             self._refusal = ClusterError(error.code, f"{self.address}: {error}")
+            if error.code is CsError.VERSION:
+                self._incompatible.add(self.address)
 
     def _on_closed(self, reason: str) -> None:
         if not self.is_synced:  # otherwise the member deserves another attempt before it counts

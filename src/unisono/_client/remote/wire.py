@@ -11,12 +11,14 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import CsError, WireError
+from unisono._base.levels import RELEASE_CHARS_MAX, UNVERSIONED, Levels
 from unisono._base.limits import KIB, MIB
 from unisono.replicated._core.lock_messages import Notification
 from unisono.replicated._protocol import client
 from unisono.replicated._protocol.log import Entry, ViewRecord
 
-VERSION: Final = 1
+VERSION: Final = 2
+"""It changes only if nothing else will do. New messages belong to a new format level instead."""
 LENGTH_BYTES: Final = 4
 FRAME_BYTES_MAX: Final = MIB + 4 * KIB
 NAME_BYTES_MAX: Final = KIB
@@ -47,6 +49,9 @@ class Hello(_Message, frozen=True, tag=1):
     pid: Annotated[int, Meta(ge=0, lt=2**32)]
     scope: Annotated[str, Meta(max_length=128)] = ""
     """Where `pid` is valid, if the client's locks may be released as soon as it has exited."""
+    levels: Levels = UNVERSIONED
+    """The format levels at which the client can execute operations on its mirrors."""
+    release: Annotated[str, Meta(max_length=RELEASE_CHARS_MAX)] = ""
 
 
 class Subscribe(_Message, frozen=True, tag=2):

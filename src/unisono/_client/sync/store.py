@@ -58,6 +58,10 @@ class StoreAdmin:
         """Return a summary of each object, waiting up to `timeout` seconds for a majority."""
         return self._loop.run(lambda: self._admin.objects(timeout=timeout))
 
+    def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+        """Complete an upgrade, which rules out a rollback, waiting up to `timeout` seconds."""
+        return self._loop.run(lambda: self._admin.raise_level(timeout=timeout))
+
     def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the objects' memory and its limit, waiting up to `timeout` seconds."""
         return self._loop.run(lambda: self._admin.quota(timeout=timeout))

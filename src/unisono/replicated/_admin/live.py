@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from unisono._base.inline_calls import run_inline
+from unisono.replicated._admin.format_level import raise_level
 from unisono.replicated._admin.quota import MemoryQuota, change_quota
 from unisono.replicated._admin.status import StoreMember, StoreStatus
 from unisono.replicated._admin.voters import change_voters
@@ -149,6 +150,33 @@ class StoreAdmin:
         """
         driver = (await self._get_member()).driver
         return await change_voters(driver, Reconfiguration(add=(new,), remove=(old,)), timeout)
+
+    async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+        """Complete an upgrade: use the highest format level of this release. This is idempotent.
+
+        Until then, the cluster keeps its level, so members can be rolled back one at a time. The
+        level cannot be lowered again, and releases that lack it are refused from then on.
+
+        Objects with `writes="always"` are included only while they are open on this node. If the
+        call is cancelled or times out, the change may still take effect.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The status after the change was committed.
+
+        Raises:
+            ClusterTimeout: If there is no majority for that long, or a member is unresponsive.
+            UsageError: If a voter is not running, or if a running member or a connected client does
+                not support the level.
+        """
+        member = await self._get_member()
+        async with time_limit(member.driver, timeout, "raise the format level"):
+            shared, *_ = member.catalogs
+            for driver in member.drivers.values():
+                await raise_level(driver, shared)
+        return await self.status()
 
     async def objects(self, *, timeout: float | None = TIMEOUT_SECONDS) -> tuple[ObjectInfo, ...]:
         """Return a summary of each object in the cluster, sorted by name.

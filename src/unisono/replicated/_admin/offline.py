@@ -9,6 +9,8 @@ from typing import Any, Final, TypeAlias
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replicated._admin.status import StoreMember, StoreStatus
 from unisono.replicated._core.catalog import Catalog, ObjectInfo
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._protocol.negotiation import check_level
 from unisono.replicated._protocol.storage import Contents
 from unisono.replicated._storage import maintenance
 
@@ -166,6 +168,9 @@ def force_new_cluster(
 def _replay(name: bytes, contents: Contents, progress: Progress | None) -> Catalog:
     if name == AIS_LOG_NAME:
         raise UsageError(NO_OBJECTS)
+    if metadata := contents.metadata:
+        label = f"log {name.decode(errors='replace')!r}"
+        check_level(metadata.level, LEVELS, label, metadata.release)
     catalog = Catalog()
     try:
         maintenance.replay(contents, catalog, progress)
@@ -199,4 +204,5 @@ def _describe(logs: Mapping[bytes, Contents]) -> StoreStatus:
         if configuration
         else (),
         removed=configuration.removed if configuration else (),
+        level=metadata.level if metadata else 0,
     )

@@ -12,6 +12,7 @@ from unisono.replicated._admin.socket_protocol import (
     GetStatus,
     ListObjects,
     Quota,
+    RaiseLevel,
     Request,
     ShowObject,
 )
@@ -46,5 +47,7 @@ async def execute_request(member: Member, request: Request) -> object:
         case ChangeVoters():
             change = Reconfiguration(request.add, request.remove)
             return await change_voters(member.driver, change, request.timeout)
+        case RaiseLevel():
+            return await admin.raise_level(timeout=request.timeout)
         case _:
             assert_never(request)

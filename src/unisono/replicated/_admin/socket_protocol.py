@@ -1,6 +1,8 @@
 """The protocol of the admin socket, through which `unisono store` reaches a running member.
 
 A connection carries one request and one response. Each is a length-prefixed MessagePack frame.
+The command may be newer than the member, so a release may add requests, and fields with defaults to
+the results. Anything else needs a new version.
 """
 
 import os
@@ -11,9 +13,12 @@ from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct, msgpack
 
+from unisono._base.levels import Levels
 from unisono._base.limits import KIB, MIB
+from unisono._base.version import VERSION
 from unisono._base.wire.framing import FrameDecoder
 
+VERSIONS: Final = Levels(1, 1)
 SOCKET_NAME: Final = "admin.sock"
 LENGTH_BYTES: Final = 4
 REQUEST_BYTES_MAX: Final = 4 * KIB
@@ -23,7 +28,14 @@ TIMEOUT_SECONDS_MAX: Final = 86_400.0
 T = TypeVar("T")
 
 
-class _Request(Struct, frozen=True, tag=True, forbid_unknown_fields=True):
+class Sender(Struct, frozen=True, kw_only=True):
+    """The fields that the requests of all versions have."""
+
+    versions: Levels = VERSIONS
+    release: str = VERSION
+
+
+class _Request(Sender, frozen=True, tag=True, forbid_unknown_fields=True):
     timeout: Annotated[float, Meta(gt=0, le=TIMEOUT_SECONDS_MAX)]
     """How long the member may wait for the cluster, in seconds."""
 
@@ -59,7 +71,13 @@ class Quota(_Request, frozen=True):
     bytes_max: int | None
 
 
-Request: TypeAlias = Quota | GetStatus | ListObjects | ShowObject | Flush | ChangeVoters
+class RaiseLevel(_Request, frozen=True):
+    """Raises the format level, and asks for the resulting `StoreStatus`."""
+
+
+Request: TypeAlias = (
+    Quota | GetStatus | ListObjects | ShowObject | Flush | ChangeVoters | RaiseLevel
+)
 
 
 class Response(Struct, Generic[T], frozen=True):

@@ -14,6 +14,8 @@ from typing import Final, TypeAlias
 from msgspec import DecodeError, msgpack
 
 from unisono._base.errors import UnisonoError, WireError
+from unisono._base.levels import clean_release, common, describe_mismatch
+from unisono._base.version import VERSION
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials
 from unisono._os import forks
@@ -22,8 +24,10 @@ from unisono.replicated._admin.socket_protocol import (
     REQUEST_BYTES_MAX,
     RESPONSE_BYTES_MAX,
     SOCKET_NAME,
+    VERSIONS,
     Request,
     Response,
+    Sender,
     create_decoder,
     encode_frame,
     socket_address,
@@ -117,8 +121,11 @@ class AdminServer:
                 self.counters["rejected_peers"] += 1
                 return
             async with asyncio.timeout(TRANSFER_SECONDS_MAX):
-                request = await _receive_request(stream)
-            frame = await self._respond(request, stream)
+                body = await _receive_request(stream)
+            if mismatch := _find_mismatch(body):
+                frame = encode_frame(Response(error=mismatch))
+            else:
+                frame = await self._respond(msgpack.decode(body, type=Request), stream)
             async with asyncio.timeout(TRANSFER_SECONDS_MAX):
                 await loop.sock_sendall(stream, frame)
         except (WireError, DecodeError, UnicodeError, RecursionError):
@@ -148,12 +155,35 @@ def _abandon(task: asyncio.Task[object], stream: socket.socket) -> None:
     task.cancel()
 
 
-async def _receive_request(stream: socket.socket) -> Request:
+async def _receive_request(stream: socket.socket) -> memoryview:
     decoder = create_decoder(REQUEST_BYTES_MAX)
     while (frame := decoder.next()) is None:
         data = await asyncio.get_running_loop().sock_recv(stream, REQUEST_BYTES_MAX)
         if not data:
             raise ConnectionResetError
         decoder.feed(data)
-    request: Request = msgpack.decode(frame[LENGTH_BYTES:], type=Request)
-    return request
+    return frame[LENGTH_BYTES:]
+
+
+def _find_mismatch(body: memoryview) -> str:
+    """Return why a request of another release cannot be served, worded for its sender."""
+    sender = msgpack.decode(body, type=Sender)
+    release = clean_release(sender.release)
+    if common((sender.versions, VERSIONS)) is None:
+        return describe_mismatch(
+            "admin protocol",
+            "the member",
+            theirs=VERSIONS,
+            ours=sender.versions,
+            their_release=VERSION,
+            our_release=release,
+        )
+    try:
+        msgpack.decode(body, type=Request)
+    except DecodeError:
+        if release != VERSION:
+            return (
+                f"version mismatch: the member (release {VERSION}) does not know this request of "
+                f"release {release}. Restart the member with that release"
+            )
+    return ""

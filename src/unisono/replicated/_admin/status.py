@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
+from unisono._base.levels import clean_release
+
 if TYPE_CHECKING:
     from unisono.replicated._aio.driver import ReplicaDriver
     from unisono.replicated._protocol.configuration import Configuration
@@ -35,6 +37,10 @@ class StoreMember:
     for its disk) or "absent". The state is "unknown" if the status was read from files."""
     is_durable: bool
     """Whether the member has a data directory."""
+    release: str = ""
+    """The member's release of Unisono, or an empty string if it is not running."""
+    levels: tuple[int, int] | None = None
+    """The lowest and the highest format level that it supports, or None if it is not running."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +77,11 @@ class StoreStatus:
     clients: dict[str, int] = field(default_factory=dict, hash=False)
     """How many remote clients are "connected", and how often one has been refused, throttled or
     disconnected, by reason. It is empty unless the member serves clients."""
+    level: int = 0
+    """The format level in use, or 0 until the cluster has been created. Any release that supports
+    it can join. See `StoreAdmin.raise_level`."""
+    mismatches: tuple[str, ...] = ()
+    """Why each running process with an incompatible version is left out."""
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -94,6 +105,8 @@ def describe_cluster(driver: ReplicaDriver, expected_index: int = 0) -> StoreSta
         reason=driver.explain_unavailability(),
         members=_list_members(core, configuration, expected_index),
         removed=configuration.removed if configuration else (),
+        level=configuration.level if configuration else 0,
+        mismatches=tuple(core.mismatches.values()),
     )
 
 
@@ -102,6 +115,8 @@ def _list_members(
 ) -> tuple[StoreMember, ...]:
     running = {each.member: (each.name, each.is_durable) for each in core.peers.values()}
     running[core.state.member] = core.settings.name, core.settings.is_durable
+    versions = {each.member: (each.release, each.levels) for each in core.peers.values()}
+    versions[core.state.member] = core.settings.release, core.settings.levels
     present = _find_present(core) - find_slow_disks(core, expected_index)
     voters = {} if configuration is None else dict(configuration.voters)
     removed = () if configuration is None else configuration.removed
@@ -113,7 +128,11 @@ def _list_members(
         state: Presence = (
             "present" if member in present else "lagging" if member in running else "absent"
         )
-        return StoreMember(member.hex(), name, role, state, has_store)
+        release, levels = versions.get(member, ("", None))
+        bounds = levels and (levels.low, levels.high)
+        return StoreMember(
+            member.hex(), name, role, state, has_store, clean_release(release), bounds
+        )
 
     members = map(describe, voters.keys() | running.keys())
     return tuple(sorted(members, key=lambda each: (each.role != "voter", each.name, each.id)))

@@ -45,7 +45,7 @@ async def change_voters(
             if status.is_available:
                 check_request(request, status)
                 if _has_caught_up(request, status) and driver.core.reconfiguration is None:
-                    await _propose(driver, request)
+                    await propose(driver, request)
             if not is_applied(request, describe_cluster(driver)):
                 await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
 
@@ -63,8 +63,8 @@ async def _wait_for_start(
             await wait_until(driver, have_joined)
 
 
-async def _propose(driver: ReplicaDriver, request: Reconfiguration) -> None:
-    """Propose a view with the requested voters, and wait until any new view is established."""
+async def propose(driver: ReplicaDriver, request: Reconfiguration) -> None:
+    """Propose a view with the requested change, and wait until any new view is established."""
     core = driver.core
     promised = core.state.view
     core.reconfiguration = request

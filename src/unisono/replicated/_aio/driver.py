@@ -28,7 +28,8 @@ from unisono.replicated._protocol.client import CommitCallback
 from unisono.replicated._protocol.configuration import ProcessId
 from unisono.replicated._protocol.executor import StateMachine
 from unisono.replicated._protocol.log import ViewRecord
-from unisono.replicated._protocol.replica import Established, ReplicaCore
+from unisono.replicated._protocol.negotiation import check_level
+from unisono.replicated._protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._protocol.settings import TICK_SECONDS, ReplicaSettings
 from unisono.replicated._protocol.storage import Contents, Transaction
 
@@ -103,12 +104,17 @@ class ReplicaDriver:
             (self.storage_error, str(self.storage_error)),
             (core.is_suspended, "this member is waiting for its disk"),
             (self._is_disconnected, "this member has lost its daemon: check that it is running"),
-            (core.blocked, core.blocked.reason if core.blocked else ""),
+            (core.blocked, self._explain_blockage()),
             (core.state.is_damaged, "this member is waiting for a peer to repair its damaged data"),
             (not core.peers, "this member has not joined the others yet"),
         )
         default = "a view change is in progress, or this member is still catching up"
         return next((reason for applies, reason in causes if applies), default)
+
+    def _explain_blockage(self) -> str:
+        reason = self.core.blocked.reason if self.core.blocked else ""
+        mismatches = (each for each in self.core.mismatches.values() if each not in reason)
+        return "; ".join((reason, *mismatches))
 
     def submit(self, operations: tuple[bytes, ...], callback: CommitCallback) -> None:
         """Submit operations, and call `callback` right after the last one has been executed here.
@@ -150,6 +156,8 @@ class ReplicaDriver:
                 self._is_in_doubt = False
                 self._log_view(event)
                 self._watch(Synced(behind, event.received_bytes))
+            elif isinstance(event, Mismatch):
+                LOG.warning("Ignoring another replica: %s", event.reason)
             else:
                 self._watch(Waiting(event.missing, event.reason))
         if self.is_synced != self._was_synced:
@@ -267,6 +275,8 @@ class ReplicaDriver:
 
     async def _load(self, store: Store) -> None:
         contents = await store.open()
+        if metadata := contents.metadata:
+            check_level(metadata.level, self.core.settings.levels, store.location, metadata.release)
         await run_in_slices(self.core.state.load(contents))
         self._check_contents(contents, store.location)
 

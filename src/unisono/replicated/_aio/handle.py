@@ -17,6 +17,7 @@ from unisono.replicated._aio.events import Synced, Waiting, Watch
 from unisono.replicated._aio.key_services import KeyServices
 from unisono.replicated._aio.pacing import run_in_slices
 from unisono.replicated._aio.session import CLOSED, LOG, Session
+from unisono.replicated._core.builtin_types import list_commands
 from unisono.replicated._core.calls import Call
 from unisono.replicated._core.catalog import is_builtin
 from unisono.replicated._core.catalog_object import CatalogObject
@@ -138,6 +139,12 @@ class Handle(Generic[S]):
         if self._name in self.session.refused:
             self.session.refused.remove(self._name)
             raise QuotaExceeded(f"cannot open {self._label}: {QUOTA_MESSAGE}")
+        level, name = self.session.catalog.level, self._cls.__name__
+        if level and is_builtin(self._cls) and not list_commands(name, level):
+            raise UsageError(
+                f"cannot open {self._label}: the cluster's format level {level} has no {name}: "
+                "upgrade all members, and run `unisono store raise-level`"
+            )
         target = self.session.catalog.objects.get(self._name)
         if target is None:
             return

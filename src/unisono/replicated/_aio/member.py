@@ -19,6 +19,7 @@ from unisono.replicated._aio.member_session import MemberSession, Service
 from unisono.replicated._aio.orphans import OrphanReaper
 from unisono.replicated._core.catalog import Catalog
 from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._protocol.settings import ReplicaSettings
 
 _HASH_BYTES: Final = 16
@@ -135,6 +136,7 @@ class Member:
             is_durable=store is not None,
             is_mergeable=mergeable_class is not None,
             has_safe_delivery=self._node.protocol != "qb",
+            levels=LEVELS,
         )
         return MemberSession(settings, Catalog(mergeable_class), store)
 

@@ -9,9 +9,9 @@ from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import Diverged, StorageError, UsageError, WireError
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES, list_commands
 from unisono.replicated._core.catalog_object import CatalogObject
 from unisono.replicated._core.catalog_snapshot import (
-    BUILTIN_TYPES,
     FORMAT,
     HEADER_TAG,
     LOCKS_TAG,
@@ -56,6 +56,7 @@ from unisono.replicated._core.plain_values import copy_plain, decode
 from unisono.replicated._core.program import decode_program
 from unisono.replicated._core.remote_clients import RemoteClient, RemoteClients, is_remote
 from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._limits import (
     ADDED_BYTES_PER_TURN,
     FREED_BYTES_PER_TURN,
@@ -131,6 +132,8 @@ class Catalog:
         self.objects: dict[bytes, CatalogObject] = {}
         self.participants: tuple[bytes, ...] = ()
         """The clients that take part in the current view."""
+        self.level = NO_LEVEL
+        """The format level of the current view."""
         self.remote_clients = RemoteClients()
         self.locks = LockTable()
         self.feed = Feed()
@@ -257,9 +260,10 @@ class Catalog:
     def _open(self, client: bytes, operation: Open) -> None:
         target = self.objects.get(operation.name)
         if target is None:
-            state = ObjectState(
-                operation.name, operation.is_builtin, decode_program(operation.program)
-            )
+            program = decode_program(operation.program)
+            if operation.is_builtin and not list_commands(program.name, self.level):
+                return  # a type of a later level, which some members may be unable to execute
+            state = ObjectState(operation.name, operation.is_builtin, program, level=self.level)
             machine = create_builtin(state)
             history = None if machine else History.from_records(0, operation.image)
             target = self.objects[operation.name] = CatalogObject(state, machine, history)
@@ -310,7 +314,7 @@ class Catalog:
     ) -> None:
         """Execute a view record, in all objects or `only` in some."""
         self.feed.on_view(index, view)
-        self._token_base = view.configuration.token_base
+        self._token_base, self.level = view.configuration.token_base, view.configuration.level
         self.participants = tuple(each.client for each in view.participants)
         lagging = {key: each for key, each in self._clients.items() if each in view.lagging}
         self._clients = lagging | {each.client: each.process for each in view.participants}
@@ -318,6 +322,9 @@ class Catalog:
         for name, target in self.objects.items():
             if only is not None and name not in only:
                 continue
+            if target.state.level != self.level:
+                target.state.level = self.level
+                target.execute(target.state.update_enabled())
             if target.history is None and target.machine is not None:
                 target.machine.start_view(index, view)
             users = chain(target.state.holders, target.state.writers)
@@ -348,7 +355,9 @@ class Catalog:
     def _snapshot(
         self, objects: Iterable[CatalogObject], remote: dict[bytes, RemoteClient], quota: int | None
     ) -> Iterator[bytes]:
-        header = Header(FORMAT, self._token_base, self._clients, self.participants, remote, quota)
+        header = Header(
+            FORMAT, self._token_base, self._clients, self.participants, remote, quota, self.level
+        )
         return chain([HEADER_TAG + msgpack.encode(header)], *map(snapshot_object, objects))
 
     def begin_restore(self, only: bytes | None = None) -> CatalogReceiver:
@@ -367,6 +376,7 @@ class Catalog:
         self.remote_clients = RemoteClients(header.remote_clients)
         self._token_base, self._clients = header.token_base, header.clients
         self.participants, self.quota_bytes = header.participants, header.quota_bytes
+        self.level = header.level
         self.locks.load(locks)
         previous, self.objects = self.objects, objects
         for name, target in previous.items():

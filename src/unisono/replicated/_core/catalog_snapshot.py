@@ -8,23 +8,21 @@ from typing import Any, Final
 from msgspec import DecodeError, Struct, msgpack
 
 from unisono._base.errors import StorageError, WireError
+from unisono._base.levels import Levels, describe_mismatch
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES
 from unisono.replicated._core.catalog_object import CatalogObject
-from unisono.replicated._core.collection_types import Counter, Queue, Set
 from unisono.replicated._core.command_machine import (
     CommandMachine,
     Loader,
 )
 from unisono.replicated._core.history import History, Step, decode_step
-from unisono.replicated._core.keys.dictionary import Dict
 from unisono.replicated._core.lock_table import Row, decode_rows
 from unisono.replicated._core.object_state import ObjectState
 from unisono.replicated._core.remote_clients import RemoteClient
 from unisono.replicated._core.replicated_object import Replicated
+from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._protocol.configuration import ProcessId
 
-BUILTIN_TYPES: Final[dict[str, type[Replicated]]] = {
-    cls.__name__: cls for cls in (Counter, Dict, Queue, Set)
-}
 FORMAT: Final = 2
 
 # The first byte of each snapshot record.
@@ -45,6 +43,7 @@ class Header(_Format, frozen=True):
     participants: tuple[bytes, ...]
     remote_clients: dict[bytes, RemoteClient] = {}
     quota_bytes: int | None = None
+    level: int = FIRST_LEVEL
 
 
 class CatalogReceiver:
@@ -138,9 +137,10 @@ class _Replay:
 
 def _check_format(found: int) -> None:
     if found != FORMAT:
+        theirs, ours = Levels(found, found), Levels(FORMAT, FORMAT)
+        remedy = "Use the release that wrote it"
         raise StorageError(
-            f"the objects are stored in format {found}, but this release reads format {FORMAT}: "
-            "use the release of Unisono that wrote them"
+            describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
         )
 
 

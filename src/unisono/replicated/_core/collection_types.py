@@ -2,7 +2,7 @@
 
 They are built from commands, just like user-defined types. Their class names, versions and command
 signatures are stored with each object, and their attribute names appear in snapshots; changing any
-of these breaks compatibility.
+of these breaks compatibility. A new command belongs to a new format level: see `builtin_types`.
 """
 
 from collections.abc import AsyncIterator, Iterator, Mapping

@@ -411,7 +411,7 @@ def _format(parameters: Iterable[object]) -> str:
 def _refuse(name: str, *_arguments: object) -> NoReturn:
     raise UsageError(
         f"command {name} is not available in all replicas yet: start the new release everywhere "
-        "first"
+        "first, and for a built-in type run `unisono store raise-level`"
     )
 
 

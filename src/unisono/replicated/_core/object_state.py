@@ -10,6 +10,7 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
+from unisono.replicated._core.builtin_types import describe_commands, list_commands
 from unisono.replicated._core.history import DIGEST_BYTES, Enable, Verdict
 from unisono.replicated._core.memory import Footprint
 from unisono.replicated._core.operations import Vote
@@ -20,6 +21,7 @@ from unisono.replicated._core.program import (
     list_common_commands,
 )
 from unisono.replicated._core.remote_clients import is_remote
+from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import HISTORY_BYTES_MIN, RELEASES_BYTES_MAX
 
 
@@ -33,7 +35,7 @@ class ObjectState(Struct, array_like=True):
     holders: dict[bytes, bytes] = {}
     """The class fingerprint of each client that has the object open, oldest first."""
     enabled: tuple[str, ...] | None = None
-    """The commands that all holders have, or None if that has yet to be determined."""
+    """The commands that may run, or None if that has yet to be determined."""
     writers: list[bytes] = []
     """The clients that have sent commands, and whose departure the object has not seen yet."""
     position: int = 0
@@ -53,6 +55,8 @@ class ObjectState(Struct, array_like=True):
     footprint: Footprint = field(default_factory=Footprint)
     program_bytes: int = 0
     """The size of `program` and of the holders' fingerprints."""
+    level: int = FIRST_LEVEL
+    """The format level, which determines the commands of a built-in type."""
 
     def advance(self) -> int:
         """Return the position of a new step."""
@@ -116,6 +120,7 @@ class ObjectState(Struct, array_like=True):
                 if reason := merged.find_refusal(fingerprint, is_builtin=side.is_builtin):
                     raise UsageError(f"cannot merge with another partition: {reason}")
                 merged.add_holder(client, fingerprint)
+        merged.level = max(self.level, other.level)
         merged.writers = [*dict.fromkeys(self.writers + other.writers)]
         merged.position = merged.verified = max(self.position, other.position) + 1
         return merged
@@ -124,7 +129,10 @@ class ObjectState(Struct, array_like=True):
         """Return a step if the commands that all holders have are no longer the same.
 
         A remote client can hold back a new command, but cannot take one away from the members.
+        A built-in type has the commands of the format level instead, whoever holds it.
         """
+        if self.is_builtin:
+            return self._enable_level()
         if not self.holders:
             return None
         names = {*list_common_commands(self.holders.values())}
@@ -135,6 +143,13 @@ class ObjectState(Struct, array_like=True):
             return None
         self.enabled = common
         return Enable(self.advance(), {name: self.program.commands[name] for name in common})
+
+    def _enable_level(self) -> Enable | None:
+        names = list_commands(self.program.name, self.level)
+        if names == self.enabled:
+            return None
+        self.enabled = names
+        return Enable(self.advance(), describe_commands(self.program.name, self.level))
 
     # -- verification ------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct, msgpack
 
 from unisono.replicated._core.lock_messages import Commands
+from unisono.replicated._levels import FIRST_LEVEL
 
 
 class _Operation(Struct, frozen=True, array_like=True, gc=False):
@@ -107,6 +108,9 @@ class Attach(_OnBehalf, frozen=True, tag=8):
     """Start or resume a remote client's session, and fence its earlier connections."""
 
     pid: int
+    level_max: int = FIRST_LEVEL
+    """The highest format level that the client supports."""
+    release: str = ""
 
 
 class Detach(_OnBehalf, frozen=True, tag=9):

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from unisono.replicated._core.operations import Attach, Detach, Forward
+from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._limits import REMOTE_SESSIONS_MAX
 from unisono.replicated._protocol.log import Entry
 
@@ -40,6 +41,8 @@ class RemoteClient(Struct, array_like=True, gc=False):
     gateway: bytes = b""
     """The member that serves the client, or empty if the client is absent."""
     pid: int = 0
+    level_max: int = FIRST_LEVEL
+    release: str = ""
 
 
 class RemoteClients:
@@ -65,6 +68,7 @@ class RemoteClients:
             return False
         self.attached += not row.gateway
         row.attempt, row.gateway, row.pid = operation.attempt, entry.client, operation.pid
+        row.level_max, row.release = operation.level_max, operation.release
         self.rows[operation.client] = row
         return True
 

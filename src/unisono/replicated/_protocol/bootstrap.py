@@ -25,7 +25,9 @@ from unisono.replicated._protocol.planning import (
 from unisono.replicated._protocol.reconfiguration import can_vote
 
 
-def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -> Plan | Blocked:
+def plan_bootstrap(
+    reports: Reports, proposal: Proposal, level: int, *, is_complete: bool
+) -> Plan | Blocked:
     """Return the first view of a new cluster, or the reason why it cannot start."""
     is_durable = any(report.is_durable for report in reports.values())
     if is_durable and any(report.is_damaged for report in reports.values()):
@@ -62,6 +64,7 @@ def plan_bootstrap(reports: Reports, proposal: Proposal, *, is_complete: bool) -
         is_durable,
         token_base,
         predecessor,
+        level=level,
     )
     if len({voter.id for voter in configuration.voters}) < size or any(
         is_foreign(report, configuration) for report in reports.values()

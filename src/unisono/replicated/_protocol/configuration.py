@@ -5,6 +5,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from unisono.replicated._levels import FIRST_LEVEL
+
 TOKEN_GAP: Final = 2**32
 """How far fencing tokens jump to pass any that lost entries may have granted."""
 
@@ -46,6 +48,8 @@ class Configuration(Struct, frozen=True, array_like=True):
     """The names that an operator has removed, oldest first. They are not promoted automatically."""
     is_unanimous: bool = False
     """Whether a quorum takes all voters. This holds only until a bootstrap has committed."""
+    level: int = FIRST_LEVEL
+    """The format level of the operations that follow, and of the snapshots that include them."""
 
     @property
     def quorum_size(self) -> int:
@@ -77,7 +81,8 @@ def is_quorum(configurations: Iterable[Configuration], members: Collection[bytes
 
 
 class Reconfiguration(NamedTuple):
-    """An operator's request to change the voters, by name."""
+    """An operator's request to change the voters, by name, or to raise the format level."""
 
     add: tuple[str, ...] = ()
     remove: tuple[str, ...] = ()
+    level: int = 0

@@ -8,6 +8,7 @@ reach the store in the same order, several per transaction (group commit).
 from collections.abc import Callable, Iterable, Iterator
 
 from unisono._base.errors import StorageError
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, SnapshotReceiver, StateMachine
 from unisono.replicated._protocol.log import (
@@ -20,6 +21,7 @@ from unisono.replicated._protocol.log import (
     decode_view_record,
 )
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES
+from unisono.replicated._protocol.negotiation import check_level
 from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
 from unisono.replicated._protocol.storage import Contents, InstallSnapshot, Metadata, Transaction
@@ -53,6 +55,8 @@ class LocalState:
         self.writes = WriteQueue(settings)
         self.cluster = b""
         """The ID of the cluster that the log belongs to, or empty if there is none yet."""
+        self.level = NO_LEVEL
+        """The format level that is needed to read the log."""
         self._stored: Metadata | None = None
         self._writing: Metadata | None = None
 
@@ -65,7 +69,7 @@ class LocalState:
         if metadata is None:
             return
         self.view, self.normal_view = metadata.view, metadata.normal_view
-        self.cluster = metadata.cluster
+        self.cluster, self.level = metadata.cluster, metadata.level
         # A store that may be out of date could break promises made under its ID, so it keeps the
         # random ID from __init__ and joins as a new member.
         if not (contents.is_rolled_back or contents.is_copy):
@@ -78,6 +82,8 @@ class LocalState:
         if contents.snapshot is not None:
             yield from self._load_snapshot(contents.snapshot, contents.chunks)
         for entry in contents.entries:
+            if not entry.client:
+                self.check_configuration(decode_view_record(entry.data).configuration)
             self.log.append(entry)
             self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
             self.advance_commit(min(entry.index, metadata.commit))
@@ -85,6 +91,7 @@ class LocalState:
             yield
 
     def _load_snapshot(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> Iterator[None]:
+        self.check_configuration(header.configuration)
         receiver, assembler = self.executor.machine.begin_restore(), RecordAssembler()
         for chunk in chunks:
             self.writes.snapshot_bytes += len(chunk)
@@ -121,15 +128,23 @@ class LocalState:
         """Add an entry, replacing any uncommitted entries from its index onwards.
 
         Raises:
-            StorageError: If that would replace a committed entry.
+            StorageError: If that would replace a committed entry, or the entry starts a view at a
+                format level that this replica does not support.
         """
         if entry.index <= self.commit:
             raise _conflict(self.commit)
+        if not entry.client:
+            configuration = decode_view_record(entry.data).configuration
+            self.check_configuration(configuration)
+            self.cluster, self.level = configuration.cluster, configuration.level
+            self.normal_view = max(self.normal_view, entry.number)
         self.log.append(entry)
         self.writes.append(entry)
-        if not entry.client:
-            self.cluster = decode_view_record(entry.data).configuration.cluster
-            self.normal_view = max(self.normal_view, entry.number)
+
+    def check_configuration(self, configuration: Configuration | None) -> None:
+        """Raise StorageError if part of the log has a format level that this replica lacks."""
+        if configuration is not None:
+            check_level(configuration.level, self._settings.levels, "a part of the log")
 
     def adopt(self, entries: Iterable[Entry]) -> None:
         """Add another replica's entries, and keep the rest of the log unless it conflicts.
@@ -190,6 +205,7 @@ class LocalState:
         self.is_damaged = False
         self.normal_view = max(self.normal_view, header.view)
         self.cluster = header.configuration.cluster if header.configuration else b""
+        self.level = header.configuration.level if header.configuration else NO_LEVEL
         self._restore(header, receiver)
 
     def _restore(self, header: SnapshotHeader, receiver: SnapshotReceiver) -> None:
@@ -203,6 +219,7 @@ class LocalState:
         position = Position(index, self._random_bytes(DIGEST_BYTES))
         self.executor.merge(header, iter(records), position)
         self.log, self.commit, self.normal_view = Log(position), index, self.view
+        self.level = max(self.level, header.configuration.level if header.configuration else 0)
         if self._settings.is_durable:
             header, records = self.executor.snapshot()
             self.writes.replace(header, cut_into_chunks(records, self._tuning.chunk_bytes))
@@ -260,6 +277,8 @@ class LocalState:
             self.normal_view,
             self.log.head,
             self.commit,
+            self.level,
+            self._settings.release,
         )
         return Transaction(self._writing, self.writes.take())
 

@@ -1,7 +1,8 @@
 """The messages that replicas multicast to their group, named as in Viewstamped Replication.
 
 Each message is a MessagePack array whose first element is its tag. The tags include the protocol
-version, so replicas of different versions drop each other's messages.
+version, so replicas of different versions drop each other's messages. That splits the cluster, so a
+release should instead enable new messages and fields from a new format level (`negotiation`).
 """
 
 from enum import IntEnum
@@ -10,22 +11,30 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from unisono._base.errors import WireError
+from unisono._base.levels import Levels
 from unisono._base.limits import NODES_MAX
 from unisono.replicated._protocol.configuration import Configuration, ProcessId
 from unisono.replicated._protocol.log import Position, ViewRecord
 
-PROTOCOL_VERSION: Final = 1
+PROTOCOL_VERSION: Final = 2
 ID_BYTES: Final = 8
 """The size of client, view and transfer IDs."""
 MEMBER_ID_BYTES: Final = 16
 """The size of member and cluster IDs."""
-_TAG: Final = 16 * PROTOCOL_VERSION
+_TAGS_PER_VERSION: Final = 16
+_TAG: Final = _TAGS_PER_VERSION * PROTOCOL_VERSION
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
 
 
 class _Message(Struct, frozen=True, array_like=True):
     pass
+
+
+class _Tagged(Struct, array_like=True):
+    """The start of a message of any version."""
+
+    tag: Annotated[int, Meta(ge=_TAGS_PER_VERSION, lt=1 << 16)]
 
 
 class Request(_Message, tag=_TAG, frozen=True):
@@ -74,6 +83,9 @@ class DoViewChange(_Message, tag=_TAG + 3, frozen=True):
     """Whether the replica has lost the log that `head` describes."""
     has_caught_up: bool
     """Whether it has just fetched the committed entries in order to join."""
+    levels: Levels
+    """The format levels that the replica supports."""
+    release: str
 
 
 class StartView(_Message, tag=_TAG + 4, frozen=True):
@@ -153,3 +165,12 @@ def decode_message(data: bytes | memoryview) -> Message:
     except (DecodeError, UnicodeError, RecursionError) as error:
         raise WireError(f"invalid replication message of {len(data)} bytes: {error}") from error
     return message
+
+
+def find_foreign_version(data: bytes | memoryview) -> int | None:
+    """Return the protocol version of a message that `decode_message` rejects, if it is another."""
+    try:
+        version = msgpack.decode(data, type=_Tagged).tag // _TAGS_PER_VERSION
+    except (DecodeError, UnicodeError, RecursionError):
+        return None
+    return None if version == PROTOCOL_VERSION else version

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
+from unisono._base.levels import Levels, describe_mismatch
 from unisono.replicated._protocol.active_view import ActiveView
 from unisono.replicated._protocol.catch_up import CatchUp
 from unisono.replicated._protocol.client import Client
@@ -20,6 +21,7 @@ from unisono.replicated._protocol.log import ViewRecord, make_entry
 from unisono.replicated._protocol.messages import (
     ID_BYTES,
     MEMBER_ID_BYTES,
+    PROTOCOL_VERSION,
     DoViewChange,
     GetState,
     Message,
@@ -32,7 +34,9 @@ from unisono.replicated._protocol.messages import (
     StartViewChange,
     decode_message,
     encode_message,
+    find_foreign_version,
 )
+from unisono.replicated._protocol.negotiation import find_incompatible
 from unisono.replicated._protocol.planning import Blocked, Proposal
 from unisono.replicated._protocol.settings import ReplicaSettings
 from unisono.replicated._protocol.storage import Transaction
@@ -49,7 +53,13 @@ class Established(NamedTuple):
     warning: str
 
 
-Event: TypeAlias = Established | Blocked
+class Mismatch(NamedTuple):
+    """An event: another replica is left out because of its version."""
+
+    reason: str
+
+
+Event: TypeAlias = Established | Blocked | Mismatch
 
 
 class ReplicaCore:
@@ -75,9 +85,11 @@ class ReplicaCore:
         self.is_suspended = False
         """Whether the replica has withdrawn until its disk catches up."""
         self.reconfiguration: Reconfiguration | None = None
-        """The change of voters to make in any view that this replica starts."""
+        """The change of voters or of the level to make in any view that this replica starts."""
         self.peers: dict[ProcessId, DoViewChange] = {}
         """The latest report of each process in the group. It is kept only to inform operators."""
+        self.mismatches: dict[ProcessId, str] = {}
+        """Why each process in the group that has an incompatible version is left out."""
         self._tuning = settings.tuning
         self._random_bytes = random_bytes
         self._wall_time_ns = wall_time_ns
@@ -110,6 +122,7 @@ class ReplicaCore:
         self._me, self._members = me, frozenset(members)
         self._unresponsive &= self._members
         self.peers = {key: each for key, each in self.peers.items() if key in self._members}
+        self.mismatches = {key: why for key, why in self.mismatches.items() if key in self._members}
         self._donations.on_members(self._members)
         if (fetch := self._catch_up.fetch) and fetch.donor not in self._members:
             self._catch_up.end_fetch()
@@ -150,12 +163,28 @@ class ReplicaCore:
             message = decode_message(data)
         except WireError:
             self.counters["malformed_messages"] += 1
+            self._check_protocol(data, sender)
             return
         if type(message) is Request:
             self._on_request(message, sender, is_safe=is_safe)
         elif sender in self._members:
             self._unresponsive.discard(sender)
             self._dispatch(message, sender)
+
+    def _check_protocol(self, data: bytes | memoryview, sender: ProcessId) -> None:
+        """Stop waiting for a process that speaks another version of the protocol."""
+        if sender in self._members and (version := find_foreign_version(data)):
+            peer = f"process {sender[1]} on node {sender[0]}"
+            theirs, ours = Levels(version, version), Levels(PROTOCOL_VERSION, PROTOCOL_VERSION)
+            reason = describe_mismatch("replication protocol", peer, theirs=theirs, ours=ours)
+            self._report_mismatch(sender, reason)
+            self._unresponsive.add(sender)
+            self._try_to_start_view()
+
+    def _report_mismatch(self, process: ProcessId, reason: str) -> None:
+        if process not in self.mismatches:
+            self.mismatches[process] = reason
+            self.events.append(Mismatch(reason))
 
     def _dispatch(self, message: Message, sender: ProcessId) -> None:
         match message:
@@ -318,12 +347,14 @@ class ReplicaCore:
             configurations=state.configurations,
             is_damaged=state.is_damaged,
             has_caught_up=self._catch_up.is_done,
+            levels=settings.levels,
+            release=settings.release,
         )
 
     def _try_to_start_view(self) -> None:
         """Decide once every responsive member has reported. Only the primary's decision counts."""
         view_change = self._view_change
-        if view_change is None or view_change.has_decided:
+        if view_change is None or view_change.has_decided or not view_change.reports:
             return
         if view_change.members - view_change.reports.keys() - self._unresponsive:
             return
@@ -337,9 +368,17 @@ class ReplicaCore:
                 self.blocked = decision
                 self.events.append(decision)
             return
+        self._refuse_incompatible(view_change, decision.record.configuration.level)
         view_change.has_decided, self.blocked, self._stalled_ticks = True, None, 0
         if view_change.primary == self._me:
             self._outbox.append(decision)
+
+    def _refuse_incompatible(self, view_change: ViewChange, level: int) -> None:
+        """Stop if this replica lacks `level`, since it could garble the view record as primary."""
+        for process, reason in find_incompatible(view_change.reports, level).items():
+            if process == self._me:
+                raise StorageError(reason)
+            self._report_mismatch(process, reason)
 
     def _on_start_view(self, start: StartView, sender: ProcessId) -> None:
         view_change = self._view_change

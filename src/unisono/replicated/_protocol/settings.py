@@ -3,7 +3,10 @@
 from dataclasses import dataclass
 from typing import Final
 
+from unisono._base.levels import Levels
 from unisono._base.limits import KIB, MIB
+from unisono._base.version import VERSION
+from unisono.replicated._levels import FIRST_LEVEL
 
 TICK_SECONDS: Final = 0.1
 """The interval between calls to `ReplicaCore.tick`.
@@ -11,6 +14,7 @@ TICK_SECONDS: Final = 0.1
 Timeouts count ticks rather than read a clock, so a process that was suspended does not blame its
 peers for the pause. They affect only liveness.
 """
+_FIRST_LEVEL_ONLY: Final = Levels(FIRST_LEVEL, FIRST_LEVEL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,3 +64,6 @@ class ReplicaSettings:
     has_safe_delivery: bool = False
     """Whether the group implements safe delivery and flags transitional messages."""
     tuning: Tuning = Tuning()  # immutable
+    levels: Levels = _FIRST_LEVEL_ONLY
+    """The format levels of the state machine. One that has its own versioning keeps the default."""
+    release: str = VERSION

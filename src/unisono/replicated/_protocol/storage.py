@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from unisono.replicated._levels import FIRST_LEVEL
 from unisono.replicated._protocol.log import Entry, Position
 from unisono.replicated._protocol.snapshot import SnapshotHeader
 
@@ -31,6 +32,10 @@ class Metadata(Struct, frozen=True, array_like=True):
     head: Position
     commit: int
     """An index that is known to be committed. Later entries may be committed too."""
+    level: int = FIRST_LEVEL
+    """The format level of the last view in the log, even if that is not committed."""
+    release: str = ""
+    """The release that wrote the transaction, for error messages."""
 
 
 class AppendEntries(NamedTuple):

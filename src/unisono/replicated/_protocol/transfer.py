@@ -232,6 +232,7 @@ class Fetch:
 
     def _begin_snapshot(self, header: SnapshotHeader) -> None:
         state = self._state
+        state.check_configuration(header.configuration)
         state.execute_all()
         self._header, self.has_snapshot = header, True
         is_covered = state.is_damaged or state.executor.is_covered_by(header, needs_proof=True)

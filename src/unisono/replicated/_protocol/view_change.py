@@ -20,6 +20,7 @@ from unisono.replicated._protocol.configuration import (
 )
 from unisono.replicated._protocol.log import Participant, ViewRecord
 from unisono.replicated._protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
+from unisono.replicated._protocol.negotiation import choose_level, find_incompatible, raise_level
 from unisono.replicated._protocol.planning import (
     NO_INTACT_LOG,
     Blocked,
@@ -63,14 +64,21 @@ class ViewChange:
         }
         reports = {key: self.reports[key] for key in sorted(self.reports.keys() - rejected.keys())}
         is_complete = self.members <= self.reports.keys()
+        level = choose_level(reports, is_mergeable=is_mergeable)
         if is_mergeable:
-            plan = _plan_merge(reports)
+            plan = _plan_merge(reports, level)
         else:
-            plan = _plan(reports, proposal, join_entries_max, is_complete=is_complete)
+            plan = _plan(reports, proposal, join_entries_max, level, is_complete=is_complete)
         if isinstance(plan, Blocked):
-            return plan
+            reasons = plan.reason, *find_incompatible(reports, level).values()
+            return plan._replace(reason="; ".join(reasons))
+        rejected |= find_incompatible(reports, plan.configuration.level)
         if not is_mergeable:
             rejected |= find_rejected(reports, plan.configuration)
+        configuration = plan.configuration
+        if is_complete:
+            admitted = [report for process, report in reports.items() if process not in rejected]
+            configuration = raise_level(configuration, admitted, proposal.request)
         position, commit = reports[plan.donor].head, reports[plan.donor].commit
         participants = tuple(
             Participant(
@@ -84,7 +92,7 @@ class ViewChange:
         )
         lagging = tuple(sorted(self.members - plan.participants.keys() - rejected.keys()))
         record = ViewRecord(
-            self.number, plan.configuration, participants, lagging, plan.is_forced, plan.outgoing
+            self.number, configuration, participants, lagging, plan.is_forced, plan.outgoing
         )
         is_safe = all(report.has_safe_delivery for report in plan.participants.values())
         return StartView(
@@ -100,9 +108,9 @@ class ViewChange:
 
 
 def _plan(
-    reports: Reports, proposal: Proposal, join_entries_max: int, *, is_complete: bool
+    reports: Reports, proposal: Proposal, join_entries_max: int, level: int, *, is_complete: bool
 ) -> Plan | Blocked:
-    """Continue a cluster that is present, or else bootstrap one if none has a history."""
+    """Continue a cluster that is present, or bootstrap one at `level` if none has a history."""
     blocked = None
     for cluster in _list_clusters(reports):
         plan = _plan_cluster(reports, cluster, proposal, join_entries_max, is_complete=is_complete)
@@ -112,7 +120,14 @@ def _plan(
             return plan
         if any(each.cluster == cluster and has_history(each) for each in reports.values()):
             blocked = blocked or plan
-    return blocked or plan_bootstrap(reports, proposal, is_complete=is_complete)
+    return blocked or plan_bootstrap(
+        _select_compatible(reports, level), proposal, level, is_complete=is_complete
+    )
+
+
+def _select_compatible(reports: Reports, level: int) -> Reports:
+    incompatible = find_incompatible(reports, level)
+    return {process: report for process, report in reports.items() if process not in incompatible}
 
 
 def _list_clusters(reports: Reports) -> list[bytes]:
@@ -137,7 +152,10 @@ def _plan_cluster(
 ) -> Plan | Blocked:
     """Continue one cluster from its most recent log, with a quorum or else with a refill."""
     known = [each for each in reports.values() if each.cluster == cluster and each.configurations]
-    rejected = find_rejected(reports, max(known, key=rank).configurations[-1]) if known else {}
+    if not known:
+        return NO_INTACT_LOG
+    latest = max(known, key=rank).configurations[-1]
+    rejected = find_rejected(reports, latest) | find_incompatible(reports, latest.level)
     members = {process: report for process, report in reports.items() if process not in rejected}
     donor = find_donor({process: each for process, each in members.items() if each in known})
     if donor is None:
@@ -215,8 +233,9 @@ def _explain_missing_quorum(
     return Blocked(reason, max(needed - present, 0))
 
 
-def _plan_merge(reports: Reports) -> Plan | Blocked:
-    """Plan a view in which all replicas that responded are the voters."""
+def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
+    """Plan a view in which all replicas that responded and support `level` are the voters."""
+    reports = _select_compatible(reports, level)
     donor = find_donor(reports)
     if donor is None:
         return NO_INTACT_LOG
@@ -232,5 +251,5 @@ def _plan_merge(reports: Reports) -> Plan | Blocked:
         for report in reports.values()
         if can_vote(report, is_durable=is_durable)
     )
-    configuration = Configuration(MERGEABLE_CLUSTER, voters, size, size, is_durable, 0)
+    configuration = Configuration(MERGEABLE_CLUSTER, voters, size, size, is_durable, 0, level=level)
     return Plan(donor, reports, configuration, is_forced=True)

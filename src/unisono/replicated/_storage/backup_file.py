@@ -23,6 +23,7 @@ from unisono.replicated._storage.records import (
     check_version,
     cut_into_batches,
     decode_entries,
+    refuse_later_level,
 )
 
 MAGIC: Final = b"Unisono backup\n\0"
@@ -80,6 +81,7 @@ def read_backup_file(path: Path, progress: Progress) -> dict[bytes, Contents]:
         for kind, payload in _read_frames(file, path, progress):
             if kind == _Kind.LOG:
                 name, metadata, snapshot = _decode_log(payload)
+                refuse_later_level(metadata, path)
                 chunks, entries = [], []
                 logs[name] = Contents(metadata, snapshot, chunks, entries)
             elif kind == _Kind.CHUNK:

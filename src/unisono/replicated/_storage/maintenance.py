@@ -13,8 +13,10 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from unisono._base.errors import StorageError
+from unisono._base.version import VERSION
 from unisono._linux.atomic_file import sync_directory, write_atomically
 from unisono._os.entropy import random_bytes
+from unisono.replicated._levels import NO_LEVEL
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.executor import Executor, StateMachine
 from unisono.replicated._protocol.log import ORIGIN, ViewRecord, decode_view_record
@@ -267,7 +269,8 @@ def _describe(contents: Contents, member: bytes) -> Metadata:
     base = contents.snapshot.position if contents.snapshot else ORIGIN
     head = entries[-1].position if entries else base
     cluster = configuration.cluster if configuration else b""
-    return Metadata(member, b"", cluster, number, number, head, head.index)
+    level = configuration.level if configuration else NO_LEVEL
+    return Metadata(member, b"", cluster, number, number, head, head.index, level, VERSION)
 
 
 def _list_changes(contents: Contents) -> list[Change]:

@@ -6,6 +6,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB
+from unisono._base.version import VERSION
 
 SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _SCHEMA_FRAGMENT: Final = b"copy INTEGER, lineage INTEGER, saved BLOB"
@@ -28,9 +29,8 @@ def refuse_object_file(path: Path) -> None:
             start += read_start(path.with_name(f"{path.name}-wal"), _SEARCHED_BYTES)
     if _SCHEMA_FRAGMENT in start:
         raise StorageError(
-            f"{path} is an object file from an earlier release, which this release cannot read. It "
-            "is unchanged. To migrate, open the object with that release (`file=`) and save its "
-            "contents, for example with `pickle.dump(dict(await obj.latest()), out)`. Then start "
-            "this release with an empty data directory and write them back, for example with "
-            "`await obj.update(pickle.load(saved))`"
+            f"{path} is an object file from an earlier release (0.1.0), which release {VERSION} "
+            "cannot read. It is unchanged. To migrate, save the object's contents with the earlier "
+            "release (`file=`), and write them into an empty data directory with this one, as "
+            'described under "Migrate object files" in the manual'
         )

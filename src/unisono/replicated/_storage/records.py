@@ -11,13 +11,16 @@ from zlib import crc32
 from msgspec import Struct, msgpack
 
 from unisono._base.errors import StorageError
+from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
+from unisono.replicated._levels import LEVELS
 from unisono.replicated._protocol.log import ENTRY_OVERHEAD_BYTES, Entry
+from unisono.replicated._protocol.negotiation import check_level
 from unisono.replicated._protocol.snapshot import SnapshotHeader
 from unisono.replicated._protocol.storage import Metadata
 
 FORMAT_VERSION: Final = 2
-"""It also covers the operations in the log, which an incompatible release would misread."""
+"""The version of the database, the witness and backups. `Metadata.level` covers what they hold."""
 BATCH_BYTES: Final = MIB
 """The size at which a batch of entries is closed."""
 STORE_ID_BYTES: Final = 16
@@ -99,7 +102,8 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
     """Return the latest intact manifest among sealed copies, which may have trailing bytes.
 
     Raises:
-        StorageError: If an intact copy has another format version.
+        StorageError: If an intact copy has another format version, or the latest one has a format
+            level of a later release. The witness reveals that before SQLite touches any file.
     """
     start = _UINT32.size + _ENVELOPE.size
     manifests = []
@@ -109,15 +113,25 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
             if _UINT32.unpack_from(data) == (crc32(data[_UINT32.size : start + length]),):
                 check_version(version, path)
                 manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
-    return max(manifests, key=lambda manifest: manifest.sequence, default=None)
+    latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
+    if latest is not None and latest.metadata is not None:
+        refuse_later_level(latest.metadata, path)
+    return latest
+
+
+def refuse_later_level(metadata: Metadata, path: Path) -> None:
+    """Raise StorageError if a log has a format level that only later releases support."""
+    if metadata.level > LEVELS.high:
+        check_level(metadata.level, LEVELS, path, metadata.release)
 
 
 def check_version(version: int, path: Path) -> None:
     """Raise StorageError unless this release can read the given format version."""
     if version != FORMAT_VERSION:
+        theirs, ours = Levels(version, version), Levels(FORMAT_VERSION, FORMAT_VERSION)
+        remedy = "It is unchanged. Use the release that wrote it"
         raise StorageError(
-            f"{path} has format version {version}, but this release supports only version "
-            f"{FORMAT_VERSION}: use the release that wrote it"
+            describe_mismatch("storage format", str(path), theirs=theirs, ours=ours, remedy=remedy)
         )
 
 

@@ -1,0 +1,219 @@
+"""Record the formats of replicated objects in `golden`, one set of files per format level.
+
+Usage: python -m tests.replicated.formats.recorder [--unreleased]
+
+This creates the files of a new level. With --unreleased it also rewrites those of the current
+level, which is right only as long as no release has used it.
+"""
+
+import asyncio
+import lzma
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from hashlib import sha256
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from unittest.mock import patch
+from uuid import UUID
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+import unisono
+from tests.ais.wire.formats import describe
+from tests.client.remote.simulation import Members
+from tests.client.remote.test_fuzzing import Fuzzer
+from unisono._client.remote import wire
+from unisono.replicated import Counter, Dict, Put, Queue, Set, StoreStatus
+from unisono.replicated._admin import socket_protocol
+from unisono.replicated._aio import driver, envelope
+from unisono.replicated._core import catalog_snapshot, operations, results
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES, describe_commands
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._core.history import Step
+from unisono.replicated._core.key_encoding import encode_key
+from unisono.replicated._core.lock_table import Row
+from unisono.replicated._core.object_state import ObjectState
+from unisono.replicated._core.plain_values import encode_plain
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._protocol import messages, read_index
+from unisono.replicated._protocol.log import Entry, decode_view_record
+from unisono.replicated._protocol.snapshot import SnapshotHeader
+from unisono.replicated._protocol.transfer import Trailer
+from unisono.replicated._storage import database, records
+from unisono.replicated._storage.maintenance import read_logs
+from unisono.testing import Cluster
+
+GOLDEN = Path(__file__).with_name("golden")
+STEPS = 1_000
+DIGESTS = 25
+KEYS = [None, True, -1, 2**70, 1.0, 0.5, "é", b"\0", (1, ("a",)), UUID(int=1), date(2020, 1, 2)]
+VALUES = [
+    *KEYS,
+    *("\ud800", [[], {}], {(1, 2): {"a": (3,)}}, Decimal("1.50e3"), timedelta(-1, 2, 3)),
+    *(time(1, 2, 3, 4), datetime(2020, 1, 2, 3, 4, 5, 6, UTC)),
+]
+CONTENTS = {"dict": {"key": [1, "two"]}, "set": ["member"], "queue": [b"item"], "counter": 5}
+
+
+def describe_layouts() -> list[str]:
+    """Return the version numbers, and the fields of everything that is sent or stored."""
+    versions = (
+        f"replication protocol {messages.PROTOCOL_VERSION}, client protocol {wire.VERSION}, "
+        f"admin protocol {socket_protocol.VERSIONS}, storage format {records.FORMAT_VERSION}, "
+        f"snapshot layout {catalog_snapshot.FORMAT}"
+    )
+    layouts = describe(
+        *(messages.Message, Trailer, read_index.CheckView, read_index.ViewOk),
+        *(wire.FromClient, wire.FromMember, socket_protocol.Request, StoreStatus),
+        *(operations.Operation, operations.ClientOperation, operations.SetQuota),
+        *(operations.AtQuota, catalog_snapshot.Header, ObjectState, Step, Row),
+        *(records.Manifest, SnapshotHeader),
+    )
+    return [versions, *database.SCHEMA, *layouts]
+
+
+def describe_encodings(level: int) -> list[str]:
+    """Return what must stay the same for as long as `level` is supported."""
+    fingerprints = [
+        f"{name} version {cls._version}: {command}({', '.join(map(str, parameters))})"
+        for name, cls in BUILTIN_TYPES.items()
+        for command, parameters in describe_commands(name, level).items()
+    ]
+    return [
+        *fingerprints,
+        *(f"key {encode_key(key)!a}" for key in KEYS),
+        *(f"value {encode_plain(value).hex()}" for value in VALUES),
+        f"envelope {envelope.wrap(b'message', (1, 2)).hex()}",
+    ]
+
+
+@contextmanager
+def without_error_texts() -> Iterator[None]:
+    """Keep the wording of exceptions, which affects no execution, out of snapshots."""
+    pack = results._pack
+
+    def pack_type(result: Any) -> list[Any]:
+        return (
+            [type(result.error).__name__, []] if type(result) is results.Failure else pack(result)
+        )
+
+    with patch.object(results, "_pack", pack_type):
+        yield
+
+
+def execute(log: Sequence[Entry]) -> tuple[list[str], list[bytes]]:
+    """Return digests of the state at regular intervals, and the final snapshot."""
+    catalog, digests = Catalog(), []
+    with without_error_texts():
+        for entry in log:
+            if entry.client:
+                catalog.apply(entry)
+            else:
+                catalog.start_view(entry.index, decode_view_record(entry.data))
+            if not entry.index % (len(log) // DIGESTS):
+                digest = sha256(b"".join(catalog.snapshot())).hexdigest()[:16]
+                digests.append(f"{entry.index}: {digest}, {catalog.used_bytes} bytes")
+        return digests, [*catalog.snapshot()]
+
+
+def generate_log() -> list[Entry]:
+    """Return random operations on all types and on the lock table, valid or not."""
+    log: list[Entry] = []
+    apply, start_view = Catalog.apply, Catalog.start_view
+
+    def record_entry(catalog: Catalog, entry: Entry) -> None:
+        log.append(entry)
+        apply(catalog, entry)
+
+    def record_view(catalog: Catalog, index: int, view: Any) -> None:
+        configuration = replace(view.configuration, level=LEVELS.high)
+        view = replace(view, configuration=configuration)
+        log.append(Entry(index, b"", b"", index, (0, 0), msgpack.encode(view)))
+        start_view(catalog, index, view)
+
+    with patch.multiple(Catalog, apply=record_entry, start_view=record_view):
+        fuzzer = Fuzzer(1)
+        for _ in range(STEPS):
+            fuzzer.step()
+    return log
+
+
+async def _use_keys(keys: Dict) -> None:
+    """Do what random operations rarely achieve."""
+    await keys.set("expires", 1, ttl=1)
+    await keys.set("stays", 2, ttl=100)
+    await keys.setdefault("count", 3)
+    await keys.increment("count")
+    await keys.transaction(require={"new": 0}, put={"new": Put(4, ttl=100)}, delete=["stays"])
+    await keys.transaction(require={"new": 0}, put={"refused": 5})
+
+
+async def _use_cluster(members: Members, backup: Path) -> None:
+    members.start()
+    await members.wait_until_synced()
+    members.kill(3)
+    async with unisono.client(members.addresses[0]) as client, client.lock("lock"):
+        await (await client.replicated("dict", Dict)).update(CONTENTS["dict"])
+        await (await client.replicated("set", Set)).add("member")
+        await (await client.replicated("queue", Queue)).put(b"item")
+        async with client.replicated("counter", Counter) as counter:
+            await counter.add(5)
+            await counter.latest()
+        await _use_keys(await client.replicated("keys", Dict))
+        members.start(3)
+        await asyncio.sleep(3)
+    await members.nodes[1].store.backup(backup)
+
+
+def collect_samples() -> dict[str, Any]:
+    """Return one message of each type that a cluster sends, its files, and two executed logs."""
+    cluster = Cluster(3)
+    with (
+        TemporaryDirectory() as name,
+        patch.object(driver, "wrap", wraps=driver.wrap) as wrap,
+        patch.object(wire, "_encode", wraps=wire._encode) as encode,
+    ):
+        root = Path(name)
+        cluster.run(_use_cluster(Members(cluster, directory=root), root / "backup"))
+        files = {path.name: path.read_bytes() for path in (root / "1").glob("main.*")}
+        files["backup"] = (root / "backup").read_bytes()
+        (contents,) = read_logs(root / "backup").values()
+    multicast = {type(messages.decode_message(c.args[0])): c.args[0] for c in wrap.call_args_list}
+    frames = {type(call.args[0]): wire.encode_frame(call.args[0]) for call in encode.call_args_list}
+    return {
+        "messages": [*multicast.values()],
+        "frames": [*frames.values()],
+        "files": files,
+        "histories": [(log, *execute(log)) for log in ([*contents.entries], generate_log())],
+    }
+
+
+def record_samples() -> bytes:
+    return lzma.compress(msgpack.encode(collect_samples()))
+
+
+def read_samples(level: int) -> dict[str, Any]:
+    return msgpack.decode(lzma.decompress((GOLDEN / f"samples-{level}.xz").read_bytes()))
+
+
+def main() -> None:
+    level = LEVELS.high
+    files = {
+        f"layouts-{level}.txt": "\n".join([*describe_layouts(), ""]).encode(),
+        f"encodings-{level}.txt": "\n".join([*describe_encodings(level), ""]).encode(),
+        f"samples-{level}.xz": record_samples(),
+    }
+    GOLDEN.mkdir(exist_ok=True)
+    for name, data in files.items():
+        if sys.argv[1:] == ["--unreleased"] or not (GOLDEN / name).exists():
+            (GOLDEN / name).write_bytes(data)
+            print(f"{name}: written")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,93 @@
+"""Tests that no format changes without a new format level."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import convert, msgpack
+
+from tests.replicated.formats import recorder
+from tests.replicated.formats.recorder import CONTENTS, GOLDEN
+from unisono import replicated
+from unisono._client.remote import wire
+from unisono.replicated._core.builtin_types import BUILTIN_TYPES, list_commands
+from unisono.replicated._core.catalog import Catalog
+from unisono.replicated._core.program import find_commands
+from unisono.replicated._levels import LEVELS
+from unisono.replicated._protocol.log import Entry, decode_view_record
+from unisono.replicated._protocol.messages import decode_message, encode_message
+from unisono.replicated._storage.backup_file import read_backup_file, write_backup_file
+from unisono.replicated._storage.records import find_latest, seal
+
+ADVICE = (
+    "a format has changed: enable the change from a new level (see unisono.replicated._levels), "
+    "and record that with `python -m tests.replicated.formats.recorder`. Add --unreleased if no "
+    "release has used the current level"
+)
+SUPPORTED = range(LEVELS.low, LEVELS.high + 1)
+
+
+@pytest.fixture(scope="module", params=SUPPORTED)
+def samples(request: pytest.FixtureRequest) -> dict[str, Any]:
+    return recorder.read_samples(request.param)
+
+
+def test_layouts_are_unchanged() -> None:
+    recorded = (GOLDEN / f"layouts-{LEVELS.high}.txt").read_text().splitlines()
+    assert recorder.describe_layouts() == recorded, ADVICE
+
+
+@pytest.mark.parametrize("level", SUPPORTED)
+def test_values_and_signatures_are_unchanged(level: int) -> None:
+    recorded = (GOLDEN / f"encodings-{level}.txt").read_text().splitlines()
+    assert recorder.describe_encodings(level) == recorded, ADVICE
+
+
+def test_every_builtin_command_belongs_to_a_level() -> None:
+    for name, cls in BUILTIN_TYPES.items():
+        assert tuple(find_commands(cls)) == list_commands(name, LEVELS.high), ADVICE
+
+
+def test_recorded_log_leads_to_the_recorded_state(samples: dict[str, Any]) -> None:
+    for log, digests, snapshot in samples["histories"]:
+        assert recorder.execute(convert(log, list[Entry])) == (digests, snapshot), ADVICE
+
+
+def test_recorded_snapshot_is_restored(samples: dict[str, Any]) -> None:
+    for *_, snapshot in samples["histories"]:
+        catalog = Catalog()
+        receiver = catalog.begin_restore()
+        for record in snapshot:
+            receiver.add(record)
+        receiver.finish()
+        with recorder.without_error_texts():
+            assert [*catalog.snapshot()] == snapshot, ADVICE
+
+
+def test_recorded_messages_are_encoded_as_before(samples: dict[str, Any]) -> None:
+    for data in samples["messages"]:
+        assert encode_message(decode_message(data)) == data, ADVICE
+    for frame in samples["frames"]:
+        message = msgpack.decode(frame[wire.LENGTH_BYTES :], type=wire.FromClient | wire.FromMember)
+        assert wire.encode_frame(message) == frame, ADVICE
+
+
+def test_recorded_files_are_read_and_encoded_as_before(
+    samples: dict[str, Any], tmp_path: Path
+) -> None:
+    files, backup = samples["files"], tmp_path / "backup"
+    for name, data in files.items():
+        (tmp_path / name).write_bytes(data)
+    for path in (tmp_path, backup):
+        assert replicated.inspect_store(path).problems == (), ADVICE
+        assert {name: replicated.read_object(path, name) for name in CONTENTS} == CONTENTS, ADVICE
+    manifest = find_latest([files["main.witness"]], tmp_path)
+    assert manifest is not None
+    assert files["main.witness"].startswith(seal(manifest)), ADVICE
+    logs = read_backup_file(backup, lambda *_: None)
+    write_backup_file(backup, logs, lambda *_: None)
+    assert backup.read_bytes() == files["backup"], ADVICE
+    # Every replica encodes a view record for itself, and their hash chains must agree.
+    views = [each.data for log in logs.values() for each in log.entries if not each.client]
+    assert views
+    assert [msgpack.encode(decode_view_record(each)) for each in views] == views, ADVICE

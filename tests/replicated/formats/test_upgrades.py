@@ -1,0 +1,219 @@
+"""Upgrades and rollbacks under load, with a next release that also supports format level 2."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import unisono
+from tests.client.remote.simulation import Members
+from tests.replicated.admin.fleet import Fleet, simulate
+from unisono import ClusterError, CsError, StorageError, UsageError, replicated
+from unisono._base.levels import Levels
+from unisono._client.remote import session
+from unisono.replicated import Counter, Dict
+from unisono.replicated._admin import offline
+from unisono.replicated._admin.voters import propose
+from unisono.replicated._aio import member
+from unisono.replicated._protocol.configuration import Reconfiguration
+from unisono.replicated._protocol.settings import ReplicaSettings
+from unisono.replicated._storage import records
+from unisono.testing import Cluster
+
+OLD, NEXT, LATER = "1.0", "2.0", "3.0"
+LEVELS = {OLD: Levels(1, 1), NEXT: Levels(1, 2), LATER: Levels(2, 3)}
+PAUSE = 0.1
+
+Install = Callable[[str], None]
+
+
+@pytest.fixture
+def install(monkeypatch: pytest.MonkeyPatch) -> Install:
+    """Return a function that sets the release of the members and clients that start next."""
+
+    def set_release(release: str) -> None:
+        for module in (member, offline, records, session):
+            monkeypatch.setattr(module, "LEVELS", LEVELS[release])
+        monkeypatch.setattr(session, "VERSION", release)
+        monkeypatch.setattr(
+            member,
+            "ReplicaSettings",
+            lambda *arguments, **options: ReplicaSettings(*arguments, **options, release=release),
+        )
+
+    set_release(OLD)
+    return set_release
+
+
+async def restart(fleet: Fleet, *numbers: int) -> None:
+    for number in numbers:
+        await fleet.stop(number)
+        await fleet.start(number)
+    await fleet.check()
+
+
+async def versions(fleet: Fleet, number: int) -> tuple[int, list[str]]:
+    status = await fleet[number].status()
+    return status.level, [each.release for each in status.members]
+
+
+def read_files(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+async def expect_refusal(cluster: Cluster, number: int, data_dir: Path | None, text: str) -> None:
+    with pytest.raises(StorageError, match=text):
+        async with unisono.connect(cluster.process(number), data_dir=data_dir, voters=3) as node:
+            await node.replicated("orders", Dict)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_durable", [pytest.param(False, marks=pytest.mark.slow), True])
+def test_members_roll_back_until_the_level_is_raised(
+    install: Install, tmp_path: Path, is_durable: bool
+) -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        for release in (NEXT, OLD, NEXT):
+            install(release)
+            await restart(fleet, 1, 2, 3)
+            assert await versions(fleet, 1) == (1, [release] * 3)
+        assert (await fleet[2].raise_level()).level == 2
+        assert (await fleet[3].raise_level()).level == 2
+        await restart(fleet, 3)
+        assert await versions(fleet, 3) == (2, [NEXT] * 3)
+
+    simulate(3, scenario, data_dir=lambda n: tmp_path / str(n) if is_durable else None, pause=PAUSE)
+
+
+def test_level_waits_for_old_and_absent_voters(install: Install) -> None:
+    async def scenario(_: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        install(NEXT)
+        await restart(fleet, 1, 2)
+        with pytest.raises(UsageError, match=r"from 1 to 2: node3 runs release 1\.0"):
+            await fleet[1].raise_level()
+        await fleet.stop(3)
+        await fleet.wait_for_writes()
+        with pytest.raises(UsageError, match="node3 is not running"):
+            await fleet[1].raise_level()
+        assert await versions(fleet, 1) == (1, [NEXT, NEXT, ""])
+        await fleet[1].remove_member("node3")
+        assert (await fleet[1].raise_level()).level == 2
+        await fleet.check()
+
+    simulate(3, scenario, pause=PAUSE)
+
+
+def test_old_release_is_refused_while_the_others_keep_writing(
+    install: Install, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        install(NEXT)
+        await fleet.start(1, 2, 3)
+        assert await versions(fleet, 1) == (2, [NEXT] * 3)
+        await fleet[1].backup(tmp_path / "backup")
+        await fleet.stop(3)
+        install(OLD)
+        files = read_files(tmp_path / "3")
+        by_file = r"\(release [\w.]+\) uses format level 2, but this process .* supports level 1"
+        await expect_refusal(cluster, 3, tmp_path / "3", by_file)
+        with pytest.raises(StorageError, match=by_file):
+            replicated.force_new_cluster(tmp_path / "3")
+        with pytest.raises(StorageError, match=by_file):
+            replicated.restore_backup(tmp_path / "backup", tmp_path / "restored")
+        assert read_files(tmp_path / "3") == files
+        assert not (tmp_path / "restored").exists()
+        by_peers = r"node3 \(release 1.0\) supports format level 1, .* \(release 2.0\) uses level 2"
+        await expect_refusal(cluster, 3, tmp_path / "empty", by_peers)
+        assert replicated.inspect_store(tmp_path / "empty").status.last_index == 0
+        await fleet.check()
+        assert "Ignoring another replica: version mismatch: member node3" in caplog.text
+
+    simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
+
+
+def test_release_cannot_be_skipped(install: Install, tmp_path: Path) -> None:
+    async def scenario(cluster: Cluster, fleet: Fleet) -> None:
+        await fleet.start(1, 2, 3)
+        await fleet.stop(3)
+        install(LATER)
+        files = read_files(tmp_path / "3")
+        text = r"\(release 1.0\) uses format level 1, .* level 2 to 3. .* Run the previous release"
+        await expect_refusal(cluster, 3, tmp_path / "3", text)
+        assert read_files(tmp_path / "3") == files
+        await expect_refusal(cluster, 3, None, "supports format level 2 to 3, .* uses level 1")
+        await fleet.check()
+
+    simulate(3, scenario, data_dir=lambda number: tmp_path / str(number), pause=PAUSE)
+
+
+def test_object_that_merges_starts_at_the_lowest_level(install: Install) -> None:
+    cluster = Cluster(2)
+
+    async def main() -> None:
+        install(NEXT)
+        async with unisono.connect(cluster.process(1), voters=1) as new:
+            first = await new.replicated("tags", replicated.Set, writes="always")
+            await first.add("new")
+            install(OLD)
+            async with unisono.connect(cluster.process(2), voters=1) as old:
+                second = await old.replicated("tags", replicated.Set, writes="always")
+                assert "new" in await second.latest()
+
+    cluster.run(main())
+
+
+def test_clients_of_both_releases_work_until_the_level_is_raised(install: Install) -> None:
+    cluster = Cluster(3)
+    members = Members(cluster)
+
+    async def main() -> None:
+        members.start()
+        await members.wait_until_synced()
+        async with unisono.client(*members.addresses) as old:
+            visits = await old.replicated("visits", Counter)
+            install(NEXT)
+            async with unisono.client(*members.addresses) as new:
+                same = await new.replicated("visits", Counter)
+                for number in cluster.nodes:
+                    calls = visits.add(), same.add()
+                    members.kill(number)
+                    members.start(number)
+                    await asyncio.gather(*calls)
+                    await members.wait_until_synced()
+                assert await visits.add() == 7
+                store = members.nodes[1].store
+                with pytest.raises(UsageError, match=r"clients that lack it \(1\), .* release 1.0"):
+                    await store.raise_level()
+                await old.close()
+                assert (await store.raise_level()).level == 2
+                assert await same.add() == 8
+        install(OLD)
+        with pytest.raises(ClusterError, match=r"level 2, .* \(release 1.0\) supports level 1"):
+            await unisono.client(*members.addresses).open()
+
+    cluster.run(main())
+
+
+def test_client_that_is_overtaken_by_a_raise_stops_with_the_reason(install: Install) -> None:
+    """It has connected between the check for old clients and the view change."""
+    cluster = Cluster(1)
+    members = Members(cluster)
+
+    async def main() -> None:
+        members.start()
+        await members.wait_until_synced()
+        async with unisono.client(*members.addresses) as old:
+            visits = await old.replicated("visits", Counter)
+            driver = members.gateways[1].member.driver
+            driver.core.settings = replace(driver.core.settings, levels=LEVELS[NEXT])
+            driver.core.state._settings = driver.core.settings
+            await propose(driver, Reconfiguration(level=2))
+            with pytest.raises(ClusterError, match="uses format level 2") as refusal:
+                await visits.until(lambda: False)
+            assert refusal.value.code is CsError.VERSION
+
+    cluster.run(main())
