@@ -148,7 +148,7 @@ def test_service_manager_is_notified(tmp_path: Path) -> None:
                 while manager.recv(1000) != expected:
                     pass
             running.process.terminate()
-            while manager.recv(1000) != b"STOPPING=1":
+            while manager.recv(1000) != b"STOPPING=1\nSTATUS=Stopped":
                 pass
             assert running.wait()[0] == 0
 

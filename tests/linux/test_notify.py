@@ -30,7 +30,11 @@ def test_manager_receives_notifications(
     notifier.alive()
     notifier.stopping()
     received = [listener.recv(4096).decode() for _ in range(3)]
-    assert received == ["READY=1\nSTATUS=3 members READY=0", "WATCHDOG=1", "STOPPING=1"]
+    assert received == [
+        "READY=1\nSTATUS=3 members READY=0",
+        "WATCHDOG=1",
+        "STOPPING=1\nSTATUS=Stopped",
+    ]
 
 
 def test_variables_are_removed_from_the_environment() -> None:

@@ -51,7 +51,7 @@ function _shtab_unisonod_using
 end
 
 set -g _shtab_unisonod_commands 
-set -g _shtab_unisonod_opts_with_value --instance --node-id -c
+set -g _shtab_unisonod_opts_with_value --instance --node-id -c -l
 
 complete -c unisonod -e
 complete -c unisonod -f
@@ -59,8 +59,9 @@ complete -c unisonod -f
 complete -c unisonod -n _shtab_unisonod_using -s h -l help -d 'show this help message and exit'
 complete -c unisonod -n _shtab_unisonod_using -s f -d 'stay in the foreground'
 complete -c unisonod -n _shtab_unisonod_using -s c -xka "(__fish_complete_path (commandline -ct))" -d 'configuration file (default /etc/corosync/corosync.conf)'
+complete -c unisonod -n _shtab_unisonod_using -s l -xka "(__fish_complete_path (commandline -ct))" -d 'PID file (default /run/corosync.pid)'
 complete -c unisonod -n _shtab_unisonod_using -s t -d 'check the configuration and exit'
 complete -c unisonod -n _shtab_unisonod_using -s v -d 'print the version and exit'
 complete -c unisonod -n _shtab_unisonod_using -l instance -xka "(__fish_complete_directories)" -d 'directory for sockets and state, to run several daemons on one host'
 complete -c unisonod -n _shtab_unisonod_using -l node-id -x -d 'this host'"'"'s node ID in the nodelist'
-complete -c unisonod -n _shtab_unisonod_using -l corosync -d 'use Corosync'"'"'s defaults: totem.transport defaults to knet'
+complete -c unisonod -n _shtab_unisonod_using -l corosync -d 'take Corosync'"'"'s place: use its name for the process and in the log, and its defaults, such as knet for totem.transport'

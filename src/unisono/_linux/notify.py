@@ -12,7 +12,18 @@ from typing import Final
 _SOCKET: Final = "NOTIFY_SOCKET"
 _WATCHDOG_US: Final = "WATCHDOG_USEC"
 _WATCHDOG_PID: Final = "WATCHDOG_PID"
+_JOURNAL_STREAM: Final = "JOURNAL_STREAM"
+_STANDARD_ERROR: Final = 2
 _US_PER_SECOND: Final = 1_000_000
+
+
+def is_stderr_the_journal() -> bool:
+    """Return True if the service manager has connected standard error to the journal."""
+    try:
+        stream = os.fstat(_STANDARD_ERROR)
+    except OSError:
+        return False
+    return os.environ.get(_JOURNAL_STREAM) == f"{stream.st_dev}:{stream.st_ino}"
 
 
 class Notifier:
@@ -35,9 +46,9 @@ class Notifier:
         """Report that start-up is complete, with a human-readable `status`."""
         self._send("READY=1", f"STATUS={status}")
 
-    def stopping(self) -> None:
-        """Report that shutdown has begun."""
-        self._send("STOPPING=1")
+    def stopping(self, reason: str = "") -> None:
+        """Report that shutdown has begun. The manager keeps showing `reason` after the exit."""
+        self._send("STOPPING=1", f"STATUS=Stopped: {reason}" if reason else "STATUS=Stopped")
 
     def alive(self) -> None:
         """Reset the manager's watchdog timer."""

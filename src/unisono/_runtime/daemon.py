@@ -91,7 +91,7 @@ class RunningDaemon:
         self.log = log
         self.write_dump: Callable[[], None] | None = None
         """Called on `DUMP_SIGNAL`, if it is set before `handle_signals` is entered."""
-        self._readiness = readiness
+        self.readiness = readiness
         self._collector: IdleGarbageCollector | None = None
 
     @contextmanager
@@ -107,8 +107,9 @@ class RunningDaemon:
         loop = asyncio.get_running_loop()
 
         def on_stop() -> None:
-            self._readiness.stopping()
-            stop("Node was shut down by a signal")
+            reason = "Node was shut down by a signal"
+            self.readiness.stopping(reason)
+            stop(reason)
 
         def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
             error = context.get("exception") or RuntimeError(context["message"])
@@ -138,7 +139,7 @@ class RunningDaemon:
             ready: Resolves to a human-readable status line when the daemon is ready.
             work: Returns a running count of work done, which is used to detect idle periods.
         """
-        self._readiness.watch(ready)
+        self.readiness.watch(ready)
         self._collector = IdleGarbageCollector(asyncio.get_running_loop(), work)
         self._collector.start()
 
@@ -157,6 +158,7 @@ class Daemon:
             process exits once the daemon is ready.
         ready_state: What "ready" means for this daemon, as in "not yet a member of a ring".
         pid_file: A path to use instead of the instance's default PID file.
+        config_status: The exit status for a configuration with which the daemon cannot start.
     """
 
     start_directory: Path
@@ -171,8 +173,10 @@ class Daemon:
         foreground: bool = False,
         ready_state: str = "ready",
         pid_file: str | None = None,
+        config_status: int = STATUS_FAILURE,
     ) -> None:
         self.name = name
+        self._config_status = config_status
         self._ready_state = ready_state
         self._directory = directory
         self._pid_file_override = pid_file
@@ -205,11 +209,11 @@ class Daemon:
                 if error.is_temporary
                 else []
             )
-            return self._fail(STATUS_FAILURE, "\n".join(error.errors + hint))
+            return self._fail(self._config_status, "\n".join(error.errors + hint))
         except AddressUnavailable as error:
             return self._fail(STATUS_TRY_AGAIN, f"{self.name}: {error}")
         except ConfigError as error:
-            return self._fail(STATUS_FAILURE, f"{self.name}: {error}")
+            return self._fail(self._config_status, f"{self.name}: {error}")
         except StartupError as error:
             return self._fail(error.status, f"{self.name}: {error}")
         except KeyboardInterrupt:
@@ -276,20 +280,22 @@ class Daemon:
         *,
         node_id: int = 0,
         state_dir: Path | None = None,
+        log_name: str | None = None,
     ) -> int:
         """Open the log, run `serve` in a new event loop and return its exit status.
 
         With `state_dir`, the log is also recorded in a blackbox, which is dumped below that
-        directory if the daemon crashes or receives `DUMP_SIGNAL`.
+        directory if the daemon crashes or receives `DUMP_SIGNAL`. `log_name` replaces the program
+        name in syslog and in log files.
         """
         if state_dir is not None:
             serve = partial(
                 _serve_with_blackbox, serve, settings, dump_subdirectory(state_dir, self.name)
             )
         try:
-            log = DaemonLog(settings, name=self.name, node_id=node_id)
+            log = DaemonLog(settings, name=log_name or self.name, node_id=node_id)
         except OSError as error:
-            raise StartupError(f"cannot open the log file: {error}") from error
+            raise ConfigError(f"cannot open the log file: {error}") from error
         keep_freed_memory()
         raise_descriptor_limit()
         try:
@@ -349,6 +355,7 @@ class Daemon:
 
     def _fail(self, status: int, text: str) -> int:
         self._unlock()
+        self._notifier.status(f"Stopped: {text}")
         if self._ready_pipe is not None:  # no daemon is running, so the invoking process must fail
             self._ready_pipe.report_status(status or STATUS_FAILURE, text)
         else:

@@ -42,6 +42,8 @@ class Readiness:
         "_notifier",
         "_timeout_timer",
         "_pipe",
+        "_status",
+        "_is_stopping",
     )
 
     def __init__(
@@ -60,6 +62,8 @@ class Readiness:
         self._flush = flush
         self._notifier = notifier
         self._loop = loop
+        self._status = ""
+        self._is_stopping = False
         self._timeout_timer: asyncio.TimerHandle | None = None
         self._flush_timer: asyncio.TimerHandle | None = None
         self._keepalive_timer: asyncio.TimerHandle | None = None
@@ -70,9 +74,15 @@ class Readiness:
         self._timeout_timer = self._loop.call_later(READY_TIMEOUT_SECONDS, self._on_timeout)
         self._send_keepalive()
 
-    def stopping(self) -> None:
-        """Notify the service manager that the daemon is shutting down."""
-        self._notifier.stopping()
+    def update(self, status: str) -> None:
+        """Replace the status line that the service manager shows."""
+        self._status = status
+        self._notifier.status(status)
+
+    def stopping(self, reason: str) -> None:
+        """Notify the service manager that the daemon is shutting down, and why."""
+        self._is_stopping = True
+        self._notifier.stopping(reason)
 
     def close(self, status: int) -> None:
         """Stop the timers. If the invoking process is still waiting, make it fail with `status`."""
@@ -85,8 +95,8 @@ class Readiness:
             self._pipe.report_status(status or STATUS_STOPPED, text)
 
     def _on_ready(self, is_ready: "asyncio.Future[str]") -> None:
-        if not is_ready.cancelled():
-            self._notifier.ready(is_ready.result())
+        if not (is_ready.cancelled() or self._is_stopping):
+            self._notifier.ready(self._status or is_ready.result())
             self._report_running("")
 
     def _on_timeout(self) -> None:

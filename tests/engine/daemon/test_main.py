@@ -323,6 +323,20 @@ def test_systemd_is_notified_of_readiness_liveness_and_shutdown(host):
         alive = [manager.recv(4096).decode() for _ in range(5)]
         assert alive == ["WATCHDOG=1"] * 5
         process.terminate()
-        while notifications[-1] != "STOPPING=1":
+        while notifications[-1] != "STOPPING=1\nSTATUS=Stopped: Node was shut down by a signal":
             notifications.append(manager.recv(4096).decode())
         assert process.wait(SECONDS_MAX) == 0
+
+
+def test_daemon_in_corosyncs_place_has_its_process_name(host):
+    pid_file = host.config.parent / "other.pid"
+    assert host.run("--corosync", "-l", str(pid_file)).returncode == 0
+    pid = int(pid_file.read_text())
+    host.started.append(pid)
+    assert Path(f"/proc/{pid}/comm").read_text() == "corosync\n"
+    assert Path(f"/proc/{pid}/cmdline").read_text().startswith("corosync\0-c\0")
+
+
+def test_daemon_in_corosyncs_place_exits_with_8_for_a_bad_file(host):
+    host.config.write_text("totem {\n")
+    assert (host.run("-t").returncode, host.run("-t", "--corosync").returncode) == (1, 8)

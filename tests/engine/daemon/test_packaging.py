@@ -140,7 +140,8 @@ def test_ring_unit_matches_the_daemon():
 
 def test_ring_daemon_is_never_restarted_automatically():
     """A restart stops sbd cleanly, so a node that its peers consider fenced would not be reset."""
-    assert read_unit("unisono.service")["Service"]["Restart"] == "no"
+    for name in ("unisono.service", "corosync.service", "corosync-drop-in.conf"):
+        assert read_unit(name)["Service"]["Restart"] == "no", name
 
 
 CLIENT = """\
@@ -256,7 +257,7 @@ def test_metrics_unit_matches_the_command_and_its_user():
 def test_units_pass_systemd_analyze_verify(tmp_path):
     for unit in (PACKAGING / "systemd").glob("*.service"):
         # The executable is not installed here, which would cause a warning.
-        text = re.sub("(?m)^(ExecStart(?:Pre)?=)[^ ]+", r"\1/bin/true", unit.read_text())
+        text = re.sub(r"(?m)^(Exec\w+=)[^ ]+", r"\1/bin/true", unit.read_text())
         (tmp_path / unit.name).write_text(text)
     result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", *tmp_path.iterdir()],

@@ -118,7 +118,7 @@ async def wait_for_log(files: Files, text: str) -> None:
 
 async def test_service_serves_requests_until_stopped(files: Files, start: Start) -> None:
     service = await start()
-    assert service.ready.result() == "Serving 2 VMs on tcp"
+    assert service.ready.result() == "Serving 2 VMs on tcp at start-up"
     assert await files.ask(OFF, "web") == bytes((SUCCESS,))
     assert await files.ask(STATUS, "web") == bytes((STATUS_OFF,))
     assert any("127.0.0.1 requested off of web via tcp: done" in line for line in files.lines)
@@ -207,7 +207,7 @@ async def test_multicast_listeners_share_a_port(files: Files, start: Start) -> N
     file = files.directory / "conf"
     file.write_text(MULTICAST.format(port=files.port, interface="lo"))
     service = await start()
-    assert service.ready.result() == "Serving 1 VMs on a, b"
+    assert service.ready.result() == "Serving 1 VMs on a, b at start-up"
     file.write_text(MULTICAST.format(port=files.port, interface="other"))
     service.reload()
     await wait_for_log(files, "Configuration reloaded")

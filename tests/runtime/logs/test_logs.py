@@ -207,3 +207,15 @@ def test_every_message_template_can_be_formatted(make_log):
         lines = log.lines()
         assert len(lines) == number, event.name
         assert "{" not in lines[-1]
+
+
+def test_journal_gets_each_line_once(capfd, monkeypatch, tmp_path):
+    stream = os.fstat(2)
+    ours = f"{stream.st_dev}:{stream.st_ino}"
+    for journal, to_syslog, lines in [(ours, True, 0), (ours, False, 1), ("0:0", True, 1)]:
+        monkeypatch.setenv("JOURNAL_STREAM", journal)
+        log = DaemonLog(LoggingSettings(to_syslog=to_syslog), syslog_socket=str(tmp_path / "log"))
+        log.write(Level.NOTICE, "MAIN", "starting up")
+        assert log.flush(30)
+        log.close()
+        assert capfd.readouterr().err.count("starting up") == lines

@@ -21,13 +21,18 @@ def parser() -> CommandParser:
     """Build the argument parser."""
     parser = tool_parser(
         "corosync",
-        "Start unisonod with the options of corosync(8). If totem.transport is not set, it "
-        "defaults to knet. -v prints the compatible Corosync version, followed by the Unisono "
-        "version.",
-        {0: "success; see unisonod(8)", 1: "invalid arguments, or unisonod is not installed"},
+        "Start unisonod with the options of corosync(8). The process is named corosync, and "
+        "totem.transport defaults to knet. -v prints the compatible Corosync version, "
+        "followed by the Unisono version.",
+        {
+            0: "success; see unisonod(8)",
+            1: "invalid arguments, or unisonod is not installed",
+            8: "invalid configuration",
+        },
     )
     add = parser.add_argument
     add("-c", dest="config", metavar="FILE", help="configuration file")
+    add("-l", dest="pid_file", metavar="FILE", help="PID file")
     add("-f", dest="foreground", action="store_true", help="stay in the foreground")
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("-v", dest="version", action="store_true", help="print versions and exit")

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from unisono._cli.doctor.daemons import AIS, FENCING, RING, check_daemon
+from unisono._cli.doctor.daemons import AIS, FENCING, RING, check_daemon, check_ring
 from unisono._cli.doctor.report import Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES
 from unisono._client.discovery import find_instance
@@ -28,7 +28,8 @@ def parser() -> CommandParser:
         "doctor",
         "Check unisonod, unisono-aisd and unisono-fenced on this host, and suggest a fix for each "
         "problem. If a daemon is running, its status is analysed, which for unisonod includes the "
-        "recent incidents of all nodes. Otherwise its configuration file is checked. A daemon that "
+        "recent incidents of all nodes. Otherwise its configuration file is checked, and "
+        "so are the systemd settings that matter to sbd and DLM. A daemon that "
         "is not configured is no problem, unless none is.",
         {
             0: "every configured daemon is healthy",
@@ -56,7 +57,7 @@ def diagnose(
 ) -> dict[str, Report]:
     """Return the report of each daemon, by name."""
     reports = {
-        RING.name: check_daemon(RING, instance, config, minutes),
+        RING.name: check_ring(instance, config, minutes),
         AIS.name: check_daemon(AIS, instance),
         FENCING.name: check_daemon(FENCING, instance),
     }

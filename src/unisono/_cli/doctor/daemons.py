@@ -12,6 +12,7 @@ from unisono._cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono._cli.doctor.ring_rules import RECENT_MINUTES, examine
 from unisono._cli.doctor.ring_status import read_ring_status
 from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
+from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit
 from unisono._cli.local_config import configuration_file
 from unisono._cli.main import find_program
 from unisono._client.daemon_status import read_status
@@ -128,6 +129,21 @@ def check_daemon(
         return Report(State.UNKNOWN, [Finding(text, remedy)])
 
 
+def check_ring(instance: Path | None, config: Path | None, minutes: float) -> Report:
+    """Return the condition of unisonod and, unless it is an `instance`, of its systemd unit."""
+    try:
+        units = {} if instance else read_units()
+    except UnisonoError as error:
+        report = check_daemon(RING, instance, config, minutes)
+        return report._replace(notes=[*report.notes, f"the unit was not checked: {error}"])
+    # Starting the wrong one of the two units would stop the other, and Pacemaker with it.
+    report = check_daemon(RING._replace(unit=ring_unit(units)), instance, config, minutes)
+    unsafe = list(check_units(units))
+    if unsafe and report.state in (State.HEALTHY, State.RECOVERED):
+        report = report._replace(state=State.DEGRADED)
+    return report._replace(findings=[*report.findings, *unsafe])
+
+
 def _explain_failure(commands: Commands, error: Exception) -> Report:
     code = error.code if isinstance(error, ClusterError) else None
     if code in (CsError.TIMEOUT, CsError.TRY_AGAIN):  # the latter: its listen backlog is full
@@ -170,7 +186,7 @@ def _check_absent(daemon: Daemon, commands: Commands, config: Path | None) -> Re
 
 def _has_run_in(daemon: Daemon, instance: Path) -> bool:
     """Return True if a daemon has left files in an instance directory."""
-    if daemon is RING:
+    if daemon.name == RING.name:
         return any(instance.glob("ringid_*"))
     return any(instance.glob(f"{daemon.name}.*"))  # its PID file or its blackbox directory
 
@@ -189,6 +205,7 @@ def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]
         return [f"{daemon.name} is not installed"]
     command = [program, "-t", daemon.config_option, str(config)]
     command += ["--instance", str(instance)] if instance else []
+    command += ["--corosync"] if daemon.unit == "corosync" else []
     try:
         result = subprocess.run(
             command, capture_output=True, text=True, timeout=CHECK_TIMEOUT_SECONDS, check=False
@@ -203,7 +220,7 @@ def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]
 
 def _find_other_program(daemon: Daemon, instance: Path | None) -> Finding | None:
     """Report that the program which a daemon replaces is running in its place."""
-    if daemon is RING and _is_corosync(instance):
+    if daemon.name == RING.name and _is_corosync(instance):
         return Finding(
             "This node is running Corosync, not unisonod",
             "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",

@@ -47,6 +47,7 @@ class Cause(StrEnum):
     JOINING = "joining"
     NO_QUORUM = "no_quorum"
     QUORUM_DEVICE = "quorum_device"
+    UNSAFE_UNIT = "unsafe_unit"
     UNKNOWN = "unknown"
     OTHER = "other"
     """The cause is known, and only the text describes it."""

@@ -8,12 +8,14 @@ start-up failure produces an error message and an exit status.
 import argparse
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import KNET, UDP, UDPU, UST, TransportSettings
+from unisono._base.errors import ConfigError
 from unisono._base.version import VERSION
 from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
 from unisono._engine.daemon.ring_id_file import RingIdFileError
@@ -27,10 +29,12 @@ from unisono._engine.driver.config_files import (
 from unisono._engine.driver.start_checks import find_startup_errors
 from unisono._engine.services.service import EXIT_KILLED
 from unisono._linux.memory import disable_core_dumps
+from unisono._linux.process_name import rename_process
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.config_wait import await_addresses
 from unisono._runtime.daemon import (
     EXIT_FATAL_ERROR,
+    STATUS_FAILURE,
     STATUS_TRY_AGAIN,
     Daemon,
     RunningDaemon,
@@ -40,6 +44,9 @@ from unisono._runtime.daemon import (
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.log_messages import Level
 
+COROSYNC: Final = "corosync"
+EXIT_COROSYNC_CONFIG: Final = 8
+"""Corosync's exit status for an unusable configuration file or key (exec/util.h)."""
 _TRANSPORT_NAMES: Final = {
     UST: "UST",
     KNET: "Kronosnet",
@@ -49,6 +56,7 @@ _TRANSPORT_NAMES: Final = {
 EXIT_STATUSES: Final = exit_statuses(
     "unisonod",
     {
+        EXIT_COROSYNC_CONFIG: "with --corosync: invalid configuration",
         EXIT_FATAL_ERROR: "unexpected error; see the log for details",
         EXIT_RING_ID_FILE: "the ring sequence cannot be stored in the state directory",
         STATUS_TRY_AGAIN: "an address or port is unavailable; a retry may succeed",
@@ -72,6 +80,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="configuration file (default /etc/corosync/corosync.conf)",
     )
+    add("-l", dest="pid_file", metavar="FILE", help="PID file (default /run/corosync.pid)")
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add(
@@ -83,22 +92,29 @@ def build_parser() -> argparse.ArgumentParser:
     add(
         "--corosync",
         action="store_true",
-        help="use Corosync's defaults: totem.transport defaults to knet",
+        help="take Corosync's place: use its name for the process and in the log, and its "
+        "defaults, such as knet for totem.transport",
     )
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run `unisonod` and return its exit status."""
+    arguments = sys.argv[1:] if arguments is None else arguments
     options = build_parser().parse_args(arguments)
     if options.version:
         print(f"unisonod {VERSION}")
         return 0
+    if options.corosync and not options.test:
+        with suppress(OSError):  # without /proc, nothing can look for the name
+            rename_process(COROSYNC, [word for word in arguments if word != "--corosync"])
     daemon = Daemon(
         "unisonod",
         options.instance,
         foreground=options.foreground,
         ready_state="a member of a ring",
+        pid_file=options.pid_file,
+        config_status=EXIT_COROSYNC_CONFIG if options.corosync else STATUS_FAILURE,
     )
     return daemon.run(partial(_start, options))
 
@@ -119,14 +135,15 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     settings = loaded.settings
     daemon.detach(daemon.instance.state_dir(settings))
     serve = partial(_serve, loaded, files, daemon.instance)
-    return daemon.serve(serve, settings.logging, node_id=settings.node_id)
+    log_name = COROSYNC if options.corosync else None
+    return daemon.serve(serve, settings.logging, node_id=settings.node_id, log_name=log_name)
 
 
 def _report_test(loaded: LoadedConfig, file: str, instance: Instance) -> int:
     for warning in loaded.warnings:
         print(f"{warning} (warning)", file=sys.stderr)
     if errors := find_startup_errors(loaded.settings, instance, Path(file)):
-        raise StartupError("\nunisonod: ".join(errors))
+        raise ConfigError("\nunisonod: ".join(errors))
     print(f"{file}: configuration is valid\ntransport {_describe(loaded.settings.transport)}")
     return 0
 
@@ -162,6 +179,8 @@ async def _serve(
         node = Node(settings, instance, log, config_file=files[0], load=files[1])
     except RingIdFileError as error:
         raise StartupError(str(error), EXIT_RING_ID_FILE) from error
+    node.status_line.on_change = running.readiness.update
+    node.status_line.on_stopping = running.readiness.stopping
     try:
         with running.handle_signals(node.stop, node.on_sighup):
             await await_addresses(settings, node.stopped)

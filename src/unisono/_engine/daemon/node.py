@@ -42,6 +42,7 @@ from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.nodelist_check import NodelistCheck
 from unisono._engine.daemon.ring_id_file import RingSeqWriter
+from unisono._engine.daemon.status_line import StatusLine
 from unisono._engine.daemon.status_socket import StatusSocket
 from unisono._engine.daemon.unresolved_names import retry_unresolved_names
 from unisono._engine.driver.builder import build_node
@@ -88,7 +89,7 @@ class Node:
         "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
-        "_status_socket", "formed", "on_log", "stopped", "submit",
+        "_status_socket", "formed", "on_log", "status_line", "stopped", "submit",
     )  # fmt: skip
 
     def __init__(
@@ -123,6 +124,7 @@ class Node:
         self._exit_status = 0
         self._name_retries: asyncio.Task[None] | None = None
         self.counters = Counters()
+        self.status_line = StatusLine(has_quorum_provider=settings.quorum.votequorum)
         self._pauses = PauseStatistics()
         self._ipc = IpcServers(instance, self, ipc_type=settings.ipc_type, log_events=self._on_log)
         self.blackbox = BlackboxControl(
@@ -376,8 +378,9 @@ class Node:
         self.on_log(entry)  # `on_log` does not exist yet when the first components are created
 
     def _record_and_log(self, entry: Log) -> None:
+        self.status_line.on_log(entry)
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
-            self.formed.set_result(entry.text)
+            self.formed.set_result(self.status_line.text)
         if entry.event is LogEvent.NODE_MISCONFIGURED:
             self._absent_nodes.mark_explained(NodeId(entry.a))
         if entry.event is LogEvent.PAUSE_DETECTED:

@@ -359,7 +359,7 @@ class FencingService:
         machines = len((await self._backend.inventory()).machines)
         text = f"Serving {machines} VMs on {names}"
         self._log.write(Level.NOTICE, "MAIN", text)
-        self.ready.set_result(text)
+        self.ready.set_result(f"{text} at start-up")  # the service manager keeps showing this
 
     # -- Background tasks and logging --------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux.notify import is_stderr_the_journal
 from unisono._runtime.disk_writer import SLOW_SECONDS
 from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
 from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
@@ -202,6 +203,10 @@ class DaemonLog:
 
     def _configure(self, settings: LoggingSettings, *, at_startup: bool) -> None:
         subsystem_routes = routes(settings)
+        if is_stderr_the_journal():  # syslog ends there as well, and carries the priority
+            for route in subsystem_routes.values():
+                if SYSLOG in route:
+                    route.pop(STANDARD_ERROR, None)
         names = dict.fromkeys(name for route in subsystem_routes.values() for name in route)
         unused = [name for name in self._targets if name not in names]
         self._unused = {name: self._targets.pop(name) for name in unused} | self._unused
