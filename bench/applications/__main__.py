@@ -59,12 +59,19 @@ def measure_table(table: str, rows: list[Row], options: argparse.Namespace) -> r
     """Start the systems of a table and measure `rows`."""
     with tempfile.TemporaryDirectory(dir=options.data) as directory, ExitStack() as stack:
         lab = Lab(stack, Path(directory), is_durable=options.storage == "disk")
-        systems = start_systems(table, lab, options.programs)
+        systems = lock_systems = start_systems(table, lab, options.programs)
         if any("lock" in row.name for row in rows):
-            for system in systems.values():
+            if report.TLS in systems:  # locks over TCP require a data directory
+                lock_systems = systems | {report.TLS: lab.client(tls=True, has_data_dir=True)}
+            for system in lock_systems.values():
                 system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
         seconds = options.seconds or (1.5 if table == "members" else 0.5)
-        return {row.name: measure_row(row, systems, seconds, options.repeats) for row in rows}
+        return {
+            row.name: measure_row(
+                row, lock_systems if "lock" in row.name else systems, seconds, options.repeats
+            )
+            for row in rows
+        }
 
 
 def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
@@ -73,6 +80,8 @@ def write_docs(table: str, text: str, metadata: dict[str, Any]) -> None:
         f"Measured at commit {metadata['commit']} with Python {metadata['python']}. All processes "
         f"share {metadata['processors']} cores of one machine, and the data is in memory."
     )
+    if table == "clients":
+        caption += " For locks over TLS, the members have data directories on tmpfs."
     start, end = f"<!-- bench.applications: {table} -->\n", "<!-- end -->"
     for page in map(ROOT.joinpath, PAGES):
         new = f"{start}\n{text}\n{caption}\n\n{end}"

@@ -9,6 +9,7 @@ import sys
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bench.applications.workloads import MEMORY, Row
@@ -101,8 +102,14 @@ class Lab:
             read_line(member)
         return System(members[0], members)
 
-    def client(self, *, tls: bool) -> System:
-        """Start three standalone members and a client of the first one."""
+    def client(self, *, tls: bool, has_data_dir: bool = False) -> System:
+        """Start three standalone members and a client of the first one.
+
+        With `has_data_dir`, members that would keep their data in memory store it on tmpfs.
+        """
+        data = self._directory if self._is_durable else None
+        if has_data_dir and data is None:
+            data = Path(self._stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
         peers, members = _free_addresses(), []
         served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
         MEMBER_LOG.parent.mkdir(exist_ok=True)
@@ -112,11 +119,11 @@ class Lab:
         for peer, address in zip(peers, served, strict=True):
             command = [*unisono, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address, "--class", "Bank=bench.applications.unisono_store:Bank"]
-            command += ["--data-dir", self._directory / peer] if self._is_durable else []
+            command += ["--data-dir", data / peer] if data else []
             members.append(self._start(command, ROOT / "src", errors=log.fileno()))
         options: dict[str, Any] = {"members": served[:1], "timeout": SECONDS_MAX}
         if tls:
-            options["credentials"] = file = self._directory / "credentials"
+            options["credentials"] = file = self._directory / f"{served[0]}.pem"
             command = [*unisono, "credentials", "bench", "--key-file", self._key, "--output", file]
             subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
         return self._connect("unisono_store", ROOT / "src", members, **options)

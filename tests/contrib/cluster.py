@@ -17,10 +17,11 @@ _UNISONO = (sys.executable, "-m", "unisono")
 
 
 class Cluster:
-    def __init__(self, directory: Path, size: int) -> None:
+    def __init__(self, directory: Path, size: int, *, is_durable: bool) -> None:
         port = next(_ports)
         hosts = [f"{LOOP}.78.{number + 1}" for number in range(size)]
         self.directory = directory
+        self.is_durable = is_durable
         self.peers = [f"{host}:{port}" for host in hosts]
         self.tls = [f"{host}:{port + 1}" for host in hosts]
         self.sockets = [f"unix:{directory}/{number}.sock" for number in range(size)]
@@ -33,6 +34,7 @@ class Cluster:
         command = [*_UNISONO, "member", "--listen", self.peers[number], "--peers", *self.peers]
         command += ["--key-file", str(self.key_file), "--failover-timeout", "3"]
         command += ["--serve", self.sockets[number], self.tls[number]]
+        command += ["--data-dir", f"{self.directory}/{number}"] if self.is_durable else []
         self.processes[number] = subprocess.Popen(command)
         with blocking.client(self.sockets[number], timeout=90):
             pass
@@ -45,9 +47,9 @@ class Cluster:
 
 
 @contextmanager
-def members(size: int) -> Iterator[Cluster]:
+def members(size: int, *, is_durable: bool = False) -> Iterator[Cluster]:
     with TemporaryDirectory() as directory:  # short enough for the path of a socket
-        cluster = Cluster(Path(directory), size)
+        cluster = Cluster(Path(directory), size, is_durable=is_durable)
         try:
             for number in range(size):
                 cluster.start(number)

@@ -3,8 +3,11 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 import unisono
 from unisono._client.gateway.server import Gateway
+from unisono._client.remote.session import RemoteSession
 from unisono.replicated import Replicated
 from unisono.testing import Cluster, Process
 
@@ -49,3 +52,9 @@ class Members:
                 await node.replicated(name, cls)
             self.nodes[process.node], self.gateways[process.node] = node, gateway
             await asyncio.Event().wait()
+
+
+@pytest.fixture
+def locks_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the simulated clients, which only have TCP, take locks without data directories."""
+    monkeypatch.setattr(RemoteSession, "may_outlive_locks", False)

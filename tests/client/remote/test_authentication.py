@@ -47,10 +47,10 @@ class Site:
         self.pem.write_bytes(Authority(KEY).issue_client("web", NEVER))
 
     @asynccontextmanager
-    async def serve(self, **options: Any) -> AsyncIterator[Gateway]:
+    async def serve(self, data_dir: Path | None = None, **options: Any) -> AsyncIterator[Gateway]:
         async with (
             asyncio.timeout(60),
-            unisono.embedded("shop", key_file=self.key_file) as node,
+            unisono.embedded("shop", key_file=self.key_file, data_dir=data_dir) as node,
             node.serve(self.address, self.local, **options) as gateway,
         ):
             self.node = node
@@ -87,6 +87,26 @@ async def test_large_values_cross_tls(site: Site) -> None:
         async with site.client() as other:
             assert (await other.replicated("files", Dict))["11"] == value
             assert (await site.node.store.status()).clients["connected"] == 2
+
+
+async def test_locks_over_tcp_require_a_data_directory(site: Site, tmp_path: Path) -> None:
+    """Otherwise a cluster that restarts empty would grant the lock while its holder runs."""
+    both = unisono.client(site.local, site.address, credentials=site.pem)
+    async with site.serve(), site.client() as remote, both, unisono.client(site.local) as local:
+        for client in (remote, both):
+            election = aiter(client.leader("c"))
+            for request in (
+                client.lock("a").acquire,
+                client.semaphore("b", 2).acquire,
+                election.__anext__,
+            ):
+                with pytest.raises(UsageError, match="require members with a data directory"):
+                    await request()
+        async with local.lock("a"):
+            assert not (await remote.current_leader("c")).token
+            assert [each.name for each in await remote.locks()] == ["a"]
+    async with site.serve(tmp_path / "data"), site.client() as remote, remote.lock("a") as lock:
+        await lock.check()
 
 
 async def test_credentials_must_be_current_and_of_this_cluster(site: Site) -> None:

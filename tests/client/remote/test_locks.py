@@ -12,12 +12,14 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from tests.client.remote.simulation import Members
+from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401
 from tests.replicated.aio.lease_model import Exclusion
 from unisono import blocking
 from unisono.replicated import LockLost, _limits
 from unisono.replicated._aio import lease_expiry
 from unisono.testing import Cluster
+
+pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 HOLDER = """
 import sys

@@ -6,11 +6,13 @@ from pathlib import Path
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members
+from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401
 from tests.replicated.aio.workload import Sum
 from unisono._client.remote.cluster_pin import ClusterPin
 from unisono.replicated import Counter, Dict, Queue
 from unisono.testing import Cluster
+
+pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])

@@ -103,7 +103,7 @@ class ModelProcess(ObjectApi):
     """A user of locks. It is also its own `Session`, as far as locks need one."""
 
     error = None
-    is_stopping = lacks_majority = False
+    is_stopping = lacks_majority = may_outlive_locks = False
     node_id = 1
 
     def __init__(self, member: "ModelMember", log: ModelLog, host: SkewedHost, size: int) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members
+from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401
 from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
 from tests.replicated.keys.test_key_faults import simulate
 from unisono._base.limits import KIB, MIB
@@ -22,6 +22,8 @@ from unisono.replicated._core.program import find_commands
 from unisono.replicated._core.remote_clients import derive_client_id
 from unisono.replicated._protocol.configuration import Configuration
 from unisono.replicated._protocol.log import Entry, ViewRecord
+
+pytestmark = pytest.mark.usefixtures("locks_in_memory")
 
 BLOB = bytes(200 * KIB)
 

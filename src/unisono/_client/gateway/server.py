@@ -98,6 +98,7 @@ class Gateway(Feed):
             lacks_majority,
             self._cluster_name,
             self.member.namespace,
+            is_durable=self.member.data_dir is not None,
         )
         return wire.encode_frame(status)
 

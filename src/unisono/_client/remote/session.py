@@ -19,6 +19,7 @@ from unisono._base.errors import (
 )
 from unisono._base.version import VERSION
 from unisono._client.remote import wire
+from unisono._client.remote.addresses import UNIX
 from unisono._client.remote.cluster_pin import ClusterPin
 from unisono._client.remote.dial import Dial
 from unisono._client.remote.failover import IDLE_TICKS, TICK_SECONDS, MemberMonitor
@@ -66,7 +67,7 @@ class RemoteSession(Session):
         self._reads: dict[int, CommitCallback] = {}
         """The reads that the current connection has yet to confirm. Each object has few."""
         super().__init__(self._mirror.catalog, self._requests.id, self._submit)
-        self.status = wire.Status(0, 0.0, "", False, "", "")
+        self.status = wire.Status(0, 0.0, "", False, "", "", is_durable=False)
         """The latest status of any member."""
         self.address = ""
         """The address that is being used or tried."""
@@ -116,6 +117,16 @@ class RemoteSession(Session):
             return False
         is_blocked = self._link is not None and self.status.lacks_majority
         return len({*self._problems, *[self.address] * is_blocked}) == len(self._addresses)
+
+    @property
+    def may_outlive_locks(self) -> bool:
+        """Whether the cluster could restart with no record of this client's leases.
+
+        A member in memory keeps that record beside its Unix socket, where it lasts as long as the
+        clients on the same host. A client that connects over TCP may outlive the host.
+        """
+        is_local = all(address.startswith(UNIX) for address in self._addresses)
+        return not (is_local or self.status.is_durable)
 
     @property
     def is_full(self) -> bool:

@@ -107,6 +107,8 @@ class Status(_Message, frozen=True, tag=12):
     lacks_majority: bool
     cluster_name: str
     namespace: str
+    is_durable: bool
+    """Whether the member has a data directory."""
 
 
 class Welcome(_Message, frozen=True, tag=13):

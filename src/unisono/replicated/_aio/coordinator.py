@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from unisono._base.errors import ClusterError, ClusterTimeout, CsError
+from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UsageError
 from unisono._os.lease_host import LeaseHost
 from unisono.replicated._aio.leases import (
     CLOCK_RATE_RATIO_MAX,
@@ -84,6 +84,11 @@ class Coordinator:
     ) -> LeasedRequest:
         """Submit a request for a lock, or to follow an election."""
         self._check_room()
+        if claim.mode is not Mode.OBSERVER and self._session.may_outlive_locks:
+            raise UsageError(
+                "locks over TCP require members with a data directory, because a cluster that "
+                "restarts empty could grant a lock twice: start them with `data_dir` or --data-dir"
+            )
         session = self._sessions.get(terms)
         if session is None:
             session = self._sessions[terms] = LeaseSession(self, terms)

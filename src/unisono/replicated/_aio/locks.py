@@ -118,7 +118,8 @@ class Lock:
             ClusterTimeout: If the lock is not acquired within `timeout`.
             ClusterError: With code QUEUE_FULL, if the node has too many requests.
             UsageError: If this object is already held or being acquired, the name is in use with
-                another number of permits, or the node is closed.
+                another number of permits, the node is closed, or it is a TCP client of members
+                that have no data directory.
             ConnectionLost: If the connection to the daemon is lost and not restored.
         """
         return await self._acquire_for(asyncio.current_task(), wait=wait, timeout=timeout)

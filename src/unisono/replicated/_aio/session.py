@@ -82,6 +82,11 @@ class Session(ABC):
         """Whether it is known that no operation can be committed for the time being."""
 
     @property
+    def may_outlive_locks(self) -> bool:
+        """Whether the cluster could forget a lock while this process goes on using it."""
+        return False
+
+    @property
     @abstractmethod
     def is_full(self) -> bool:
         """Whether the caller should hold back further operations."""
