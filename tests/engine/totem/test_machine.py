@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
 from tests.support.cases import examples, in_one_test, one_in
+from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
@@ -37,6 +38,7 @@ from unisono._engine.limits import (
 )
 from unisono._engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
 from unisono._engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
+from unisono._engine.totem.batching import BATCH_BYTES_MIN
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.ring import DELAYS_PER_TOKEN
 from unisono._engine.totem.token_visit import REQUEST_AFTER_NS
@@ -812,6 +814,69 @@ def test_satisfied_request_does_not_cancel_hold() -> None:
     assert two.counters["token_visits"] - visits <= 1
 
 
+def hold_cancels(ring: Ring) -> int:
+    return sum(machine.counters["hold_cancels_sent"] for machine in ring.machines.values())
+
+
+@in_one_test("members", [2, 3, 8])
+def test_senders_that_await_their_own_messages_need_one_rotation_each(members: int) -> None:
+    ring = Ring(members, all_unisono=True)
+    ring.form()
+    ring.run(20)
+    sent, rounds, start = dict.fromkeys(ring.machines, 0), 20, ring.now
+    while min(sent.values()) < rounds:
+        for number, count in sent.items():
+            if ring.deliveries[number].count((number, b"lock")) == count:
+                ring.send(number, b"lock")
+                sent[number] += 1
+        ring.run(HOP_NS / MS)
+    assert ring.now - start <= (rounds + 2) * members * HOP_NS
+    assert hold_cancels(ring) <= members
+    ring.run(5)
+    assert any(machine._hold.token for machine in ring.machines.values())
+
+
+@in_one_test("think_ms", [0, 0.1, 0.3, 1])
+def test_reply_does_not_wait_for_a_timer(think_ms: float) -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.run(20)
+    for count in range(1, 10):
+        start = ring.now
+        ring.send(1 + count % 2, b"request or reply")
+        ring.run_until(ring.all_have(count))
+        assert ring.now - start <= 5 * HOP_NS
+        ring.run(think_ms)
+
+
+def test_only_sender_continues_after_one_rotation_when_its_window_is_used_up() -> None:
+    ring = Ring(3, settings=replace(SETTINGS, all_unisono_window_size=5), all_unisono=True)
+    ring.form()
+    ring.run(20)
+    for count in range(1, 20):
+        start = ring.now
+        ring.send(1, b"next")
+        ring.run_until(lambda count=count: len(ring.deliveries[1]) == count)
+        assert ring.now - start <= 3 * HOP_NS
+    assert hold_cancels(ring) == 0
+
+
+def test_lost_token_is_requested_by_a_member_that_expected_it_back() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.run(20)
+    ring.send(2, b"first")
+    ring.run_until(lambda: bool(ring.deliveries[2]))
+    ring.send(3, b"second")
+    ring.run_until(lambda: len(ring.deliveries[3]) == 2)
+    lost = lose_next(ring, Token)
+    start = ring.now
+    ring.send(3, b"third")
+    ring.run_until(ring.all_have(3))
+    assert lost
+    assert ring.now - start < SETTINGS.token_retransmit_ns // 2
+
+
 def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
     """Count node 1's token visits while each node sends `sizes[node]` bytes every 0.5 ms."""
     before = ring.machines[1].counters["token_visits"]
@@ -826,7 +891,7 @@ def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
 def test_heavy_load_enables_batching(duration_ms: int) -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
-    visits = count_visits(ring, {1: 10_000, 2: 10_000, 3: 10_000}, duration_ms)
+    visits = count_visits(ring, dict.fromkeys((1, 2, 3), BATCH_BYTES_MIN), duration_ms)
     assert visits == pytest.approx(duration_ms / 10, rel=0.3, abs=1)
     assert len({tuple(item) for item in ring.deliveries.values()}) == 1
     few = Ring(3, all_unisono=True)

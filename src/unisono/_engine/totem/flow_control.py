@@ -21,7 +21,7 @@ U32: Final = 0xFFFF_FFFF
 class FlowControl:
     """This node's share of the flow control window."""
 
-    __slots__ = ("_effects", "_visit_max", "my_pbl", "my_trc", "window")
+    __slots__ = ("_all_unisono", "_effects", "_visit_max", "my_pbl", "my_trc", "window")
 
     def __init__(self, settings: RingSettings, effects: list[object]) -> None:
         self._effects = effects
@@ -37,6 +37,7 @@ class FlowControl:
         Unisono members request receive buffers large enough for a wider window, which needs fewer
         rotations. A Corosync member's buffers may be too small for it.
         """
+        self._all_unisono = all_unisono
         if all_unisono:
             self.window = settings.all_unisono_window_size
             self._visit_max = settings.all_unisono_max_messages
@@ -46,7 +47,11 @@ class FlowControl:
 
     def allowance(self, token: Token, backlog: int) -> int:
         """Return how many messages this visit may send, given `backlog` queued packets."""
-        allowed = min(self._visit_max, max(0, self.window - token.fcc))
+        in_flight = token.fcc
+        is_only_sender = token.fcc <= self.my_trc and token.backlog <= self.my_pbl
+        if self._all_unisono and is_only_sender and token.aru == token.seq:
+            in_flight = 0  # a window that was used up during a hold has been received by all
+        allowed = min(self._visit_max, max(0, self.window - in_flight))
         total_backlog = token.backlog + backlog - self.my_pbl
         if total_backlog > 0:
             share = self.window * self.my_pbl // total_backlog

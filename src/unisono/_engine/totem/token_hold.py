@@ -2,7 +2,9 @@
 
 On a ring with Corosync members, the representative holds the token once nothing has been sent for
 seqno_unchanged_const rotations, as in exec/totemsrp.c. On other rings the most recent sender holds
-it, because that member is the most likely to send again and can then do so immediately.
+it, because that member is the most likely to send again and can then do so immediately. It does so
+only after a rotation in which no other member has sent, so the token keeps moving while members
+take turns, and a member that has sent can count on its return.
 
 Our own holds are always short enough that the previous member does not retransmit the token.
 """
@@ -69,12 +71,20 @@ class TokenHold:
         self.sent = 0
         self.idle_rotations = 0
 
-    def hold_or_forward(self, token: Token, store: SortQueue, now: Nanos, resent: int) -> None:
-        """Hold or forward the token after a visit that retransmitted `resent` messages."""
+    def hold_or_forward(
+        self, token: Token, store: SortQueue, now: Nanos, resent: int, *, others_sent: bool
+    ) -> None:
+        """Hold or forward the token after a visit that retransmitted `resent` messages.
+
+        `others_sent` says whether another member has sent a message since the previous visit.
+        """
         ordering = self._ordering
         if ordering.is_leaving and ordering.keeps_token_when_leaving and ordering.is_flushed():
             return
-        duration = self._duration_ns(token, store, resent) if ordering.is_operational else 0
+        if others_sent and ordering.all_unisono and not self._acks.is_requested:
+            duration = self.idle_rotations = 0
+        else:
+            duration = self._duration_ns(token, store, resent) if ordering.is_operational else 0
         if self._sender.wanted_by:
             duration = 0
         if duration:

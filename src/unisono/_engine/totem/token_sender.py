@@ -34,6 +34,7 @@ class TokenSender:
     """Sends the token to the next member and runs the token loss and retransmit timers.
 
     Attributes:
+        forwarded_at: When the regular token last left this node.
         is_requested: Whether this node has sent a hold cancel since the last visit.
         wanted_by: Members that have requested the token since we last forwarded it, and have not
             sent a message since.
@@ -43,7 +44,7 @@ class TokenSender:
 
     __slots__ = (
         "_context", "_deadlines", "_last_sent", "_must_return", "_ordering", "_retransmits",
-        "_timeout_ns", "is_requested", "needed_by", "silent_since", "wanted_by",
+        "_timeout_ns", "forwarded_at", "is_requested", "needed_by", "silent_since", "wanted_by",
     )  # fmt: skip
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
@@ -58,6 +59,7 @@ class TokenSender:
         self._retransmits = 0
         self.silent_since = 0
         """When the token was last received or sent, or became needed."""
+        self.forwarded_at = 0
         self.is_requested = False
         self.wanted_by: set[NodeId] = set()
         self.needed_by: set[NodeId] = set()
@@ -85,6 +87,7 @@ class TokenSender:
     def forward(self, token: Token, now: Nanos) -> None:
         """Send the regular token to the next member."""
         me = token.sender = self._context.me
+        self.forwarded_at = now
         self.needed_by, self.wanted_by = self.wanted_by, self.needed_by
         self.wanted_by.clear()
         store = self._ordering.store

@@ -38,15 +38,19 @@ from unisono._engine.totem.wire.srp import (
 )
 
 REQUEST_AFTER_NS: Final = 2 * MS
-"""If the token has been away for this long, assume that it is held and request it."""
+"""How long to wait for a missing message or for acknowledgements before requesting the token."""
+RETURN_WAIT_NS_MIN: Final = 4 * MS
+RETURN_WAIT_NS_MAX: Final = 2 * BATCH_INTERVAL_NS
+"""Bounds on the wait for a token that should return by itself. A request then recovers its loss."""
+RETURN_WAIT_ROTATIONS: Final = 3
 
 
 class TokenVisit:
     """Handles the token, multicasts, hold cancels and acknowledgements of the current ring."""
 
     __slots__ = (
-        "_acks", "_context", "_deadlines", "_delivery", "_last_visit_at", "_ring_start", "batching",
-        "hold", "ordering", "sender",
+        "_acks", "_context", "_deadlines", "_delivery", "_last_visit_at", "_ring_start",
+        "_rotation_ns", "batching", "hold", "ordering", "sender",
     )  # fmt: skip
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
@@ -61,6 +65,8 @@ class TokenVisit:
             context, ordering, delivery, sender=self.sender, acks=self._acks, batching=self.batching
         )
         self._last_visit_at = 0
+        self._rotation_ns = 0
+        """How long the token was away before the last visit."""
         self._ring_start = 0, 0
         """The time and the visit count when the current ring began."""
 
@@ -117,6 +123,7 @@ class TokenVisit:
         assert store is not None, "token accepted while the ring has no message store"
         self._context.counters["token_visits"] += 1
         sender.on_token(now - self._last_visit_at)
+        self._rotation_ns = now - sender.forwarded_at
         self._last_visit_at = now
         acks.is_requested = acks.is_token_held = False
         last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
@@ -125,7 +132,8 @@ class TokenVisit:
         self.batching.update(store, sent_bytes + ordering.sent_bytes, last_seq, arrival_seq)
         sender.restart_timers(now)
         if outcome is None or outcome is Input.RECOVERED:  # any other outcome ends the ring
-            self.hold.hold_or_forward(token, store, now, resent)
+            others_sent = arrival_seq != last_seq
+            self.hold.hold_or_forward(token, store, now, resent, others_sent=others_sent)
         return outcome
 
     def on_duplicate_token(self, token: Token, now: Nanos) -> None:
@@ -163,8 +171,7 @@ class TokenVisit:
         if not ordering.is_operational or store is None or is_here or sender.is_requested:
             return
         if ordering.is_optimized:
-            delay = 2 * BATCH_INTERVAL_NS if self.batching.is_active else REQUEST_AFTER_NS
-            due = self._last_visit_at + delay
+            due = sender.forwarded_at + self._request_delay_ns()
             if now < due and not self._acks.is_token_held:
                 self._deadlines[Timer.TOKEN_REQUEST] = due
                 return
@@ -178,6 +185,16 @@ class TokenVisit:
         ordering.seq_unchanged = 0
         context.counters["hold_cancels_sent"] += 1
         context.effects.append(SendAll([encode_hold_cancel(HoldCancel(store.ring, context.me))]))
+
+    def _request_delay_ns(self) -> int:
+        """Return how long after its departure the token can be expected back without a request."""
+        if self.batching.is_active:
+            return RETURN_WAIT_NS_MAX
+        if not self.ordering.sent_bytes:
+            return 0
+        # No member holds the token on the rotation that follows our messages.
+        wait = RETURN_WAIT_ROTATIONS * self._rotation_ns
+        return min(max(wait, RETURN_WAIT_NS_MIN), RETURN_WAIT_NS_MAX)
 
     def token_times(self, now: Nanos) -> tuple[int, int]:
         """Return this ring's mean rotation time and the time since the last visit, in ns."""
@@ -211,12 +228,19 @@ class TokenVisit:
         if ordering.is_operational:
             if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
                 self._acks.acknowledge(message, store)
+                self._expect_hold()
             self._delivery.deliver(store)
             if store.aru != store.high and ordering.is_optimized and not sender.is_requested:
                 # An earlier message is lost or late, and only the token can request it.
                 self._deadlines[Timer.TOKEN_REQUEST] = min(
                     self._deadlines[Timer.TOKEN_REQUEST], now + REQUEST_AFTER_NS
                 )
+
+    def _expect_hold(self) -> None:
+        """Bring a postponed request forward, as a member holds the token for acknowledgements."""
+        due = self._deadlines[Timer.TOKEN_REQUEST]
+        if due != NEVER and not self.batching.is_active:
+            self._deadlines[Timer.TOKEN_REQUEST] = min(due, self._last_visit_at + REQUEST_AFTER_NS)
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""
