@@ -35,7 +35,8 @@ YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.
 
 The kernel tends to wake a client on the daemon's CPU. There the client would wait for our datagrams
-to be sent, and then for any local daemons that they wake.
+to be sent, and then for any local daemons that they wake. The driver never yields before it forwards
+the token, for which the whole ring is waiting.
 """
 BATCHING_IDLE_NS: Final = 100_000
 """Idle time after which requests are sent immediately instead of being batched."""
@@ -48,8 +49,9 @@ class NodeDriver:
 
     __slots__ = (
         "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
-        "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop", "_notify",
-        "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct", "transport",
+        "_has_ring_input", "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop",
+        "_may_yield", "_notify", "_on_failure", "_on_log", "_sent_ns", "_timer", "on_direct",
+        "transport",
     )  # fmt: skip
 
     transport: Transport
@@ -90,6 +92,9 @@ class NodeDriver:
         self._timer: asyncio.Handle | None = None
         self._armed_ns = 0
         self._sent_ns = 0
+        self._has_ring_input = False
+        """Whether datagrams have been processed since the effects were last executed."""
+        self._may_yield = False
         self._is_scheduled = False
         self._is_running = False
         self._is_batch_open = False
@@ -118,22 +123,29 @@ class NodeDriver:
 
     # -- inputs ------------------------------------------------------------------------------------
 
-    def received(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
-        """Process the datagrams from one socket read."""
+    def received(
+        self, datagrams: Sequence[Buffer], source: NodeId | None, *, has_more: bool = False
+    ) -> None:
+        """Process the datagrams from one socket read.
+
+        With `has_more`, the effects wait for the next call, so that clients are woken only once.
+        """
         if self._is_stopped:
             return
         try:
             now = Nanos(self._clock())
             if self._is_scheduled:  # earlier client requests go first
                 self._execute_effects(now)
-            receive, on_direct, has_ring_input = self._core.receive, self.on_direct, False
+            receive, on_direct = self._core.receive, self.on_direct
             for datagram in datagrams:
                 if on_direct and datagram[:2] == DIRECT_PREFIX and source is not None:
+                    if self._has_ring_input:  # a direct request may ask what has been delivered
+                        self._execute_effects(now)
                     on_direct(memoryview(datagram)[2:], source)
                 else:
                     receive(datagram, source, now)
-                    has_ring_input = True
-            if has_ring_input:
+                    self._has_ring_input = True
+            if self._has_ring_input and not has_more:
                 self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
@@ -202,8 +214,11 @@ class NodeDriver:
 
     def _execute_effects(self, now: Nanos) -> None:
         self._is_running = True
+        self._has_ring_input = False
         handlers, notify = self._handlers, self._notify
-        for effect in self._core.drain(now):
+        effects = self._core.drain(now)
+        self._may_yield = self._has_external_clients and SendTo not in map(type, effects)
+        for effect in effects:
             effect_type = type(effect)
             if effect_type is Notify:  # the common case
                 notify(effect.client, effect.pieces)
@@ -250,7 +265,7 @@ class NodeDriver:
     def _send_all(self, effect: SendAll) -> None:
         """Flush deliveries before sending the datagrams, so that both proceed in parallel."""
         now = self._clock()
-        if self._flush() and self._has_external_clients and now - self._sent_ns > YIELD_IDLE_NS:
+        if self._flush() and self._may_yield and now - self._sent_ns > YIELD_IDLE_NS:
             os.sched_yield()
         self._sent_ns = now
         self.transport.send_all(effect.datagrams)

@@ -44,7 +44,7 @@ class Inbox:
         self.log_events: list[Log] = []
         self._emit_received = asyncio.Event()
 
-    def receive(self, datagrams: list[Buffer], source: NodeId | None) -> None:
+    def receive(self, datagrams: list[Buffer], source: NodeId | None, **_hints: bool) -> None:
         self.received += [(source, bytes(datagram)) for datagram in datagrams]
         self._emit_received.set()
 

@@ -13,10 +13,17 @@ from unisono._base.ring_interface import Buffer, Log
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
-Receive: TypeAlias = Callable[[Sequence[Buffer], NodeId | None], None]
-"""A callback for the datagrams of one read and their sender, which is None if unlisted."""
 OnLog: TypeAlias = Callable[[Log], None]
 """A callback for log events."""
+
+
+class Receive(Protocol):
+    """A callback for the datagrams of one read and their sender, which is None if unlisted."""
+
+    def __call__(
+        self, datagrams: Sequence[Buffer], source: NodeId | None, /, *, has_more: bool = False
+    ) -> None:
+        """Process the datagrams. `has_more` promises that another call follows immediately."""
 
 
 class TransportCounters:

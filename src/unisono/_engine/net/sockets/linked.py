@@ -382,21 +382,18 @@ class LinkedTransport:
             self._fail(error)
 
     def _receive_fast(self, reads: list[Read], link: int, now: Nanos) -> int:
-        """Deliver the leading reads that are single frames, and return how many were consumed.
-
-        Consecutive reads from one peer are left to the general path, which delivers them together.
-        """
-        for count, (packets, _, node) in enumerate(reads):
-            if self._closed:
+        """Deliver the leading reads that are single frames, and return how many were consumed."""
+        frames: list[tuple[bytes, NodeId]] = []
+        for packets, _, node in reads:
+            if node is None or len(packets) != 1 or self._deferred:
                 break
-            is_run = count + 1 < len(reads) and reads[count + 1][2] == node
-            if node is None or len(packets) != 1 or is_run or self._deferred:
-                return count
             frame = self._machine.try_fast_receive(packets[0], node, link, now)
             if frame is None:
-                return count
-            self._receive([frame], node)
-        return len(reads)
+                break
+            frames.append((frame, node))
+        for count, (frame, node) in enumerate(frames, 1):
+            self._receive([frame], node, has_more=count < len(frames))
+        return len(reads) if self._closed else len(frames)
 
     def _on_hint(self, node: NodeId, link: int) -> None:
         self._submit_safely(Unreachable(node, link))
