@@ -59,6 +59,8 @@ class ClientRequest:
 
     client: ClientId
     message: memoryview
+    has_more: bool = False
+    """Whether further requests of this client are known to be waiting, which may share a packet."""
 
 
 @event

@@ -159,8 +159,9 @@ class NodeDriver:
         try:
             now = Nanos(self._clock())
             core = self._core
-            if type(request) is ClientRequest and now - self._sent_ns > BATCHING_IDLE_NS:
-                is_idle = not (self._is_running or self._is_batch_open or self._is_scheduled)
+            if type(request) is ClientRequest and not (request.has_more or self._is_batch_open):
+                is_busy = self._is_running or self._is_scheduled
+                is_idle = not is_busy and now - self._sent_ns > BATCHING_IDLE_NS
                 if is_idle and core.relay(request.client, request.message, now):
                     self._execute_effects(now)
                     return

@@ -270,17 +270,21 @@ class QbConnection(SocketConnection):
         self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        length = sum(map(len, pieces))
+        length = 0
+        for piece in pieces:  # faster than `sum` for the usual two
+            length += len(piece)
         if length > self.message_bytes_max:
             self.fail(
                 LogEvent.CLIENT_MALFORMED,
                 f"event too large: {length} bytes (negotiated maximum {self.message_bytes_max})",
             )
             return
-        self.events.append((length, self.copy_if_backlogged(pieces, length)))
+        if self.is_behind:
+            pieces = self.copy_if_backlogged(pieces, length)
+        self.events.append((length, pieces))
         self.count_output(length)
 
-    def submit(self, message: memoryview) -> None:
+    def submit(self, message: memoryview, *, has_more: bool = False) -> None:
         """Validate a request's header and submit it, or drop the client if it is invalid."""
         length = len(message)
         if length < qb.REQUEST_HEADER.size:
@@ -304,7 +308,7 @@ class QbConnection(SocketConnection):
         if self.zero_copy is not None and message_id in _ZERO_COPY:
             self._serve_zero_copy(self.zero_copy, message_id, message)
             return
-        self.owner.handler.submit(ClientRequest(self.client, message))
+        self.owner.handler.submit(ClientRequest(self.client, message, has_more))
 
     def _serve_zero_copy(
         self, buffers: ZeroCopyBuffers, message_id: int, message: memoryview
@@ -321,6 +325,8 @@ class QbConnection(SocketConnection):
 
     def pop_sent(self, queue: deque[Message], count: int) -> None:
         """Remove the first `count` messages from `queue` and account for them as sent."""
-        size = sum(queue.popleft()[0] for _ in range(count))
+        size = 0
+        for _ in range(count):
+            size += queue.popleft()[0]
         self.output_bytes -= size
         self.taken_bytes += size

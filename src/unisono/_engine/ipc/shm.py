@@ -194,7 +194,8 @@ class ShmConnection(QbConnection):
                     self._announced -= len(pending)
                     if is_clocked:
                         self._credit_bytes -= sum(map(len, pending))
-                self.submit(pending.popleft())
+                request = pending.popleft()
+                self.submit(request, has_more=bool(pending or self._announced))
         except WireError as error:
             self.fail(LogEvent.CLIENT_MALFORMED, str(error))
         finally:

@@ -171,10 +171,10 @@ class Delivery:
             return  # its payload was delivered with the old ring's messages
         effects = self._effects
         origin = message.origin
-        ring, seq = message.ring, message.seq
+        ring, seq = message.ring, Seq(message.seq)
         if message.complete is not None:
             for group, payload in message.complete:
-                effects.append(Delivered(origin, group, memoryview(payload), ring, Seq(seq)))
+                effects.append(Delivered(origin, group, memoryview(payload), ring, seq))
             return
         assembler = self.assembler
         orphans = assembler.orphans
@@ -185,11 +185,15 @@ class Delivery:
             return
         if assembler.orphans != orphans:
             effects.append(Log(LogEvent.FRAGMENT_ORPHANED, origin, seq))
+        prefix, start = None, 0
+        groups: list[bytes] = []
         for data in messages:
-            try:
-                groups, start = decode_prefix(data)
-            except WireError as error:
-                effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
-                continue
+            if prefix is None or data[:start] != prefix:  # it is usually that of the last message
+                try:
+                    groups, start = decode_prefix(data)
+                except WireError as error:
+                    effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
+                    continue
+                prefix = data[:start]
             for group in groups:
-                effects.append(Delivered(origin, group, data[start:], ring, Seq(seq)))
+                effects.append(Delivered(origin, group, data[start:], ring, seq))

@@ -301,7 +301,7 @@ class Totem:
         if self._is_closed() or size > MULTICAST_BYTES_MAX or not queue.has_room(size):
             self._context.effects.append(Log(LogEvent.QUEUE_FULL, size))
             return SubmitResult.FULL
-        is_first = not queue
+        is_first = not queue.bytes_waiting
         queue.push(request.group, request.payload, safe=bool(request.guarantee))
         if is_first:
             self._visit.request_token(now)

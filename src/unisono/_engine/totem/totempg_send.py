@@ -51,7 +51,7 @@ class Packet:
 class _QueuedMessage:
     __slots__ = ("group", "length", "payload", "prefix", "safe")
 
-    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, *, safe: bool) -> None:
+    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, safe: bool) -> None:
         self.group = group
         self.prefix = prefix
         self.payload = payload
@@ -66,8 +66,6 @@ class _QueuedMessage:
             if start == prefix_length and end == self.length:
                 return [payload]
             return [memoryview(payload)[start - prefix_length : end - prefix_length]]
-        if end == self.length and start == 0:
-            return [self.prefix, payload]
         return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
 
 
@@ -110,7 +108,7 @@ class SendQueue:
         prefix = self._prefixes.get(group)
         if prefix is None:
             prefix = self._prefixes[group] = encode_prefix(group)
-        self._messages.append(_QueuedMessage(group, prefix, payload, safe=safe))
+        self._messages.append(_QueuedMessage(group, prefix, payload, safe))
         self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
 
     def restart_partial(self) -> None:
@@ -163,7 +161,8 @@ class SendQueue:
                     waiting.popleft()
                     self.bytes_waiting -= len(message.payload) + MESSAGE_OVERHEAD_BYTES
                     complete.append((message.group, message.payload))
-                self.restart_partial()
+                if offset:
+                    self.restart_partial()
             elif lengths and self._should_start_packet(remaining, space):
                 break
             else:
@@ -172,7 +171,10 @@ class SendQueue:
                 self._offset = end
             safe = safe or message.safe
             lengths.append(end - offset)
-            buffers += message.slice(offset, end)
+            if end - offset == message.length:
+                buffers += message.prefix, message.payload
+            else:
+                buffers += message.slice(offset, end)
             space -= end - offset + LENGTH_BYTES
             if fragmented or (continuation and not self.is_dense):
                 break

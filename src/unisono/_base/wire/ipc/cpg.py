@@ -299,6 +299,16 @@ def decode_mcast(message: memoryview) -> tuple[int, memoryview]:
     return guarantee, message[40 : 40 + payload_bytes]
 
 
+def agreed_payload(message: memoryview) -> memoryview | None:
+    """Return the payload of a well-formed MCAST request that is not safe, or None otherwise."""
+    length = len(message)
+    if not 40 <= length <= _MCAST_BYTES_MAX:
+        return None
+    request, size, guarantee, payload_bytes = _MCAST.unpack_from(message)
+    is_mcast = request == Request.MCAST and size == length == 40 + payload_bytes
+    return message[40:] if is_mcast and guarantee != GUARANTEE_SAFE else None
+
+
 def encode_zc_alloc(map_bytes: int, path: bytes) -> bytes:
     """Encode a ZC_ALLOC request, which registers a file of `map_bytes` as a zero-copy buffer."""
     return _ZC_ALLOC.pack(Request.ZC_ALLOC, _ZC_ALLOC.size, map_bytes, path)

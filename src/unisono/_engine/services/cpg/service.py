@@ -11,10 +11,10 @@ buffers, and the `stream` package handles Unisono's own protocol.
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Nanos, NodeId, Pid
 from unisono._base.ipc_interface import Notify, ReadersBehind
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
@@ -38,7 +38,7 @@ from unisono._engine.services.cpg.groups import Group, Groups
 from unisono._engine.services.cpg.held_groups import HeldGroups
 from unisono._engine.services.cpg.joinlists import Joinlists
 from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState
-from unisono._engine.services.service import Handler, Service, ServiceContext
+from unisono._engine.services.service import FastSend, Handler, Service, ServiceContext
 
 if TYPE_CHECKING:
     from unisono._base.status import GroupMember, Status
@@ -188,6 +188,31 @@ class Cpg(Service):
             self._deferred_leaves.append(leave)
 
     # -- libcpg requests ---------------------------------------------------------------------------
+
+    def relay(
+        self, connection: CpgClient, message: memoryview, try_fast_send: FastSend, now: Nanos
+    ) -> list[Any] | None:
+        """Order and locally deliver an agreed MCAST in one step."""
+        payload, headers = ipc.agreed_payload(message), connection.headers
+        group, me = self.groups.by_name.get(connection.name), self.context.node_id
+        if (
+            payload is None
+            or headers is None
+            or group is None
+            or group.stream
+            or me not in group.nodes
+            or not self.context.is_synced
+            or group.name in self.held.names
+        ):
+            return None
+        effects = try_fast_send(GROUP_SERVICES, headers.header(len(payload)) + payload, now)
+        if effects is None:
+            return None
+        self.delivered += 1
+        header = group.headers.header(me, connection.pid, len(payload))
+        buffers: list[Buffer] = [header, effects[0].payload[wire.MCAST_BYTES :]]
+        effects[1:1] = [Notify(client, buffers) for client in group.libcpg]
+        return effects
 
     def _on_send(self, client: CpgClient, message: memoryview) -> None:
         # Hot path. As in Corosync, this request has no reply.

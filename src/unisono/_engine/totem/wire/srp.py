@@ -288,10 +288,10 @@ def _decode_token(datagram: Buffer) -> Token:
         )
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
     _check_length(datagram, end, "token with retransmit requests")
-    rtr = [
-        Rtr(RingId(r, s), q)
-        for r, s, q in RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
-    ]
+    rtr: list[Rtr] = []
+    if entries:
+        requests = RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
+        rtr = [Rtr(RingId(r, s), q) for r, s, q in requests]
     return Token(
         sender,
         RingId(rep, ring_seq),
