@@ -123,6 +123,18 @@ class Notify:
 
 
 @event
+class NotifyAll:
+    """Consecutive events for a client, each as a header and a payload."""
+
+    client: ClientId
+    events: list[tuple[Buffer, Buffer]]
+
+    def split(self) -> list[Notify]:
+        """Return the equivalent effects for one event each."""
+        return [Notify(self.client, list(pieces)) for pieces in self.events]
+
+
+@event
 class Disconnect:
     """A request to disconnect a client and log `event`. `ClientDisconnected` follows."""
 

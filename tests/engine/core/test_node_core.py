@@ -89,6 +89,10 @@ class Services:
     def receive(self, event: Any, now: Nanos) -> None:
         self.effects.append(Notify(CLIENT, [event.payload]))
 
+    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
+        for message in messages:
+            self.receive(message, now)
+
     def submit(self, request: ClientConnected | ReadersBehind, now: Nanos) -> None:
         if isinstance(request, ReadersBehind):
             self.behind.append(request.clients)

@@ -8,7 +8,7 @@ import pytest
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import Credentials, Service
 from unisono._base.log_events import LogEvent
-from unisono._engine.ipc.connection import Connection, ConnectionOwner
+from unisono._engine.ipc.connection import Connection, ConnectionOwner, QbConnection
 from unisono._engine.ipc.stream import StreamServer
 from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
 from unisono._linux.qb.endpoint import instance_endpoint
@@ -45,6 +45,44 @@ def test_output_limit_depends_on_service(service: Service, limit: int) -> None:
     client.count_output(1)
     assert owner.drop.call_args.args[1] is LogEvent.CLIENT_TOO_SLOW
     assert owner.handler.submit.called == (service in (Service.CPG, Service.STREAM))
+
+
+class QueueingConnection(QbConnection):
+    """A libqb connection that only queues its events."""
+
+    paths, kind = (b"", b"", b""), 0
+
+    def start(self) -> None:
+        """Do nothing."""
+
+    stop = flush = close = start
+
+
+def queueing_connection() -> tuple[Mock, QueueingConnection]:
+    owner = Mock(spec=ConnectionOwner, service=Service.CPG, handler=Mock())
+    client = QueueingConnection(owner, Mock(), ClientId(1), Credentials(Pid(1), 0, 0), 10)
+    owner.drop.side_effect = lambda *_: setattr(client, "alive", False)
+    return owner, client
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_run_of_events_is_counted_and_copied_for_a_backlog(is_behind: bool) -> None:
+    _, client = queueing_connection()
+    client.is_behind = is_behind
+    client.notify_all([(b"h", memoryview(b"one")), (b"h", memoryview(b"three"))])
+    assert [(size, b"".join(pieces)) for size, pieces in client.events] == [
+        (4, b"hone"),
+        (6, b"hthree"),
+    ]
+    assert client.output_bytes == 10
+    assert {type(pieces[-1]) for _, pieces in client.events} == {bytes if is_behind else memoryview}
+
+
+def test_run_of_events_stops_at_one_that_is_too_large() -> None:
+    owner, client = queueing_connection()
+    client.notify_all([(b"h", b"one"), (b"h", bytes(10)), (b"h", b"two")])
+    assert owner.drop.call_args.args[1] is LogEvent.CLIENT_MALFORMED
+    assert len(client.events) == 1
 
 
 class StalledConnection(NonReadingConnection):

@@ -33,6 +33,7 @@ from unisono._base.ipc_interface import (
     ExpectedVotesStored,
     HoldClient,
     Notify,
+    NotifyAll,
     ReleaseClient,
     Reply,
     ShutDown,
@@ -178,6 +179,9 @@ class Node:
                 self.clients[effect.client].on_reply(bytes(effect.message))
             case Notify():
                 self.clients[effect.client].on_event(b"".join(effect.pieces))
+            case NotifyAll():
+                for event in effect.split():
+                    self._apply(event)
             case HoldClient():
                 self.held.add(effect.client)
             case ReleaseClient():

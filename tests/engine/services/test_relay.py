@@ -8,6 +8,7 @@ from unisono._base.ids import NodeId, Seq
 from unisono._base.ring_interface import Delivered, Guarantee, SendAll
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.batch import encode_batch
+from unisono._base.wire.ipc import cpg
 
 
 def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
@@ -71,3 +72,37 @@ def test_fast_path_needs_membership_and_no_libcpg_clients() -> None:
     bus.libcpg(1).join(b"g")
     bus.settle()
     assert not relay(node, one, b"text")
+
+
+def test_libcpg_fast_path_delivers_and_sends_same_as_normal_path() -> None:
+    bus, node, *_ = ready()
+    one, other = bus.libcpg(1), bus.libcpg(1)
+    for client in (one, other):
+        client.join(b"c")
+    bus.settle()
+    assert node.core.relay(one.id, memoryview(cpg.encode_mcast(b"text")), NOW)
+    node.flush()
+    one.send(b"text")
+    bus.settle()
+    assert one.messages == other.messages == [(*one.key, b"text")] * 2
+    relayed, sent = [item for item in node.effects if isinstance(item, SendAll)]
+    assert relayed == sent
+
+
+def test_libcpg_fast_path_leaves_other_requests_to_the_normal_path() -> None:
+    bus, node, *_ = ready()
+    member, outsider, beside_stream = bus.libcpg(1), bus.libcpg(1), bus.libcpg(1)
+    member.join(b"c")
+    beside_stream.join(b"g")
+    bus.settle()
+    valid = cpg.encode_mcast(b"text")
+    for client, request in (
+        (outsider, valid),
+        (beside_stream, valid),
+        (member, cpg.encode_mcast(b"text", cpg.GUARANTEE_SAFE)),
+        (member, valid[:-1]),
+        (member, valid[:16]),
+        (member, bytes((cpg.Request.PARTIAL_MCAST,)) + valid[1:]),
+    ):
+        assert not node.core.relay(client.id, memoryview(request), NOW)
+    assert not member.messages + beside_stream.messages

@@ -153,6 +153,9 @@ class Services(Protocol):
     def receive(self, event: Any, now: Nanos) -> None:
         """Process a message or configuration change from the ring."""
 
+    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
+        """Process consecutive messages from the ring, as `receive` would one by one."""
+
     def submit(self, request: Any, now: Nanos) -> Any:
         """Process a request from a client or from the daemon."""
 
@@ -374,11 +377,16 @@ class NodeCore:
 
     def _dispatch_ring_effects(self, effects: list[Any], now: Nanos) -> None:
         pending = self._effects
+        messages: list[Delivered] = []
         for effect in effects:
             event_type = type(effect)
             if event_type is Delivered:
-                self._deliver(effect, now)
-            elif event_type is SendAll:
+                messages.append(effect)
+                continue
+            if messages:
+                self._deliver_all(messages, now)
+                messages = []
+            if event_type is SendAll:
                 if (
                     self._has_service_work
                 ):  # deliver locally first, so that clients run while we send
@@ -392,6 +400,17 @@ class NodeCore:
                 self._has_service_work = True
             else:
                 pending.append(effect)
+        if messages:
+            self._deliver_all(messages, now)
+
+    def _deliver_all(self, messages: list[Delivered], now: Nanos) -> None:
+        if len(messages) == 1:
+            self._deliver(messages[0], now)
+            return
+        if Delivered in self._observed:
+            self._effects += messages
+        self._services.receive_all(messages, now)
+        self._has_service_work = True
 
     def _deliver(self, message: Delivered, now: Nanos) -> None:
         if self._observed:

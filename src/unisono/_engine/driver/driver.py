@@ -19,6 +19,7 @@ from unisono._base.ipc_interface import (
     Disconnect,
     HoldClient,
     Notify,
+    NotifyAll,
     PauseClients,
     ReleaseClient,
     Reply,
@@ -102,6 +103,7 @@ class NodeDriver:
         clients = ipc.clients
         self._handlers: dict[type, Callable[[Any], None]] = {
             Reply: lambda effect: clients.reply(effect.client, effect.message),
+            NotifyAll: lambda effect: clients.notify_all(effect.client, effect.events),
             Disconnect: lambda effect: clients.disconnect(
                 effect.client, effect.reason, effect.event
             ),

@@ -51,6 +51,13 @@ class Clients:
             connection.notify(pieces)
             self._to_flush[connection] = None
 
+    def notify_all(self, client: ClientId, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        """Queue one or more events for `client`, each given as a header and a payload."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.notify_all(events)
+            self._to_flush[connection] = None
+
     def flush(self) -> bool:
         """Send queued events without blocking, and return True if any were queued."""
         if not self._to_flush:

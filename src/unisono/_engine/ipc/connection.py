@@ -104,6 +104,12 @@ class Connection(ABC):
     def notify(self, pieces: Sequence[Buffer]) -> None:
         """Queue an event. The caller flushes it within the same event-loop iteration."""
 
+    def notify_all(self, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        """Queue several events, each given as a header and a payload."""
+        for pieces in events:
+            if self.alive:
+                self.notify(pieces)
+
     @abstractmethod
     def flush(self) -> None:
         """Send as much queued output as possible without blocking.
@@ -270,19 +276,23 @@ class QbConnection(SocketConnection):
         self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        length = 0
-        for piece in pieces:  # faster than `sum` for the usual two
-            length += len(piece)
+        length = sum(map(len, pieces))
         if length > self.message_bytes_max:
             self.fail(
                 LogEvent.CLIENT_MALFORMED,
                 f"event too large: {length} bytes (negotiated maximum {self.message_bytes_max})",
             )
             return
-        if self.is_behind:
-            pieces = self.copy_if_backlogged(pieces, length)
-        self.events.append((length, pieces))
+        self.events.append((length, self.copy_if_backlogged(pieces, length)))
         self.count_output(length)
+
+    def notify_all(self, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        lengths = [len(header) + len(payload) for header, payload in events]
+        if self.is_behind or max(lengths) > self.message_bytes_max:
+            super().notify_all(events)
+        else:
+            self.events.extend(zip(lengths, events, strict=True))
+            self.count_output(sum(lengths))
 
     def submit(self, message: memoryview, *, has_more: bool = False) -> None:
         """Validate a request's header and submit it, or drop the client if it is invalid."""

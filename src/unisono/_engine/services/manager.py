@@ -161,6 +161,15 @@ class ServiceManager:
         except _BAD_INPUT as error:
             context.on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, 0, str(error))
 
+    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
+        """Process consecutive messages from the ring, as `receive` would one by one."""
+        cpg, start = self._services.get(Cpg.id), 0
+        while start < len(messages):
+            count = cpg.deliver_run(messages, start) if type(cpg) is Cpg else 0
+            if not count:
+                self.receive(messages[start], now)
+            start += count or 1
+
     def submit(self, request: Request, now: Nanos) -> SubmitResult:
         """Process a client's connection, request or disconnection, or a report from the daemon.
 

@@ -28,6 +28,7 @@ from unisono._base.ipc_interface import (
     DumpRequested,
     HoldClient,
     Notify,
+    NotifyAll,
     ReleaseClient,
     ReopenLogs,
     Reply,
@@ -66,6 +67,7 @@ Effect: TypeAlias = (
     | QuorumRequired
     | Reply
     | Notify
+    | NotifyAll
     | Disconnect
     | HoldClient
     | ReleaseClient

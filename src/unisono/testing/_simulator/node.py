@@ -27,6 +27,7 @@ from unisono._base.ipc_interface import (
     ExpectedVotesStored,
     HoldClient,
     Notify,
+    NotifyAll,
     PauseClients,
     ReleaseClient,
     Reply,
@@ -231,6 +232,7 @@ class SimulatedNode:
             SyncFinished: self._sync_finished,
             Reply: self._client_effect,
             Notify: self._client_effect,
+            NotifyAll: self._client_events,
             Disconnect: self._client_effect,
             HoldClient: lambda effect: self._held.update([effect.client]),
             ReleaseClient: lambda effect: self._held.subtract([effect.client]),
@@ -738,6 +740,10 @@ class SimulatedNode:
             f"node {self.node} has no clients, but the core produced {effect}"
         )
         self.ipc.handle_effect(effect)
+
+    def _client_events(self, effect: NotifyAll) -> None:
+        for event in effect.split():
+            self._client_effect(event)
 
     def _read_configuration(self, effect: ReadConfiguration) -> None:
         assert isinstance(self.services, ServiceManager), (

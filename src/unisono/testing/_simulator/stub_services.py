@@ -67,6 +67,11 @@ class StubServices:
             hello = _HELLO_LAYOUT.pack(event.ring.rep, event.ring.seq, self._node)
             self._effects.append(Multicast(HELLO, hello))
 
+    def receive_all(self, messages: list[Delivered], now: int) -> None:
+        """Handle consecutive deliveries from the ring."""
+        for message in messages:
+            self.receive(message, now)
+
     def _on_hello(self, event: Delivered) -> None:
         rep, seq, _ = _HELLO_LAYOUT.unpack(event.payload)
         if RingId(rep, seq) != self._ring:

@@ -137,6 +137,20 @@ async def test_link_limits_are_submitted_before_begin():
         ]
 
 
+async def test_single_frames_of_one_wake_up_are_announced_as_a_series():
+    """The last fast frame ends the series, even if a read for the general path follows."""
+    with open_nodes(*LOOPBACK) as (a, _, _):
+        await run_loop()
+        calls = []
+        a.transport._receive = lambda frames, node, has_more=False: calls.append(
+            (*frames, node, has_more)
+        )
+        a.machine.try_fast_receive = lambda packet, *_: packet if len(packet) == 1 else None
+        reads = [([b"x"], "", 2), ([b"y"], "", 2), ([b"z"], "", 3), ([b"Uslow"], "", 3)]
+        a.transport._on_reads(reads, 0)
+        assert calls == [(b"x", 2, True), (b"y", 2, True), (b"z", 3, False), (b"slow", 3, False)]
+
+
 async def test_transmit_uses_one_batch_per_node_and_link():
     packets = [bytes([number]) * 1199 for number in range(50)] + [b"tail"]
     with open_nodes(*TWO_LINKS) as (a, b, c):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Nanos, NodeId, Pid
-from unisono._base.ipc_interface import Notify, ReadersBehind
+from unisono._base.ipc_interface import Notify, NotifyAll, ReadersBehind
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
@@ -38,6 +38,7 @@ from unisono._engine.services.cpg.groups import Group, Groups
 from unisono._engine.services.cpg.held_groups import HeldGroups
 from unisono._engine.services.cpg.joinlists import Joinlists
 from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState
+from unisono._engine.services.cpg.runs import find_run
 from unisono._engine.services.service import FastSend, Handler, Service, ServiceContext
 
 if TYPE_CHECKING:
@@ -408,6 +409,17 @@ class Cpg(Service):
             self.deliver_libcpg(group, origin, pid, payload)
         if group.stream:
             self._deliver_to_stream(group, origin, pid, payload)
+
+    def deliver_run(self, messages: list[Delivered], start: int) -> int:
+        """Deliver the run of one group's multicasts at `start`, and return its length.
+
+        The run ends before anything that needs more than a DELIVER event for libcpg clients.
+        """
+        group, events = find_run(self.groups, messages, start)
+        if group is not None:
+            self.delivered += len(events)
+            self.context.effects += [NotifyAll(client, events) for client in group.libcpg]
+        return len(events)
 
     def deliver_libcpg(
         self, group: Group, origin: NodeId, pid: Pid, payload: bytes | memoryview

@@ -1,0 +1,75 @@
+"""Tests that delivering CPG messages in runs is equivalent to delivering them one by one."""
+
+from random import Random
+
+from tests.engine.services.bus import NOW, Bus, cluster
+from tests.support.cases import in_one_test
+from unisono._base.ids import NodeId, Seq
+from unisono._base.ipc_interface import NotifyAll
+from unisono._base.ring_interface import Delivered
+from unisono._base.wire.service import cpg as wire
+from unisono._base.wire.service.header import GROUP_SERVICES
+
+
+def with_groups() -> Bus:
+    """Return three nodes. Only the first two have members, and group `s` has a stream client."""
+    bus = cluster(3)
+    for name in (b"a", b"b", b"s"):
+        for node in (1, 1, 2):
+            bus.libcpg(node).join(name)
+    bus.stream_client(1).join(b"s")
+    bus.settle()
+    return bus
+
+
+def mcast(name: bytes, pid: int, payload: bytes) -> bytes:
+    return wire.McastHeaders(name, pid, 2).header(len(payload)) + payload
+
+
+def delivered(bus: Bus, origin: int, data: bytes, group: bytes = GROUP_SERVICES) -> Delivered:
+    return Delivered(NodeId(origin), group, memoryview(data), next(iter(bus.rings)), Seq(1))
+
+
+def random_messages(bus: Bus, random: Random) -> list[Delivered]:
+    """Return bursts of similar multicasts, among invalid ones, joins and leaves."""
+    messages = []
+    for _ in range(30):
+        name, pid = random.choice((b"a", b"a", b"b", b"s", b"unknown")), random.choice((7, 8))
+        size = random.choice((0, 4, 9))
+        for _ in range(4):
+            data = mcast(name, pid, random.randbytes(size))
+            others = (
+                delivered(bus, 3, data),
+                delivered(bus, 2, data, b"other"),
+                delivered(bus, 2, data + b"x"),
+                delivered(bus, 2, data[:100]),
+                delivered(bus, 3, wire.encode_procjoin(name, pid, 1)),
+                delivered(bus, 3, wire.encode_procleave(name, pid, 2)),
+            )
+            is_odd = random.random() < 0.3
+            messages.append(random.choice(others) if is_odd else delivered(bus, 2, data))
+    return messages
+
+
+@in_one_test("seed", range(5))
+def test_runs_are_delivered_like_single_messages(seed: int) -> None:
+    one_by_one, in_runs = (with_groups().nodes[NodeId(1)] for _ in range(2))
+    for message in (messages := random_messages(with_groups(), Random(seed))):
+        one_by_one.take(message)
+    in_runs._events += messages[:-1]
+    in_runs.take(messages[-1])
+    expected, found = (
+        ([client.events for client in node.clients.values()], node.engine.status())
+        for node in (one_by_one, in_runs)
+    )
+    assert found == expected
+
+
+def test_run_is_one_effect_per_client() -> None:
+    bus = with_groups()
+    node = bus.nodes[NodeId(1)]
+    messages = [delivered(bus, 2, mcast(b"a", 7, bytes(size))) for size in (1, 1, 1, 5)]
+    node.take(messages[0])
+    node.engine.receive_all(messages, NOW)
+    effects = node.engine.drain()
+    assert [len(effect.events) for effect in effects if isinstance(effect, NotifyAll)] == [4, 4]
