@@ -36,8 +36,8 @@ YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.
 
 The kernel tends to wake a client on the daemon's CPU. There the client would wait for our datagrams
-to be sent, and then for any local daemons that they wake. The driver never yields before it forwards
-the token, for which the whole ring is waiting.
+to be sent, and then for any local daemons that they wake. The driver never yields before it
+forwards the token, for which the whole ring is waiting.
 """
 BATCHING_IDLE_NS: Final = 100_000
 """Idle time after which requests are sent immediately instead of being batched."""
