@@ -7,6 +7,7 @@
 #   setup.sh libvirt VENV  build libvirt-python, which needs some of those packages
 #   setup.sh spin          install spin and gcc, to check the model of the replication protocol
 #   setup.sh browser       install Chromium, for the tests of the web pages
+#   setup.sh guests        install what builds and boots the Debian 13 guests of the acceptance tests
 #   setup.sh postgresql    install PostgreSQL, for the acceptance tests of the Patroni adapter
 #
 # $PYTHON selects the interpreter; the default is Debian's. Debian packages are installed only when running as root,
@@ -192,7 +193,7 @@ libvirt() { # build libvirt-python in an existing environment, if its build depe
   fi
 }
 
-what=${1:?run, dev, daemons, libvirt, spin, browser or postgresql}
+what=${1:?run, dev, daemons, libvirt, spin, browser, guests or postgresql}
 case $what in
   run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
   run | dev) environment "$what" ;;
@@ -200,9 +201,10 @@ case $what in
   libvirt) libvirt ;;
   spin) install_packages spin gcc libc6-dev ;;
   browser) install_packages chromium ;;
+  guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils ;;
   postgresql) install_packages postgresql ;;
   *)
-    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser or postgresql"
+    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, guests or postgresql"
     exit 2
     ;;
 esac

@@ -1,0 +1,61 @@
+"""Changes of packages, one node at a time, while GFS2 is mounted and written to."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.servers.guests import cluster
+from tests.servers.guests.qemu import Guest, Lab
+
+pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+
+INSTALL = "apt-get install -y --no-install-recommends"
+
+
+def _runs(lab: Lab, resource: str, guest: Guest) -> set[str]:
+    source = (resource, guest.name)
+    return {r.run for r in cluster.reports(lab) if (r.resource, r.node) == source}
+
+
+def _cycle(lab: Lab, guest: Guest, stop: str) -> None:
+    """Take a node out of the cluster with the script `stop`, and start it again.
+
+    The peer has to take over, and its writer must not be restarted.
+    """
+    [peer] = set(lab.guests) - {guest}
+    before = _runs(lab, "writer", peer)
+    guest.run(stop)
+    cluster.wait_for_progress(lab, job=peer, writers=[peer])
+    guest.run("systemctl start corosync pacemaker")
+    cluster.wait_for_progress(lab, job=lab.one, writers=lab.guests)
+    assert _runs(lab, "writer", peer) == before
+    assert guest.run("cat /sys/class/watchdog/watchdog0/state") == "active"
+    cluster.assert_never_fenced(peer)
+    cluster.assert_safe(lab, reader=guest)
+
+
+@pytest.mark.parametrize("daemon", ["corosync"])
+def test_rolling_move_there_and_back(lab: Lab, resume: cluster.Resume, debs: list[Path]) -> None:
+    """apt is run on a node that is running resources, so the packages have to stop them."""
+    resume("disk")
+    lab.deliver({deb.name: deb for deb in debs})
+    for daemon, files in (("unisono", "/srv/*.deb"), ("corosync", "/root/corosync_*.deb")):
+        for guest in lab.guests:
+            _cycle(lab, guest, f"{INSTALL} {files}")
+            assert cluster.daemon_of(guest) == daemon
+
+
+@pytest.mark.parametrize("daemon", ["unisono"])
+def test_rolling_upgrade(lab: Lab, resume: cluster.Resume, next_debs: list[Path]) -> None:
+    """apt must restart nothing. The new release runs once the administrator restarts the node."""
+    resume("disk")
+    lab.deliver({deb.name: deb for deb in next_debs})
+    release = next_debs[0].name.split("_")[1]
+    for guest in lab.guests:
+        pid, runs = guest.run(f"echo {cluster.MAIN_PID}"), _runs(lab, "writer", guest)
+        guest.run(f"{INSTALL} /srv/*.deb")
+        cluster.wait_for_progress(lab, job=lab.one, writers=lab.guests)
+        assert guest.run(f"echo {cluster.MAIN_PID}") == pid
+        assert _runs(lab, "writer", guest) == runs
+        _cycle(lab, guest, "systemctl stop pacemaker corosync")
+        assert cluster.running_release(guest) == release

@@ -1,0 +1,42 @@
+"""The daemon's own watchdog, `resources.watchdog_device`, on one guest without sbd."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.servers.guests import cluster
+from tests.servers.guests.qemu import Lab
+
+pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
+
+TIMEOUT_SECONDS = 10
+STATE = "cat /sys/class/watchdog/watchdog0/state"
+OUTLAST_TIMEOUT = f"sleep {2 * TIMEOUT_SECONDS}"
+
+
+@pytest.fixture
+def armed(lab: Lab, daemon: str, snapshots: Path) -> Lab:
+    """Provide a guest whose daemon has been feeding the watchdog for longer than its timeout."""
+
+    def prepare() -> None:
+        section = (
+            f"resources {{\nwatchdog_device: /dev/watchdog\nwatchdog_timeout: {TIMEOUT_SECONDS}\n}}"
+        )
+        lab.power_on(lab.one)
+        lab.one.run(cluster.corosync_conf({"one": 1}, more=section) + "systemctl start corosync")
+        lab.one.run(OUTLAST_TIMEOUT)
+
+    lab.restore(snapshots / f"{daemon}-own-watchdog", prepare)
+    assert cluster.daemon_of(lab.one) == daemon
+    assert lab.one.run(STATE) == "active"
+    return lab
+
+
+@pytest.mark.parametrize("signal", ["KILL", "STOP"])
+def test_watchdog_resets_node_of_failed_daemon(armed: Lab, signal: str) -> None:
+    armed.one.run(f"kill -{signal} {cluster.MAIN_PID}")
+    assert armed.one.wait_off() == "watchdog"
+
+
+def test_clean_stop_disarms_watchdog(armed: Lab) -> None:
+    assert armed.one.run(f"systemctl stop corosync; {OUTLAST_TIMEOUT}; {STATE}") == "inactive"
