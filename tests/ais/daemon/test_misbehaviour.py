@@ -10,7 +10,9 @@ from tests.ais.daemon.serving import Services, request_frame
 from tests.ais.services.samples import mutated, sample
 from unisono import ais
 from unisono._base.errors import CsError
+from unisono._base.levels import Levels
 from unisono._base.limits import MIB
+from unisono._base.version import VERSION
 from unisono.ais._daemon import client_connection
 from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
 from unisono.ais._services import delivery_queue
@@ -34,7 +36,8 @@ from unisono.ais._wire.msg import (
     TrackGroup,
 )
 from unisono.ais._wire.objects import Close, Done, GetLimits, Kind, Limits, Unlink
-from unisono.ais._wire.stream import HEADER, FrameKind, Hello, encode_frame
+from unisono.ais._wire.stream import HEADER, FrameKind, Hello, decode_body, encode_frame
+from unisono.ais._wire.versions import CLIENT_LEVELS
 
 LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
 HELLO = encode_frame(FrameKind.HELLO, Hello())
@@ -67,7 +70,6 @@ MALFORMED = [
     HELLO + request_frame(b"x", 2),
     HELLO + encode_frame(FrameKind.CONFIRMED, sequence=9),
     HELLO + HEADER.pack(1 << 31, FrameKind.REQUEST, bytes(3), 1),
-    encode_frame(FrameKind.HELLO, Hello(99)),
 ]
 
 
@@ -80,6 +82,24 @@ async def test_protocol_error_disconnects_only_the_offender(services: Services) 
         assert bad.goodbye, data
         assert bad.goodbye.reason
         assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+
+
+async def test_client_level_is_negotiated_or_refused(services: Services) -> None:
+    await services.start(1)
+    high = CLIENT_LEVELS.high
+    newer = await services.connect(1, encode_frame(FrameKind.HELLO, Hello(Levels(high, high + 1))))
+    await newer.until(lambda: newer.frames)
+    assert decode_body(newer.frames[0]).version == high
+    refused = {
+        encode_frame(FrameKind.HELLO, Hello(Levels(98, 99), b"9.0")): b"(release 9.0) uses",
+        HEADER.pack(24, FrameKind.HELLO, bytes(3), 0) + bytes([1, *bytes(7)]): b"before 0.2.0",
+    }
+    for hello, words in refused.items():
+        client = await services.connect(1, hello)
+        await client.until_end()
+        assert client.goodbye and client.goodbye.code == CsError.VERSION
+        assert words in client.goodbye.reason
+        assert f"(release {VERSION}) supports level {high}".encode() in client.goodbye.reason
 
 
 async def test_at_43_silent_clients_time_out(

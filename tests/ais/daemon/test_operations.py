@@ -17,6 +17,7 @@ import pytest
 
 from unisono import ais
 from unisono._base.errors import ClusterError, UnisonoError
+from unisono._base.version import VERSION
 from unisono._cli.child_process import stop_all
 from unisono._cli.local_cluster import await_members, await_service, make_ais_daemons, make_daemons
 from unisono._cli.store import command as store
@@ -243,9 +244,14 @@ def test_daemon_outlasts_an_absent_and_a_restarting_ring(site: Site) -> None:
     assert site.read(0, "k") == b"paid"
 
 
+def read_files(directory: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
 def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
     site.start(0, 1, 2)
     is_done, sent = threading.Event(), [0]
+    releases = dict.fromkeys(("node1", "node2", "node3"), VERSION)
 
     def produce() -> None:
         with site.connect(0) as session:
@@ -270,12 +276,15 @@ def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
                 site.until_level(2, LEVELS.high)
                 replace(index, is_next=True)
             site.until_level(2, LEVELS.high + 1)
+            site.until(2, lambda status: status["versions"]["releases"] == releases)
 
             site.stop(2)  # a rollback without lowering the level first
+            files = read_files(site.state_dir(2))
             site.start(2, wait=False)
             mismatch = f"format level {LEVELS.high + 1}, but this daemon supports level {LEVELS}"
             site.until(2, lambda status: not status["serves"] and mismatch in status["reason"])
             site.daemons[2].wait_until(lambda: mismatch in site.daemons[2].log_tail(), "log it")
+            assert read_files(site.state_dir(2)) == files
             replace(2, is_next=True)
 
             site.configure(f"max_format_level: {LEVELS.high}", 0)

@@ -13,6 +13,7 @@ from tests.mutants.mutant import Mutant
 from tests.support.cases import one_in
 from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
+from unisono._base.version import VERSION
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 
@@ -192,9 +193,9 @@ def test_mutant_is_detected(mutant: Mutant) -> None:
 @pytest.mark.parametrize(
     ("versions", "words"),
     [
-        (b"", "unversioned build (group protocol 1), but this daemon speaks group protocol 2"),
-        (pack("<III", 9, 1, 1), "speaks group protocol 9, but this daemon speaks group protocol 2"),
-        (pack("<III", 2, 8, 9), "supports format level 8 to 9, but this daemon supports level"),
+        (b"", "(a build before 0.2.0) uses an unversioned AIS group protocol"),
+        (pack("<III", 9, 1, 1) + b"4.0\0more", "(release 4.0) uses AIS group protocol level 9"),
+        (pack("<III", 2, 8, 9) + b"3\n", "(release 3?) uses AIS format level 8 to 9"),
     ],
 )
 def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: str) -> None:
@@ -203,5 +204,6 @@ def test_incompatible_daemon_is_named_until_it_leaves(versions: bytes, words: st
     members.view([me, peer], quorate=True)
     members.receive(b"n" + bytes(24) + versions, peer)
     assert words in members.mismatches[peer]
+    assert f"(release {VERSION}) supports level" in members.mismatches[peer]
     members.view([me], quorate=True)
-    assert not members.mismatches
+    assert not (members.mismatches or members.releases)

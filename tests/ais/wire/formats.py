@@ -29,7 +29,7 @@ from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import Announcement, Operation, OperationType
 from unisono.ais._wire.objects import Reply, Response
 from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS
+from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS
 from unisono.replicated._protocol.log import Entry, ViewRecord
 from unisono.replicated._protocol.messages import Message
 from unisono.replicated._protocol.snapshot import SnapshotHeader
@@ -83,7 +83,7 @@ def describe_client_protocol() -> list[str]:
 def describe_group_protocol() -> list[str]:
     """Return the replication messages, and the bytes with which a sole member authenticates."""
     me = 1, 2
-    member = SealedMembers([b"key"], me, 3, lambda *_: None, bytes, Levels(4, 5))
+    member = SealedMembers([b"key"], me, 3, lambda *_: None, bytes, Levels(4, 5), "6.7")
     member.prepare_view([me])
     member.view([me], quorate=True)
     sent = []
@@ -111,7 +111,7 @@ def describe_format_level() -> list[str]:
 
 
 LAYOUTS = {
-    f"client-protocol-{stream.VERSION}.txt": describe_client_protocol,
+    f"client-protocol-{CLIENT_LEVELS.high}.txt": describe_client_protocol,
     f"group-protocol-{GROUP_PROTOCOL}.txt": describe_group_protocol,
     f"format-level-{LEVELS.high}.txt": describe_format_level,
 }

@@ -14,6 +14,7 @@ from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.daemon.cluster import ClusterBackend
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
@@ -68,6 +69,8 @@ class Host:
         self.requests: set[asyncio.Task[None]] = set()
         self.claims: dict[str, int] = {}
         """The contents of the placement file."""
+        self.version = HostVersion()
+        """The release that is installed."""
 
     def kill(self) -> None:
         """Kill the daemon, as SIGKILL would."""
@@ -135,7 +138,7 @@ class Simulation:
         group = HostGroup(
             hypervisor, settings, log, clock, partial(self.world.hooks.get, host.number)
         )
-        group.claims = host.claims
+        group.claims, group.cluster.roster = host.claims, Roster(host.version)
         history = History(self.world, host.number)
         host.confirmer = Confirmer(group, [history], CONFIRMATION_SECONDS, self._is_reachable)
         host.group, host.backend = group, ClusterBackend(group, host.confirmer)

@@ -136,12 +136,11 @@ def test_node_that_never_ran_the_daemon_blocks_unless_it_is_ignored() -> None:
     assert absent == {3: Presence.LOST, 4: Presence.NO_DAEMON}
 
 
-def test_peer_with_another_format_is_no_evidence() -> None:
+def test_unversioned_peer_is_no_evidence() -> None:
     cluster = make_state()
     deliver(cluster, 2, HostInventory(20, 1, "host2", [], is_guarded=True))
     assert cluster.known_hosts()[2].is_guarded
-    cluster.apply(b'["Heartbeat"]', 2, seconds(0), seconds(0))
-    assert cluster.incompatible == {2: "message format 1, expected 2"}
+    cluster.roster.on_hosts([(2, 4711)])
     assert cluster.known_hosts()[2][1:3] == (Presence.NO_DAEMON, False)
 
 

@@ -1,6 +1,5 @@
 """Tests for the replicated records: operation encoding, snapshots and stale operations."""
 
-import json
 from random import Random
 
 import pytest
@@ -27,12 +26,12 @@ from unisono._fencing.core.operations import (
     ReleaseRequest,
     StatusQuery,
     StatusReply,
-    VersionMismatch,
     VirtdInventory,
     decode_operation,
     encode_operation,
 )
 from unisono._fencing.core.records import Records
+from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 
 WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
 WEB_OFF = WEB._replace(power_state=PowerState.OFF)
@@ -49,14 +48,14 @@ OPERATIONS: tuple[Operation, ...] = (
 
 @in_one_test("operation", OPERATIONS)
 def test_operations_round_trip(operation: Operation) -> None:
-    assert decode_operation(encode_operation(operation)) == operation
+    assert decode_operation(encode_operation(operation)) == (GROUP_LEVELS.low, operation)
 
 
 @in_one_test(
     "data",
     [
         b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[2, "HostInventory"]',
-        b'[2, "Other"]', b"[[]]", b"[Infinity]",
+        b'[2, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
         b'[2, "Heartbeat", 1]', b'[2, "HostLost", 1, 2, "3"]', b'[2, "HostLost", 1, 2, true]',
         b"[" * 100_000,
         b'[2, "StatusReply", 1, 2, "MAYBE", 0, 0]',
@@ -70,19 +69,11 @@ def test_malformed_operation_raises_wire_error(data: bytes) -> None:
         decode_operation(data)
 
 
-@in_one_test("data", [b'["Heartbeat"]', b'[3, "Heartbeat", 4, []]'])
-def test_other_format_is_recognised(data: bytes) -> None:
-    with pytest.raises(VersionMismatch):
-        decode_operation(data)
-
-
-def test_wire_tags_are_stable() -> None:
-    tags = [json.loads(encode_operation(operation))[1] for operation in OPERATIONS]
-    assert " ".join(tags) == (
-        "HostInventory Heartbeat HostLeaving HostLost HostFenced StatusQuery StatusReply "
-        "PowerCommand CommandResult ReleaseRequest ConfirmationEnded HostRetired PlacementClaims "
-        "VirtdInventory"
-    )
+def test_other_level_is_recognised() -> None:
+    with pytest.raises(UnsupportedLevel):
+        decode_operation(b'[99, "Heartbeat", 4, []]')
+    with pytest.raises(UnsupportedLevel):
+        Records().restore([b'["records", 99, "any", "layout"]'])
 
 
 def copy(records: Records) -> Records:
@@ -269,7 +260,7 @@ def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.Monk
     assert [*records.requests] == ["b", "c"]
 
 
-@in_one_test("record", [b'["place", 1]', b'["records", 3, 1]', b'["host", {}]', b"\xff"])
-def test_snapshot_in_other_format_is_rejected(record: bytes) -> None:
+@in_one_test("record", [b'["place", 1]', b'["host", {}]', b"\xff"])
+def test_malformed_snapshot_is_rejected(record: bytes) -> None:
     with pytest.raises(WireError):
         Records().restore([record])

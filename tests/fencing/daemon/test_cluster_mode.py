@@ -16,6 +16,7 @@ from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import SECOND, Nanos, Pid
 from unisono._base.ipc_interface import Credentials
 from unisono._base.values import View
+from unisono._base.version import VERSION
 from unisono._client.discovery import fenced_control_path
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
@@ -29,6 +30,7 @@ from unisono._fencing.core.operations import (
     encode_operation,
 )
 from unisono._fencing.core.settings import BackendSettings, ClusterSettings
+from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.daemon import (
     confirmation,
     control_server,
@@ -156,7 +158,9 @@ async def server(tmp_path: Path, frozen_time: None) -> AsyncIterator[tuple[Path,
     created.close()
 
 
-async def ask(path: Path, data: bytes) -> dict[str, str]:
+async def ask(path: Path, data: bytes, header: object = CONTROL_HEADER) -> dict[str, str]:
+    if header and data.startswith(b"{"):
+        data = json.dumps(header).encode()[:-1] + b"," + data[1:]
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_UNIX) as stream:
         stream.setblocking(False)
@@ -182,6 +186,17 @@ async def test_control_server_explains_and_confirms(
     )
     for nonsense in (b"nonsense", b"7", b'{"command": "confirm", "host": 2}', b"\xff"):
         assert "malformed request" in (await ask(path, nonsense))["error"]
+
+
+async def test_control_client_needs_a_common_level(server: tuple[Path, Confirmations]) -> None:
+    path, confirmations = server
+    request = b'{"command": "confirm", "host": "host2", "is_sure": true}'
+    refused = {"before 0.2.0": None, "release 9.0": {"release": "9.0", "levels": [8, 9]}}
+    for words, header in refused.items():
+        error = (await ask(path, request, header))["error"]
+        assert words in error and f"(release {VERSION})" in error
+    assert not confirmations.created
+    assert "text" in await ask(path, request, {"release": "9.0", "levels": [1, 9]})
 
 
 async def test_confirmation_from_other_user_is_rejected(
@@ -286,15 +301,15 @@ async def test_released_request_is_left_to_other_hosts() -> None:
     assert not backend._released["request"]
 
 
-async def test_incompatible_snapshot_is_logged() -> None:
-    last_logged: list[str] = []
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), last_logged.append)
-    receiver = group.begin_restore()
-    receiver.add(b'["machine", "web"]')
-    with pytest.raises(StorageError):
-        receiver.finish()
-    (line,) = last_logged
-    assert "the snapshot is not in format 2" in line
+async def test_unreadable_snapshot_or_operation_stops_the_replica() -> None:
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), print)
+    for record, words in (b'["machine", "web"]', "malformed"), (b'["records", 99]', "level 99"):
+        receiver = group.begin_restore()
+        receiver.add(record)
+        with pytest.raises(StorageError, match=words):
+            receiver.finish()
+    with pytest.raises(StorageError, match=r"an operation from node 2 .* level 99"):
+        group.apply(make_entry(ORIGIN, b"client", 1, (2, 1), b'[99, "New"]'))
 
 
 @pytest.mark.usefixtures("frozen_time")

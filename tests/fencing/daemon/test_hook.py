@@ -16,6 +16,7 @@ import pytest
 from unisono._fencing.cli import hook
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.hook_script import render_hook
+from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.daemon import hook_monitor
 from unisono._fencing.daemon.hook_monitor import HookMonitor
 from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
@@ -53,7 +54,7 @@ def test_hook_obeys_the_daemon(tmp_path: Path, reply: bytes, status: int) -> Non
         with listener.accept()[0] as stream:
             request = json.loads(stream.recv(4096))
             stream.sendall(reply)
-    assert request == {"command": "admit", "name": "web 1", "uuid": UUID}
+    assert request == {**CONTROL_HEADER, "command": "admit", "name": "web 1", "uuid": UUID}
     assert called.result().returncode == status
 
 

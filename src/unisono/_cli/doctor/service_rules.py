@@ -8,6 +8,7 @@ from unisono._cli.doctor.report import Commands, Finding, Report, report_running
 _RECOVER_HOSTS: Final = (
     "Start unisono-fenced on those hosts, or power them off and run `unisono fence confirm HOST`"
 )
+_COMPARE_VERSIONS: Final = "`unisono fence versions` shows the release on each host"
 _NO_HOOK: Final = (
     "while this host's daemon is stopped, no VM can be confirmed as off; with libvirt, `unisono "
     "fence hook install` avoids that"
@@ -67,6 +68,10 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     if cluster is None:
         return report_running(blockers, problems)
     blockers += _check_cluster(cluster)
+    problems += (
+        Finding(f"The fencing daemons are incompatible: {mismatch}", _COMPARE_VERSIONS)
+        for mismatch in cluster.get("versions", {}).get("mismatches", ())
+    )
     if cluster["answers"]:
         problems += _check_other_hosts(cluster)
     hook = cluster["hook"]

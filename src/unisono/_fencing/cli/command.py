@@ -12,7 +12,7 @@ from unisono._fencing.agent.main import read_key, select_transport
 from unisono._fencing.agent.manual import PARAMETERS, default_of
 from unisono._fencing.agent.options import ALL_KEYS, FLAGS, OptionError, Options
 from unisono._fencing.agent.transports import AUTHENTICATED_TRANSPORTS
-from unisono._fencing.cli import hook
+from unisono._fencing.cli import hook, versions
 from unisono._fencing.cli.check import Stage, check
 from unisono._fencing.cli.confirm import QUESTIONS, vouch
 from unisono._fencing.cli.machines import HostError, Hosts, Report
@@ -48,6 +48,7 @@ ACTIONS: Final = {
     "confirm": "confirm that a lost host is powered off (as root, on a host in cluster mode)",
     "retire": "declare that a lost host will stay powered off (likewise)",
     "hook": "install, remove or show the status of the libvirt hook (likewise)",
+    "versions": "show the release of each host's daemon (on a host in cluster mode)",
 }
 POWER_ACTIONS: Final = {"off": OFF, "on": ON, "reboot": REBOOT}
 
@@ -81,7 +82,7 @@ def parser() -> CommandParser:
         "--instance",
         type=Path,
         metavar="DIR",
-        help="with confirm, retire and hook: instance directory of unisono-fenced",
+        help="with confirm, retire, hook and versions: instance directory of unisono-fenced",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     letters = {key: flag for flag, key in FLAGS.items()}
@@ -119,14 +120,16 @@ def run(arguments: Sequence[str]) -> int:
     namespace = arguments_parser.parse_intermixed_args(arguments)  # allow options before MACHINE
     if namespace.action == "hook" and namespace.machine not in hook.OPERATIONS:
         arguments_parser.error(f"hook requires one of: {', '.join(hook.OPERATIONS)}")
-    if (namespace.action == "list" and namespace.machine) or (
-        namespace.action not in ("list", "check") and not namespace.machine
+    if (namespace.action in ("list", "versions") and namespace.machine) or (
+        namespace.action not in ("list", "versions", "check") and not namespace.machine
     ):
         verb = "takes no" if namespace.machine else "requires a"
         arguments_parser.error(f"{namespace.action} {verb} MACHINE argument")
     try:
         if namespace.action == "hook":
             return _manage_hook(namespace)
+        if namespace.action == "versions":
+            return _show_versions(namespace)
         if namespace.action in QUESTIONS:
             text = vouch(
                 namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes
@@ -152,6 +155,13 @@ def _manage_hook(namespace: argparse.Namespace) -> int:
         state = hook.status(namespace.instance)
     print(json.dumps(state._asdict(), indent=2) if namespace.json else printable(state.describe()))
     return EXIT_FAILED if namespace.machine == "status" and not state.is_active else 0
+
+
+def _show_versions(namespace: argparse.Namespace) -> int:
+    found = versions.read_versions(namespace.instance)
+    lines = map(printable, versions.format_versions(found))
+    print(json.dumps(found, indent=2) if namespace.json else "\n".join(lines))
+    return EXIT_FAILED if found["mismatches"] else 0
 
 
 def _list(hosts: Hosts, namespace: argparse.Namespace) -> int:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
 from unisono._client.discovery import fenced_control_path
+from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.limits import FENCING_CONTROL_SECONDS_MAX
 
 _ANSWER_BYTES_MAX: Final = 1 << 20
@@ -23,7 +24,7 @@ def send_command(directory: Path | None, command: str, **arguments: object) -> d
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as stream:
             stream.settimeout(FENCING_CONTROL_SECONDS_MAX + 1)
             stream.connect(str(path))
-            stream.sendall(json.dumps({"command": command, **arguments}).encode())
+            stream.sendall(json.dumps({**CONTROL_HEADER, "command": command, **arguments}).encode())
             data = b""
             while (part := stream.recv(_ANSWER_BYTES_MAX)) and len(data) < _ANSWER_BYTES_MAX:
                 data += part

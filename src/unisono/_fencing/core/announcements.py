@@ -3,6 +3,9 @@
 A host that believes it is alone reports its shut-off VMs as off. That is wrong as soon as another
 host serves the same agents, so every daemon announces itself. An announcement can only make a host
 more cautious, which is why a replay of one is harmless. fence_virtd ignores it.
+
+Every release must send and accept this datagram as it is, because a host that missed it would
+report false states. Anything new belongs in another datagram, with another number in its magic.
 """
 
 import hmac

@@ -35,10 +35,10 @@ from unisono._fencing.core.operations import (
     PowerCommand,
     StatusQuery,
     StatusReply,
-    VersionMismatch,
     decode_operation,
 )
 from unisono._fencing.core.records import HostRecord, Records, unannounced_name
+from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.core.witness import Witness
 from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
 
@@ -93,8 +93,9 @@ class Cluster:
         """Requests coordinated by this host, keyed by the ID of their latest query."""
         self.malformed = 0
         """Number of messages that could not be decoded."""
-        self.incompatible: dict[int, str] = {}
-        """The decoding error for each node whose latest message was in another format."""
+        self.roster = Roster(HostVersion())
+        self.logged_levels: set[int] = set()
+        """The levels of the applied entries that the log may still hold."""
         self.has_claimed = False
         """Whether the records include the placements that this daemon has stored."""
         self.witness = Witness()
@@ -182,16 +183,18 @@ class Cluster:
         return self.members - self._participants
 
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
-        """Apply a message from `node`; return True if it concerns host state or inventories."""
+        """Apply a message from `node`; return True if it concerns host state or inventories.
+
+        Raises:
+            UnsupportedLevel: If this daemon cannot read what other daemons may have applied.
+        """
         self.heartbeats.record(node, wall)
         try:
-            operation = decode_operation(data)
-        except WireError as reason:
+            level, operation = decode_operation(data, self.roster.own.levels)
+        except WireError:
             self.malformed += 1
-            if isinstance(reason, VersionMismatch) and self._is_participant:
-                self.incompatible[node] = str(reason)
             return False
-        self.incompatible.pop(node, None)
+        self.logged_levels.add(level)
         self.records.apply(operation, node)
         if self._is_participant:
             self._observe(operation, node, now)
@@ -250,7 +253,7 @@ class Cluster:
 
         A confirmation of unknown age, which this daemon has not seen being committed, is expired.
         """
-        for node in sorted(self._expected_nodes() - self.records.hosts.keys()):
+        for node in sorted(self.expected_nodes - self.records.hosts.keys()):
             yield HostLost(node, 0, self.ring)
         for node, host in self.records.hosts.items():
             # A daemon that has just started cannot tell when a node joined its first ring.
@@ -262,7 +265,9 @@ class Cluster:
             elif host.is_confirmed and not host.is_retired and now >= self._expiry.get(node, 0):
                 yield ConfirmationEnded(node, host.fenced)
 
-    def _expected_nodes(self) -> frozenset[int]:
+    @property
+    def expected_nodes(self) -> frozenset[int]:
+        """The nodes that should run a daemon."""
         return (self.configured | self.ring_nodes) - self.ignored
 
     @property
@@ -287,18 +292,18 @@ class Cluster:
     def is_guarded(self, host: HostRecord) -> bool:
         """Return True if the host can run no VMs other than those in the records."""
         is_witnessed = host.node in self.witness.nodes
-        return host.is_guarded and is_witnessed and host.node not in self.incompatible
+        return host.is_guarded and is_witnessed and host.node not in self.roster.incompatible
 
     def known_hosts(self, virtd_nodes: Collection[int] = ()) -> dict[int, KnownHost]:
         """Return every host on which a VM could be. The hosts in `virtd_nodes` run fence_virtd."""
-        nodes = {*self.records.hosts, *self.members, *self._expected_nodes(), *virtd_nodes}
+        nodes = {*self.records.hosts, *self.members, *self.expected_nodes, *virtd_nodes}
         return {node: self._describe(node, node in virtd_nodes) for node in sorted(nodes)}
 
     def _describe(self, node: int, is_virtd: bool) -> KnownHost:
         host = self.records.hosts.get(node) or HostRecord(node, unannounced_name(node), 0)
         if is_virtd:
             return KnownHost(host.name, Presence.MEMBER, False, 0, 0)
-        if node in self.members and node not in self.incompatible:
+        if node in self.members and node not in self.roster.incompatible:
             presence = Presence.MEMBER
         elif node in self.members | self.ring_nodes:
             presence = Presence.NO_DAEMON

@@ -6,10 +6,12 @@ migration, and aborts it if the hook fails. All other operations succeed at once
 library, so that it starts quickly, and it never calls libvirt, which is waiting for it.
 """
 
+import json
 import shlex
 from pathlib import PurePath
 from typing import Final
 
+from unisono._fencing.core.versions import CONTROL_HEADER
 from unisono._fencing.limits import FENCING_CONTROL_SECONDS_MAX
 
 HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
@@ -25,7 +27,8 @@ try:
     with socket.socket(socket.AF_UNIX) as stream:
         stream.settimeout({FENCING_CONTROL_SECONDS_MAX + 1})
         stream.connect(path)
-        stream.sendall(json.dumps(dict(command="admit", name=name, uuid=uuid)).encode())
+        request = dict({json.dumps(CONTROL_HEADER)}, command="admit", name=name, uuid=uuid)
+        stream.sendall(json.dumps(request).encode())
         reply = json.load(stream.makefile())
 except (OSError, ValueError) as error:
     reply = dict(error="unisono-fenced is not running in cluster mode (%s)" % error)

@@ -1,7 +1,7 @@
 """Operations that host daemons multicast in total order, and their JSON encoding.
 
 An operation does not name its sender. The process group supplies that, so no daemon can impersonate
-another. Every message starts with the format's version, and decoding raises only WireError.
+another. Every message starts with its format level; see `versions`.
 
 Names may contain surrogate escapes, which `json` can represent and msgspec's encoders cannot.
 """
@@ -13,15 +13,10 @@ from typing import Final, NamedTuple, TypeAlias, get_args
 from msgspec import convert
 
 from unisono._base.errors import WireError
+from unisono._base.levels import Levels
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.core.decision import PowerState
-
-VERSION: Final = 2
-"""The version of the operations and snapshots. Increase it whenever either of them changes."""
-
-
-class VersionMismatch(WireError):
-    """A message is in another version's format."""
+from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 
 
 class Listing(NamedTuple):
@@ -191,20 +186,24 @@ _CLASSES: Final[dict[str, type[Operation]]] = {cls.__name__: cls for cls in get_
 """Operation classes by wire tag. Renaming a class changes the protocol."""
 
 
-def encode_operation(operation: Operation) -> bytes:
-    """Encode an operation as a JSON array that starts with the version and its wire tag."""
-    values = [VERSION, type(operation).__name__, *operation]
+def encode_operation(operation: Operation, level: int = GROUP_LEVELS.low) -> bytes:
+    """Encode an operation as a JSON array that starts with the level and its wire tag."""
+    values = [level, type(operation).__name__, *operation]
     return json.dumps(values, separators=(",", ":"), default=attrgetter("value")).encode()
 
 
-def decode_operation(data: bytes) -> Operation:
-    """Decode an operation; raise VersionMismatch, or WireError if it is malformed."""
+def decode_operation(data: bytes, levels: Levels = GROUP_LEVELS) -> tuple[int, Operation]:
+    """Return a message's level and operation.
+
+    Raises:
+        UnsupportedLevel: If the level is not in `levels`.
+        WireError: If the message is malformed.
+    """
     try:
         found = json.loads(data)
-        version = 1 if isinstance(found[0], str) else int(found[0])  # format 1 began with the tag
-        if version == VERSION:
-            operation: Operation = convert(found[2:], _CLASSES[found[1]])
-            return operation
+        level = convert(found[0], int)
+        if levels.supports(level):
+            return level, convert(found[2:], _CLASSES[found[1]])
     except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as reason:
         raise WireError(f"malformed or unknown cluster operation: {reason!r}") from reason
-    raise VersionMismatch(f"message format {version}, expected {VERSION}")
+    raise UnsupportedLevel(level)

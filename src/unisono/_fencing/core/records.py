@@ -15,9 +15,9 @@ from typing import Final
 from msgspec import convert, to_builtins
 
 from unisono._base.errors import WireError
+from unisono._base.levels import Levels
 from unisono._fencing.core.machine_records import MachineRecord, MachineRecords
 from unisono._fencing.core.operations import (
-    VERSION,
     CommandResult,
     ConfirmationEnded,
     HostFenced,
@@ -31,6 +31,7 @@ from unisono._fencing.core.operations import (
     StatusQuery,
     VirtdInventory,
 )
+from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 from unisono._fencing.limits import FENCING_HOSTS_MAX, FENCING_TRACKED_REQUESTS_MAX
 
 HEADER_TAG: Final = "records"
@@ -202,9 +203,9 @@ class Records:
 
     # -- State transfer ----------------------------------------------------------------------------
 
-    def snapshot(self) -> Iterator[bytes]:
-        """Serialise the state as a sequence of JSON records."""
-        yield _dump(HEADER_TAG, VERSION, self.index)
+    def snapshot(self, level: int = GROUP_LEVELS.low) -> Iterator[bytes]:
+        """Serialise the state at a format level, as a sequence of JSON records."""
+        yield _dump(HEADER_TAG, level, self.index)
         for host in self.hosts.values():
             yield _dump(HOST_TAG, to_builtins(host))
         for identity, machine in self.machines.records.items():
@@ -212,18 +213,20 @@ class Records:
         for key, (node, incarnation) in self.requests.items():
             yield _dump(REQUEST_TAG, key, node, incarnation)
 
-    def restore(self, records: Iterable[bytes]) -> None:
-        """Replace the state with a snapshot; raise WireError if it has another format."""
+    def restore(self, records: Iterable[bytes], levels: Levels = GROUP_LEVELS) -> None:
+        """Replace the state with a snapshot; raise UnsupportedLevel, or WireError if malformed."""
         self.hosts, self.machines, self.requests = {}, MachineRecords(), {}
         try:
             for record in records:
-                self._restore_record(record)
+                self._restore_record(record, levels)
         except (ValueError, TypeError) as reason:
-            raise WireError(f"the snapshot is not in format {VERSION}") from reason
+            raise WireError("the snapshot is malformed") from reason
 
-    def _restore_record(self, record: bytes) -> None:
+    def _restore_record(self, record: bytes, levels: Levels) -> None:
         match json.loads(record):
-            case [kind, version, index] if (kind, version) == (HEADER_TAG, VERSION):
+            case [kind, int(level), *_] if kind == HEADER_TAG and not levels.supports(level):
+                raise UnsupportedLevel(level)
+            case [kind, int(), int(index)] if kind == HEADER_TAG:
                 self.index = index
             case [kind, fields] if kind == HOST_TAG:
                 host = convert(fields, HostRecord)
@@ -235,7 +238,7 @@ class Records:
             case _:
                 raise ValueError("unknown record")
 
-    def merge(self, records: Iterable[bytes]) -> None:
+    def merge(self, records: Iterable[bytes], levels: Levels = GROUP_LEVELS) -> None:
         """Merge in the snapshot of a partition that made progress independently.
 
         Log indexes of different partitions are not comparable. A host in the snapshot is therefore
@@ -243,7 +246,7 @@ class Records:
         announce themselves again.
         """
         other = Records()
-        other.restore(records)
+        other.restore(records, levels)
         self.index = max(self.index, other.index) + 1
         for node, host in other.hosts.items():
             known = self.hosts.setdefault(node, host)

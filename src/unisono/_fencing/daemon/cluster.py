@@ -250,7 +250,7 @@ class ClusterBackend:
 
     def _peers(self) -> frozenset[int]:
         """Return the members that can understand a query."""
-        return self._group.cluster.members.difference(self._group.cluster.incompatible)
+        return self._group.cluster.members.difference(self._group.cluster.roster.incompatible)
 
     def _virtd_nodes(self) -> frozenset[int]:
         nodes = frozenset() if self._virtd is None else self._virtd.nodes

@@ -115,6 +115,18 @@ class ClusterMode:
                 for host in known
             ),
             "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
+            "versions": self._describe_versions(),
+        }
+
+    def _describe_versions(self) -> dict[str, Any]:
+        roster = self._group.cluster.roster
+        versions = {f"node{node}": each for node, each in sorted(roster.versions.items())}
+        return {
+            "format_level": roster.level,
+            "supported_levels": [*roster.own.levels],
+            "nodes": {node: [*each.levels] for node, each in versions.items()},
+            "releases": {node: each.release for node, each in versions.items()},
+            "mismatches": [*roster.incompatible.values()],
         }
 
     def _on_end(self, task: "asyncio.Task[None]") -> None:

@@ -1,8 +1,8 @@
 """Unix socket server behind the libvirt hook and `unisono fence confirm`, `retire` and `hook`.
 
-Each connection carries one JSON request, which names its "command", and one JSON response, which
-contains "error" if the command failed. Only root and the daemon's own user are served, based on the
-peer credentials.
+Each connection carries one JSON request, which names its "command" and the client's "release" and
+"levels", and one JSON response, which contains "error" if the command failed. Only root and the
+daemon's own user are served, based on the peer credentials.
 """
 
 import asyncio
@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.levels import UNVERSIONED, Levels, common, describe_mismatch
+from unisono._fencing.core.versions import CONTROL_LEVELS
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.hook_service import HookService
 from unisono._fencing.limits import (
@@ -26,7 +28,8 @@ from unisono._linux.credentials import peer_credentials
 from unisono._linux.listen_socket import Listener
 
 MODE: Final = 0o600
-MALFORMED: Final = "malformed request: check that unisono and unisono-fenced are the same version"
+MALFORMED: Final = "malformed request"
+REMEDY: Final = "Restart unisono-fenced, and install the hook again if this host has one"
 
 
 class ControlServer:
@@ -82,6 +85,7 @@ class ControlServer:
             return {"error": MALFORMED}
 
     async def _execute(self, request: object) -> dict[str, Any]:
+        _check_version(request)
         match request:
             case {"command": "confirm", "host": str(host), "is_sure": True}:
                 return {"text": await self._confirmer.confirm(host)}
@@ -98,3 +102,21 @@ class ControlServer:
                 await self._hook.release()
                 return {}
         return {"error": MALFORMED}
+
+
+def _check_version(request: object) -> None:
+    """Raise UsageError if the client has no level in common with this daemon."""
+    match request:
+        case {"release": str(release), "levels": [int(low), int(high)]}:
+            theirs = Levels(low, high)
+        case dict():
+            release, theirs = "", UNVERSIONED
+        case _:
+            raise UsageError(MALFORMED)
+    if common([theirs, CONTROL_LEVELS]) is None:
+        raise UsageError(
+            describe_mismatch(
+                "fencing control protocol", "the command or libvirt hook", theirs=theirs,
+                ours=CONTROL_LEVELS, their_release=release, remedy=REMEDY,
+            )
+        )  # fmt: skip

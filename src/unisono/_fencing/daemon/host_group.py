@@ -18,6 +18,7 @@ from typing import Any, Final
 import unisono
 from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
 from unisono._base.ids import SECOND, Nanos
+from unisono._base.levels import Levels
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import Outcome
@@ -34,9 +35,11 @@ from unisono._fencing.core.operations import (
 )
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.core.versions import HostVersion, UnsupportedLevel
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.local_host import LocalHost, Report
 from unisono._fencing.daemon.node_list import read_node_ids
+from unisono._fencing.daemon.version_exchange import exchange_versions
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import BufferedReceiver, commit, settings_for
@@ -55,7 +58,7 @@ NODE_LIST_SECONDS: Final = 10.0
 CONNECT_SECONDS: Final = 1.0
 """Delay between attempts to connect to the cluster daemon."""
 REJOIN_SECONDS: Final = 5.0
-"""Delay before joining again after the replica has failed, as it does among other versions."""
+"""Delay before joining again after the replica has failed."""
 SILENT_SECONDS: Final = 5.0
 """Time without any message, even our own, after which the cluster daemon is presumed hung."""
 LEAVE_SECONDS_MAX: Final = 3.0
@@ -65,7 +68,6 @@ NO_PROVIDER: Final = (
     "the cluster has no quorum provider, so every partition will answer requests: set "
     "quorum.provider (see corosync.conf(5))"
 )
-UPGRADE: Final = "run the same version on all hosts"
 ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on"}
 
 
@@ -91,7 +93,7 @@ class HostGroup:
         self._missing = 0
         """The number of daemons that the replica is waiting for, until that has been explained."""
         self._announced: Report | None = None
-        self._logged_incompatible: set[int] = set()
+        self._logged_mismatches: set[str] = set()
         self._error = SYNCHRONIZING
         """The reason why there is no replicated state, or "" if there is."""
         self._last_logged = SYNCHRONIZING
@@ -150,7 +152,8 @@ class HostGroup:
         except BaseException:
             self._announced = None  # the operations may have included the inventory
             raise
-        await commit(replica, *map(encode_operation, operations))
+        level = self.cluster.roster.level
+        await commit(replica, *(encode_operation(each, level) for each in operations))
 
     async def announce_to_all(self) -> None:
         """Wait until every daemon in a quorate group has this host's current report.
@@ -224,15 +227,46 @@ class HostGroup:
 
     async def run(self, instance: Any = None) -> None:
         """Participate in the group until `stop` is called, reconnecting when necessary."""
+        roster = self.cluster.roster
         while not self._is_stopping.is_set():
             try:
-                async with unisono.connect(instance, reconnect=True) as node:
-                    await self._participate(node, instance)
+                async with (
+                    unisono.connect(instance, reconnect=True) as node,
+                    exchange_versions(node, self._settings.group, self.cluster, self._on_versions),
+                ):
+                    while (refusal := roster.refusal) and not self._is_stopping.is_set():
+                        await self._pause(refusal, CONNECT_SECONDS)
+                    if not self._is_stopping.is_set():
+                        await self._participate(node, instance)
             except* ClusterError as errors:
                 reason = f"cannot connect to the cluster daemon: {errors.exceptions[0]}"
                 await self._pause(reason, CONNECT_SECONDS)
             except* (StorageError, CommitUnknown, UsageError) as errors:
                 await self._pause(f"the replica stopped: {errors.exceptions[0]}", REJOIN_SECONDS)
+
+    def _on_versions(self) -> None:
+        self._compact()
+        self._notify(is_change=True)
+
+    def _compact(self) -> None:
+        """Discard log entries of other levels, which a joining daemon might be unable to read."""
+        cluster, replica = self.cluster, self._replica
+        if replica and replica.is_synced and cluster.logged_levels - {cluster.roster.level}:
+            cluster.logged_levels.clear()
+            replica.core.state.log.trim(0, replica.core.state.executor.position.index)
+
+    async def _follow_versions(self) -> None:
+        """Report incompatible hosts, and leave the group if this is one of them."""
+        roster = self.cluster.roster
+        while not roster.refusal:
+            await asyncio.sleep(HEARTBEAT_INTERVAL_SECONDS)
+            roster.expect(self.cluster.expected_nodes)
+            self._compact()
+            mismatches = {*roster.incompatible.values()}
+            for mismatch in sorted(mismatches - self._logged_mismatches):
+                self.log(f"{mismatch}. Until then, any VM may be running there")
+            self._logged_mismatches = mismatches
+        raise StorageError(roster.refusal)
 
     async def _pause(self, reason: str, seconds: float) -> None:
         self._error = reason
@@ -265,6 +299,7 @@ class HostGroup:
                     running = [
                         self._report(),
                         self._announce_losses(),
+                        self._follow_versions(),
                         self._follow_node_list(node, instance),
                     ]
                     if node.protocol == "qb":
@@ -280,6 +315,7 @@ class HostGroup:
 
     async def _read_node_list(self, node: unisono.Node, instance: Any) -> None:
         self.cluster.configured = await read_node_ids(node, instance)
+        self.cluster.roster.expect(self.cluster.expected_nodes)
         self._check_provider(self._has_provider)
 
     async def _follow_node_list(self, node: unisono.Node, instance: Any) -> None:
@@ -297,7 +333,7 @@ class HostGroup:
             self._missing = 0
             self.log(
                 f"unisono-fenced hangs or is incompatible on some of the nodes {self._peers()}; "
-                f"{UPGRADE}"
+                "see `unisono fence versions`"
             )
 
     def _peers(self) -> str:
@@ -323,17 +359,20 @@ class HostGroup:
     def apply(self, entry: Entry) -> None:
         """Apply an operation and start the jobs that it creates."""
         self._last_message_at = asyncio.get_running_loop().time()
-        is_change = self.cluster.apply(entry.data, entry.sender[0], _now(), self.wall_time())
-        self._log_incompatible()
+        node = entry.sender[0]
+        try:
+            is_change = self.cluster.apply(entry.data, node, _now(), self.wall_time())
+        except UnsupportedLevel as error:
+            raise self._refuse(f"an operation from node {node}", error.level, node) from error
         while self.cluster.jobs:
             self._spawn(self._run_job(self.cluster.jobs.popleft()))
         self._notify(is_change=is_change)
 
-    def _log_incompatible(self) -> None:
-        incompatible = self.cluster.incompatible
-        for node in incompatible.keys() - self._logged_incompatible:
-            self.log(f"ignoring unisono-fenced on node {node}: {incompatible[node]}; {UPGRADE}")
-        self._logged_incompatible = {*incompatible}
+    def _refuse(self, what: str, level: int, node: int = 0) -> StorageError:
+        roster = self.cluster.roster
+        release = roster.versions[node].release if node in roster.versions else ""
+        peer = HostVersion(release, Levels(level, level))
+        return StorageError(roster.own.describe_mismatch(what, peer))
 
     def start_view(self, index: int, view: ViewRecord) -> None:
         """Apply a view record."""
@@ -345,7 +384,7 @@ class HostGroup:
 
     def snapshot(self) -> Iterator[bytes]:
         """Serialise the records for a state transfer."""
-        return iter(list(self.cluster.records.snapshot()))
+        return iter(list(self.cluster.records.snapshot(self.cluster.roster.level)))
 
     def begin_restore(self) -> BufferedReceiver:
         """Return a receiver that replaces the records with another host's snapshot."""
@@ -355,12 +394,17 @@ class HostGroup:
         """Merge in the records of another partition."""
         self._absorb(self.cluster.records.merge, records)
 
-    def _absorb(self, absorb: Callable[[Iterator[bytes]], None], records: Iterator[bytes]) -> None:
+    def _absorb(
+        self, absorb: Callable[[Iterator[bytes], Levels], None], records: Iterator[bytes]
+    ) -> None:
+        """Take in a snapshot, or stop the replica: the log has moved on, so there is no retry."""
+        what = f"the snapshot from nodes {self._peers()}"
         try:
-            absorb(records)
-        except WireError as reason:  # the log has moved on, so the transfer cannot be retried
-            self.log(f"cannot join unisono-fenced on nodes {self._peers()}: {reason}; {UPGRADE}")
-            raise StorageError(str(reason)) from reason
+            absorb(records, self.cluster.roster.own.levels)
+        except UnsupportedLevel as error:
+            raise self._refuse(what, error.level) from error
+        except WireError as reason:
+            raise StorageError(f"cannot use {what}: {reason}") from reason
         self.cluster.on_snapshot(self.wall_time())
 
     def _watch(self, event: object) -> None:
@@ -373,6 +417,7 @@ class HostGroup:
                 self.cluster.on_view(
                     {member.node_id for member in members}, failed, self.wall_time()
                 )
+                self.cluster.roster.on_hosts(members)
                 self._quorate = quorate
                 if quorate is False:
                     self.cluster.witness.reset()

@@ -13,12 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 from unisono._client.discovery import fenced_endpoint
 from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono._fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono._fencing.daemon.service import FencingService
+from unisono._fencing.daemon.state_format import check_state_format
 from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
 from unisono._linux.qb.endpoint import Endpoint
@@ -134,7 +136,10 @@ async def _serve(
         )
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     try:
+        check_state_format(state_dir)
         service = FencingService(configuration, state_dir, log, read, instance)
+    except StorageError as error:
+        raise StartupError(str(error)) from error
     except OSError as error:
         raise StartupError(f"cannot read the replay cache: {error}") from error
     status = None

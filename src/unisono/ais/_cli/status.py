@@ -44,5 +44,8 @@ def format_status(status: dict[str, Any]) -> Iterator[str]:
         f"Format:    level {versions['format_level'] or 'unknown'} "
         f"(this daemon supports {Levels(*versions['supported_levels'])})"
     )
+    releases = versions.get("releases", {}).items()
+    daemons = (f"{node} {release or 'before 0.2.0'}" for node, release in releases)
+    yield f"Daemons:   {', '.join(daemons) or 'unknown'}"
     for warning in ais["warnings"]:
         yield f"Warning:   {warning}"

@@ -10,6 +10,7 @@ from collections import deque
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
+from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
@@ -33,7 +34,6 @@ from unisono.ais._wire.msg import (
 )
 from unisono.ais._wire.objects import Cancel, Close, Closed, Opened, QuorumChanged, Response
 from unisono.ais._wire.stream import (
-    VERSION,
     Frame,
     FrameKind,
     Goodbye,
@@ -43,6 +43,7 @@ from unisono.ais._wire.stream import (
     decode_frame,
     encode_frame,
 )
+from unisono.ais._wire.versions import CLIENT_LEVELS
 
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
@@ -347,14 +348,12 @@ class Core:
                 raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
 
     def _on_welcome(self, welcome: Welcome) -> None:
-        if welcome.version != VERSION:
-            text = f"AIS protocol version mismatch (daemon {welcome.version}, library {VERSION})"
-            self.fail(
-                ClusterError(
-                    CsError.VERSION,
-                    f"{text}: install the same release of the daemon and the library",
-                )
+        if not CLIENT_LEVELS.supports(welcome.version):
+            theirs = Levels(welcome.version, welcome.version)
+            text = describe_mismatch(
+                "AIS client protocol", "unisono-aisd", theirs=theirs, ours=CLIENT_LEVELS
             )
+            self.fail(ClusterError(CsError.VERSION, text))
         self.welcome = welcome
 
     def _on_response(self, number: int, response: Response) -> None:

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from unisono._base.errors import CsError, WireError
+from unisono._base.levels import common, describe_mismatch
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, STREAM_FRAME_BYTES_MAX
 from unisono._linux.credentials import receive_with_credentials
 from unisono.ais._limits import (
@@ -33,7 +34,6 @@ from unisono.ais._wire.messages import NUMBERS, decode_message
 from unisono.ais._wire.objects import Close, Closed, Response
 from unisono.ais._wire.stream import (
     RUN,
-    VERSION,
     Frame,
     FrameKind,
     FrameReader,
@@ -44,8 +44,9 @@ from unisono.ais._wire.stream import (
     encode_frame,
     encode_results,
 )
+from unisono.ais._wire.versions import CLIENT_LEVELS
 
-HELLO_BYTES_MAX: Final = 64
+HELLO_BYTES_MAX: Final = 128
 READ_BYTES: Final = 64 * 1024
 """The maximum number of bytes read from one client before others are served."""
 TIME_SLICE_SECONDS: Final = 0.02
@@ -244,18 +245,20 @@ class ClientConnection:
     def _on_hello(self, frame: Frame) -> None:
         if frame.kind != FrameKind.HELLO:
             raise WireError(f"invalid first frame of type {frame.kind}: expected HELLO")
-        version = decode_body(frame).version
-        if version != VERSION:
-            text = (
-                f"unsupported protocol version {version}: the daemon speaks version "
-                f"{VERSION}; install matching versions"
-            )
+        levels, release = decode_body(frame)
+        level = common([levels, CLIENT_LEVELS])
+        if level is None:
+            text = "unisono-aisd reports a " + describe_mismatch(
+                "AIS client protocol", "the application", theirs=levels, ours=CLIENT_LEVELS,
+                their_release=release.decode("latin-1"),
+                remedy="Run both with the same or adjacent releases",
+            )  # fmt: skip
             self.end(CsError.VERSION, text)
             return
         self._handshake_timer.cancel()
         self._is_handshake_done = True
         self._reader.bytes_max, self._reader.batchable = STREAM_FRAME_BYTES_MAX, BATCHABLE
-        welcome = Welcome(VERSION, self.ident, self.principal.node)
+        welcome = Welcome(level, self.ident, self.principal.node)
         self._send(encode_frame(FrameKind.WELCOME, welcome))
         self._handler.on_handshake(self)
 

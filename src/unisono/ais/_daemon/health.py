@@ -8,8 +8,7 @@ from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._services.state import Origin
-from unisono.ais._wire import stream
-from unisono.ais._wire.versions import GROUP_PROTOCOL
+from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL
 from unisono.replicated._admin.status import describe_cluster
 
 TWO_VOTERS: Final = (
@@ -28,6 +27,7 @@ def describe_health(
     state_dir: Path | None,
     levels: Levels,
     mismatches: list[str],
+    releases: dict[int, str],
 ) -> dict[str, Any]:
     """Return the keys that docs/reference/status.md lists from `ais.reason` onwards.
 
@@ -37,6 +37,7 @@ def describe_health(
         state_dir: The state directory, or None if the state is kept in memory.
         levels: The format levels that this daemon supports.
         mismatches: A description of each incompatible daemon in the group.
+        releases: The release of each daemon in the group, by node.
     """
     driver = shared.driver if shared and not problem else None
     cluster = describe_cluster(driver) if driver else None
@@ -61,11 +62,12 @@ def describe_health(
             "error": str(driver.storage_error or "") if driver else "",
         },
         "versions": {
-            "client_protocol": stream.VERSION,
+            "client_protocol": CLIENT_LEVELS.high,
             "group_protocol": GROUP_PROTOCOL,
             "format_level": shared.state.level if shared else 0,
             "supported_levels": [*levels],
             "nodes": {f"node{node}": [*each.levels] for node, each in announcements.items()},
+            "releases": {f"node{node}": release for node, release in releases.items()},
             "mismatches": mismatches,
         },
     }

@@ -78,6 +78,8 @@ class SealedNode:
         """The nodes whose daemon has left the group by exiting, rather than by being excluded."""
         self.mismatches: list[str] = []
         """A description of each daemon in the group whose versions are incompatible with ours."""
+        self.releases: dict[int, str] = {}
+        """The release of the daemon on each node of the group; empty if it states none."""
 
     @property
     def protocol(self) -> str:
@@ -268,6 +270,8 @@ class SealedGroup:
             if mismatch not in self._owner.mismatches:
                 self._owner.warn(mismatch)
         self._owner.mismatches = current
+        releases = sorted(self._members.releases.items())
+        self._owner.releases = {node: release for (node, _), release in releases}
 
     def _arm_auth_timer(self) -> None:
         if self._timer is not None:

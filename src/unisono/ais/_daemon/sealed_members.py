@@ -11,7 +11,8 @@ from struct import Struct, error
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.levels import Levels
+from unisono._base.levels import UNVERSIONED, Levels, clean_release
+from unisono._base.version import VERSION
 from unisono.ais._daemon.group_seal import PROOF, SALT_BYTES, GroupSeal
 from unisono.ais._daemon.proven_members import (
     PHASE_BYTES,
@@ -30,6 +31,9 @@ from unisono.replicated._protocol.configuration import ProcessId
 PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 NONCE: Final = b"n"
 """The type byte of an unencrypted message that carries a phase ID, a nonce and versions.
+
+The versions are the group protocol, the range of format levels and the release, which ends at a
+zero byte or with the message.
 
 Every version of the protocol must begin this way, so that daemons can name a mismatch.
 """
@@ -54,6 +58,7 @@ class SealedMembers:
         record_boot_time: Callable[[int, int], None],
         random_bytes: Callable[[int], bytes],
         levels: Levels = LEVELS,
+        release: str = VERSION,
     ) -> None:
         """Initialise the protocol.
 
@@ -64,15 +69,18 @@ class SealedMembers:
             record_boot_time: Called with the ID and boot time of each authenticated node.
             random_bytes: A function that returns the given number of random bytes.
             levels: The format levels that this daemon supports.
+            release: This daemon's release.
         """
         self._seal = GroupSeal(secrets, PURPOSE, me, random_bytes(SALT_BYTES))
         self._me = me
         self._booted = booted
         self._record_boot_time = record_boot_time
         self._random_bytes = random_bytes
-        self._version = PeerVersion(GROUP_PROTOCOL, levels)
+        self._version = PeerVersion(GROUP_PROTOCOL, levels, release)
         self.mismatches: dict[ProcessId, str] = {}
         """A description of each member whose versions are incompatible with ours."""
+        self.releases: dict[ProcessId, str] = {}
+        """The release that each member has stated. It is not authenticated."""
         self._group = ProvenMembers()
         self._phase = self._nonce = b""
         self._is_nonce_sent = True
@@ -112,6 +120,7 @@ class SealedMembers:
         """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
         self.mismatches = {key: text for key, text in self.mismatches.items() if key in members}
+        self.releases = {key: text for key, text in self.releases.items() if key in members}
         return self._group.view(members, quorate=quorate)
 
     def receive(self, payload: bytes, sender: ProcessId) -> bytes | ProvenView | None:
@@ -135,14 +144,16 @@ class SealedMembers:
     def _check_version(self, data: bytes, sender: ProcessId, nonce: bytes) -> None:
         if len(data) >= _VERSIONS.size:
             protocol, *levels = _VERSIONS.unpack_from(data)
-            peer = PeerVersion(protocol, Levels(*levels))
+            release = data[_VERSIONS.size :].partition(b"\0")[0].decode("latin-1")
+            peer = PeerVersion(protocol, Levels(*levels), clean_release(release))
         elif not data and len(nonce) == NONCE_BYTES:
-            peer = PeerVersion(UNVERSIONED_GROUP_PROTOCOL, Levels(0, 0))
+            peer = PeerVersion(UNVERSIONED_GROUP_PROTOCOL, UNVERSIONED, "")
         else:
             return
-        mismatch = self._version.find_mismatch(peer, sender[0])
-        if mismatch and sender in self._group.all_members:
-            self.mismatches[sender] = mismatch
+        if sender in self._group.all_members:
+            self.releases[sender] = peer.release
+            if mismatch := self._version.find_mismatch(peer, sender[0]):
+                self.mismatches[sender] = mismatch
 
     def _on_proof(self, proof: bytes, sender: ProcessId) -> ProvenView | None:
         if proof[:1] == CLOSED:
@@ -164,7 +175,7 @@ class SealedMembers:
         if not self._is_nonce_sent:
             self._is_nonce_sent = True
             versions = _VERSIONS.pack(GROUP_PROTOCOL, *self._version.levels)
-            return NONCE + self._phase + self._nonce + versions
+            return NONCE + self._phase + self._nonce + versions + self._version.release.encode()
         challenge = self._group.challenge
         is_ready = self._group.is_challenged or not self._waits_for_nonces
         if self._is_nonce_delivered and is_ready and self._covered != challenge:

@@ -273,9 +273,10 @@ class AisService:
             "rejected": state.state.rejected if state else 0,
             "differences": state.divergence.count if state else 0,
             **describe_health(
-                state, self._problem, self._state_dir, self._host.levels, self._list_mismatches()
+                state, self._problem, self._state_dir, self._host.levels, self._list_mismatches(),
+                self._sealed.releases if self._sealed else {},
             ),
-        }
+        }  # fmt: skip
         uptime = time.monotonic() - self._started
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
 

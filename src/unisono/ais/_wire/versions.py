@@ -2,7 +2,7 @@
 
 There are three, and tests/ais/wire/golden records what each of them means:
 
-* The *client protocol* is spoken between an application and its local daemon (`stream.VERSION`).
+* The *client protocol* is spoken between an application and its local daemon (`CLIENT_LEVELS`).
 * The *group protocol* covers authentication and replication between daemons. Daemons with different
   versions exclude each other, so it changes only if nothing else will do.
 * The *format level* covers operations, their effects and snapshots, both in transit and on disk.
@@ -14,8 +14,11 @@ There are three, and tests/ais/wire/golden records what each of them means:
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
-from unisono._base.levels import Levels
+from unisono._base.levels import UNVERSIONED, Levels, common, describe_mismatch
+from unisono._base.version import VERSION
 
+CLIENT_LEVELS: Final = Levels(3, 3)
+"""The levels of the client protocol. Builds before 0.2.0 spoke 1 or 2 and stated no range."""
 GROUP_PROTOCOL: Final = 2
 UNVERSIONED_GROUP_PROTOCOL: Final = 1
 """The number that stands for the builds that announced no version and kept no data on disk."""
@@ -34,7 +37,8 @@ class UnsupportedLevel(StorageError):
         remedy = "a newer" if level > supported.high else "an older"
         super().__init__(
             f"version mismatch: the state has format level {level}, but this daemon supports "
-            f"level {supported}. No data was discarded. Run {remedy} release on this node"
+            f"level {supported} (release {VERSION}). No data was discarded. Run {remedy} release "
+            "on this node"
         )
 
 
@@ -49,22 +53,24 @@ class PeerVersion(NamedTuple):
 
     group_protocol: int
     levels: Levels
+    release: str = VERSION
 
     def find_mismatch(self, peer: "PeerVersion", node: int) -> str:
         """Return why this daemon cannot work with the one on `node`, or an empty string."""
-        start = f"version mismatch: the daemon on node {node}"
-        ours = f"but this daemon speaks group protocol {self.group_protocol}"
-        if peer.group_protocol == UNVERSIONED_GROUP_PROTOCOL:
-            return (
-                f"{start} is an earlier, unversioned build (group protocol {peer.group_protocol}), "
-                f"{ours}. Such builds keep their objects in memory and cannot hand them over: save "
-                "what you need before you stop the last of them"
-            )
+        what, theirs, ours, remedy = "AIS format", peer.levels, self.levels, ""
         if peer.group_protocol != self.group_protocol:
-            return f"{start} speaks group protocol {peer.group_protocol}, {ours}"
-        if max(self.levels.low, peer.levels.low) > min(self.levels.high, peer.levels.high):
-            return (
-                f"{start} supports format level {peer.levels}, but this daemon supports level "
-                f"{self.levels}"
+            what = "AIS group protocol"
+            theirs = Levels(peer.group_protocol, peer.group_protocol)
+            ours = Levels(self.group_protocol, self.group_protocol)
+        if peer.group_protocol == UNVERSIONED_GROUP_PROTOCOL:
+            theirs = UNVERSIONED
+            remedy = (
+                "Such builds keep their objects in memory and cannot hand them over: save what you "
+                "need before you stop the last of them"
             )
-        return ""
+        if common([theirs, ours]) is not None:
+            return ""
+        return describe_mismatch(
+            what, f"the daemon on node {node}", theirs=theirs, ours=ours,
+            their_release=peer.release, our_release=self.release, remedy=remedy,
+        )  # fmt: skip

@@ -1,0 +1,95 @@
+"""Tests that no format of the fencing daemon changes without a new level.
+
+Each file in `golden` holds the bytes of one level. If a level has no file yet, the test writes one
+and fails. Never change the file of a released level.
+"""
+
+import asyncio
+import json
+from collections.abc import Iterable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, get_args
+
+import pytest
+
+from tests.ais.wire.formats import describe
+from tests.fencing.core.test_records import OPERATIONS, WEB
+from unisono._base.errors import StorageError
+from unisono._base.levels import Levels
+from unisono._base.version import VERSION
+from unisono._fencing.core.announcements import encode_announcement
+from unisono._fencing.core.operations import Operation, decode_operation, encode_operation
+from unisono._fencing.core.records import Records
+from unisono._fencing.core.replays import FINGERPRINT_BYTES
+from unisono._fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
+from unisono._fencing.daemon import replay_file
+from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _load_set
+from unisono._fencing.daemon.neighbours import Neighbours
+from unisono._fencing.daemon.placement_file import PlacementFile
+from unisono._fencing.daemon.state_format import check_state_format
+from unisono._fencing.daemon.version_exchange import GROUP_SUFFIX
+
+GOLDEN = Path(__file__).with_name("golden")
+
+
+def compare(name: str, lines: Iterable[str]) -> None:
+    path, text = GOLDEN / name, "".join(f"{line}\n" for line in lines)
+    if not path.exists():
+        path.write_text(text)
+        pytest.fail(f"recorded a new level in {path}: commit it")
+    assert text == path.read_text(), "a format has changed: see unisono._fencing.core.versions"
+
+
+def test_permanent_formats_are_unchanged() -> None:
+    """These must never change, because they are how releases find each other."""
+    assert GROUP_SUFFIX == b"/versions"
+    assert HostVersion("1.0", Levels(2, 3)).encode() == b'["1.0",[2,3]]'
+    assert HostVersion.decode(b'["1.0",[2,3],"a later addition"]') == ("1.0", (2, 3))
+    compare("announcement.txt", [encode_announcement(bytes(range(16)), b"key").hex()])
+
+
+@pytest.mark.parametrize("level", range(GROUP_LEVELS.low, GROUP_LEVELS.high + 1))
+def test_group_protocol_is_unchanged(level: int) -> None:
+    """The snapshot after each operation also records what the operation means."""
+    assert {type(each) for each in OPERATIONS} == {*get_args(Operation)}
+    records, lines = Records(), []
+    for operation in OPERATIONS:
+        data, before = encode_operation(operation, level), [*records.snapshot(level)]
+        records.restore(before)
+        records.apply(decode_operation(data)[1], 1)
+        changes = (each for each in records.snapshot(level) if each not in before)
+        lines += [data.decode(), *(f"    {each.decode()}" for each in changes)]
+    compare(f"group-level-{level}.txt", [*lines, *describe(Operation)])
+
+
+async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
+    def write() -> None:
+        check_state_format(tmp_path)
+        Neighbours(tmp_path, lambda: None).add(b"other", "192.0.2.1")
+        _load_set(tmp_path, "saved-domains", "qemu:///system").add(WEB.uuid, WEB.name)
+
+    def read() -> None:
+        files = sorted(path for path in tmp_path.rglob("*") if path.is_file())
+        lines = (f"{path.relative_to(tmp_path)} {path.read_bytes()!r}" for path in files)
+        compare(f"state-level-{STATE_LEVELS.low}.txt", (x.replace(VERSION, "X") for x in lines))
+
+    group: Any = SimpleNamespace(claims={})
+    placement = await asyncio.to_thread(PlacementFile, tmp_path, group)
+    group.claims = {WEB.uuid: 3}
+    await placement.save()
+    replays = replay_file.ReplayFile(tmp_path / replay_file.FILE_NAME, print)
+    replays.add(b"f" * FINGERPRINT_BYTES)
+    assert replays._task is not None
+    await replays._task
+    await replays.close()
+    await asyncio.to_thread(write)
+    await asyncio.to_thread(read)
+
+
+def test_state_of_another_level_is_refused_and_kept(tmp_path: Path) -> None:
+    text = json.dumps({"level": 99, "release": "9.0", "more": 1})
+    (tmp_path / "format.json").write_text(text)
+    with pytest.raises(StorageError, match=rf"release 9.0\) .* level 99, .*release {VERSION}"):
+        check_state_format(tmp_path)
+    assert [path.read_text() for path in tmp_path.iterdir()] == [text]
