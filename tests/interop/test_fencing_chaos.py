@@ -11,7 +11,10 @@ from tests.interop.fencing_chaos import oracle
 from tests.interop.fencing_chaos.__main__ import main
 from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
+from tests.interop.fencing_chaos.host import wait_until
+from tests.interop.fencing_chaos.managers import QmpManager
 from tests.interop.fencing_chaos.runner import Settings, run
+from tests.interop.fencing_chaos.site import FENCED
 from tests.interop.fencing_chaos.steps import (
     GUESTS,
     Batch,
@@ -19,6 +22,7 @@ from tests.interop.fencing_chaos.steps import (
     HostAction,
     Mode,
     Request,
+    Step,
     decode_step,
     encode_step,
 )
@@ -28,6 +32,21 @@ VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
 NEW = Process(2, VM, "vm1", pid=11, boot_id="new")
 DEFINITIONS = (File(1, VM, "vm1"), File(2, VM, "vm1"))
+HOLDING_DAEMON = """
+import asyncio, os, sys
+from unisono._fencing.daemon.__main__ import run
+from unisono._fencing.daemon.local_backend import REBOOT, DEVSTATUS, LocalBackend
+
+async def hold(self, action, *arguments, execute=LocalBackend.execute):
+    while action not in (REBOOT, DEVSTATUS) and not os.path.exists("/run/released"):
+        print("held", file=sys.stderr, flush=True)
+        await asyncio.sleep(0.1)
+    return await execute(self, action, *arguments)
+
+LocalBackend.execute = hold
+sys.exit(run())
+"""
+"""A unisono-fenced that delays every command to end a process until /run/released exists."""
 
 
 @pytest.fixture
@@ -62,6 +81,35 @@ def test_vm_restored_on_another_host_can_be_fenced(verbs: tuple[str, ...], tmp_p
     summary = run(Mode.CLUSTER, 2, settings, print, steps)
     assert summary.answers == {"healthy off: done": 1, "healthy status: is off": 1}
     assert not summary.violations
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.slow
+def test_vm_that_migrates_just_after_its_reset_survives(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The destination takes over while the command to remove it is still in flight."""
+    send_memory = QmpManager._send_memory
+
+    def send_late(self: QmpManager, action: GuestAction, uri: str) -> None:
+        destination = self._hosts[action.destination]
+        assert wait_until(lambda: "held" in destination.log(FENCED).read_text())
+        send_memory(self, action, uri)
+        self._await_memory(action.destination, VM)
+        self.destroy(action)
+        destination.path("/run/released").touch()
+
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "unisonod").symlink_to(Path(sys.executable).with_name("unisonod"))
+    (programs / FENCED).write_text(f"#!{sys.executable}{HOLDING_DAEMON}")
+    (programs / FENCED).chmod(0o755)
+    monkeypatch.setattr(QmpManager, "_send_memory", send_late)
+    migration = GuestAction("migrate", VM, 1, "vm1", 3)
+    steps: list[Step] = [GuestAction("create", VM, 1, "vm1")]
+    steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=1),))]
+    summary = run(Mode.QMP, 1, Settings(programs, tmp_path), print, steps)
+    assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
 
 
 def broken_rules(

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
 from unisono._fencing.wire.protocol import DEVSTATUS, ON, REBOOT
 
 SWITCH_SECONDS = (0.001, 0.3)
@@ -216,6 +216,8 @@ class Hypervisor:
             return Result(Outcome.FAILED, "host is off")
         if action == ON:
             return await self._start(machine)
+        if action == DISCARD and machine.uuid not in self._list().migrating:
+            return Result(Outcome.DONE)
         if machine.wanted_until < world.now():
             world.violations.append(
                 ("no late order", f"{machine.name} was stopped after the client gave up")

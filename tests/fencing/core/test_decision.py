@@ -8,7 +8,7 @@ import pytest
 from tests.mutants.fencing import FENCING, RULES
 from tests.mutants.mutant import Mutant
 from unisono._fencing.core import decision
-from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.backend import DISCARD, Outcome
 from unisono._fencing.core.decision import (
     Decision,
     HostState,
@@ -70,7 +70,10 @@ def check_command(situation: Situation, result: Decision) -> None:
     targets = [host for host in situation.hosts if host.node in result.hosts]
     assert targets
     assert situation.action != STATUS
-    assert result.action == OFF or len(targets) == 1
+    assert result.action in (OFF, DISCARD) or len(targets) == 1
+    if situation.action == REBOOT and result.action in (OFF, DISCARD):
+        is_discard = result.action == DISCARD
+        assert all((host.power_state is PowerState.MIGRATING) == is_discard for host in targets)
     assert all(host.power_state not in (PowerState.NONE, PowerState.ABSENT) for host in targets)
     if result.action == OFF and any(host.power_state is PowerState.SAVED for host in targets):
         silent = [host for host in situation.hosts if host.power_state is PowerState.NONE]
@@ -138,3 +141,10 @@ def test_reboot_keeps_restarted_vm_that_has_migrated_since() -> None:
     source, destination = HostState(1, "", PowerState.MIGRATING), HostState(2, "", PowerState.ON)
     decision = decide(Situation(REBOOT, (source, destination), must_restart=True, started_on=1))
     assert (decision.action, decision.hosts) == (REBOOT, (2,))
+
+
+def test_reboot_does_not_power_off_a_host_that_may_take_over_the_restarted_vm() -> None:
+    for state in WITH_PROCESS:
+        source, destination = HostState(1, "", state), HostState(2, "", PowerState.MIGRATING)
+        decision = decide(Situation(REBOOT, (source, destination), must_restart=True, started_on=1))
+        assert (decision.action, decision.hosts) == (DISCARD, (2,))

@@ -15,7 +15,7 @@ from uuid import uuid4
 
 import pytest
 
-from unisono._fencing.core.backend import Outcome, Result
+from unisono._fencing.core.backend import DISCARD, Outcome, Result
 from unisono._fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
 from unisono._fencing.daemon.local_backend import MIGRATED, LocalBackend
@@ -46,6 +46,8 @@ class FakeQemu:
     def __init__(self, path: Path, mode: str, program: str, arguments: Sequence[str]) -> None:
         self._path, self.mode = path, mode
         self.name, self.uuid = "web", UUID
+        self.mode_after_reset = ""
+        self.commands: list[str] = []
         self._loop = asyncio.get_running_loop()
         self._connections: list[socket.socket] = []
         self._listener = socket.socket(socket.AF_UNIX)
@@ -91,6 +93,7 @@ class FakeQemu:
             self._loop.remove_reader(connection)
             return
         command = json.loads(line)["execute"]
+        self.commands.append(command)
         if command == "quit" and self.mode == "stubborn":
             return
         results = {
@@ -104,6 +107,7 @@ class FakeQemu:
             self._path.unlink()
             self.exit()
         elif command == "system_reset":
+            self.mode = self.mode_after_reset or self.mode
             self._send(connection, {"event": "RESET"})
 
 
@@ -216,6 +220,39 @@ async def test_reboot_waits_for_the_outcome_of_a_handover(
     asyncio.get_running_loop().call_later(1, setattr, qemu, "mode", "running")
     assert (await backend.execute(REBOOT, "web")).outcome is Outcome.DONE
     assert qemu.process.poll() is None
+
+
+@pytest.mark.parametrize(("outcome", "status"), [("running", None), ("inmigrate", 0)])
+async def test_discard_spares_a_destination_that_takes_over(
+    start: Start, backend: LocalBackend, outcome: str, status: int | None
+) -> None:
+    qemu = start("web.sock", "inmigrate")
+    asyncio.get_running_loop().call_later(1, setattr, qemu, "mode", outcome)
+    await backend.execute(DISCARD, UUID)
+    assert qemu.process.poll() == status
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_resumed"),
+    [("running", "postmigrate", False), ("running", "prelaunch", False),
+     ("paused", "postmigrate", False), ("paused", "prelaunch", True)],
+)  # fmt: skip
+async def test_reboot_does_not_resume_a_vm_that_migrated_during_the_reset(
+    start: Start, backend: LocalBackend, before: str, after: str, is_resumed: bool
+) -> None:
+    qemu = start("web.sock", before)
+    qemu.mode_after_reset = after
+    result = await backend.execute(REBOOT, UUID)
+    assert ("cont" in qemu.commands) == (result.outcome is Outcome.DONE) == is_resumed
+
+
+async def test_process_in_an_unknown_state_is_not_listed_as_running_the_vm(
+    start: Start, backend: LocalBackend
+) -> None:
+    qemu = start("web.sock", "postmigrate")
+    await backend.inventory()
+    qemu.mode = "silent"
+    assert (await backend.inventory()).migrating == {UUID}
 
 
 async def test_process_that_took_over_socket_is_not_stopped(

@@ -163,12 +163,18 @@ class QmpManager(Manager):
             self._send_memory(action, address)
         except CommandFailed:
             # The source may have been fenced just after it handed over. Killing a destination
-            # that has taken over would hide that the guest survived.
+            # that has taken over would hide that the guest survived, and killing one that is still
+            # loading the memory would lose the guest.
             with suppress(CommandFailed):
-                if not self._await_memory(action.destination, action.uuid, seconds=1):
+                seconds = SECONDS_MAX if self._was_contacted(action) else 1
+                if not self._await_memory(action.destination, action.uuid, seconds):
                     self.kill(action._replace(host=action.destination))
             raise
         self._finish_migration(action)
+
+    def _was_contacted(self, action: GuestAction) -> bool:
+        """Return True if the destination has begun to receive. It then takes over or exits."""
+        return "status" in self._execute(action.destination, action.uuid, "query-migrate")
 
     def _finish_migration(self, action: GuestAction) -> None:
         """Remove the source, or resume it if the destination dies as it takes over."""

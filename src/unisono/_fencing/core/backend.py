@@ -6,7 +6,13 @@ such, and the absence of a VM from it proves nothing.
 
 from collections.abc import Callable, Sequence
 from enum import Enum
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
+
+DISCARD: Final = 256
+"""The action that ends a VM's process only if that remains the idle end of a migration.
+
+Only a coordinator requests it. An agent cannot, because its action has one byte.
+"""
 
 
 class Machine(NamedTuple):

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.backend import DISCARD, Outcome
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 
@@ -205,12 +205,14 @@ def _decide_reboot(situation: Situation, copies: list[HostState]) -> Decision:
     is_duplicate = any(host.power_state is PowerState.ON for host in others)
     if is_duplicate and not all(host.is_unchanged for host in running):
         return Decision(Step.QUERY, _locate(copies))  # the replies may span the end of a migration
+    if duplicates := [host for host in others if host.power_state is not PowerState.MIGRATING]:
+        return _execute(OFF, duplicates)
     if kept.node != situation.started_on:
         # Only the host that runs the VM can end a migration without losing a transient VM.
-        others = [host for host in others if host.power_state is not PowerState.MIGRATING]
-        return _execute(OFF, others) if others else _execute(REBOOT, [kept])
+        return _execute(REBOOT, [kept])
     if others:
-        return _execute(OFF, others)
+        # One of them may take over the restarted VM before the command arrives.
+        return _execute(DISCARD, others)
     return _require_evidence(situation.hosts) or Decision(
         Step.RESPOND, f"restarted: {_locate([kept])}", Outcome.DONE
     )

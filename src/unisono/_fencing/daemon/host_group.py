@@ -21,7 +21,7 @@ from unisono._base.ids import SECOND, Nanos
 from unisono._base.levels import Levels
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.backend import DISCARD, Outcome
 from unisono._fencing.core.cluster import Cluster, Job, QueryJob, RejectJob
 from unisono._fencing.core.operations import (
     CommandResult,
@@ -68,7 +68,7 @@ NO_PROVIDER: Final = (
     "the cluster has no quorum provider, so every partition will answer requests: set "
     "quorum.provider (see corosync.conf(5))"
 )
-ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on"}
+ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on", DISCARD: "discard"}
 
 
 class HostGroup:

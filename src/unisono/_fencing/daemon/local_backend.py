@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
 from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor, HypervisorError, Stopped
 from unisono._fencing.limits import (
     FENCING_INVENTORY_SECONDS_MAX,
@@ -28,6 +28,11 @@ POWER_OFFS_MAX: Final = 1_024
 POLL_SECONDS_MIN: Final = 0.01
 POLL_SECONDS_MAX: Final = 0.5
 """Bounds of the polling interval after a power operation. The interval doubles on each poll."""
+DISCARD_GRACE_SECONDS: Final = 5.0
+"""How long a migration may go on before its idle end is killed.
+
+A kill at the moment of the handover can lose both ends, so a short migration is left to finish.
+"""
 
 
 class _Scan(NamedTuple):
@@ -127,7 +132,7 @@ class LocalBackend:
         """One lock per VM, kept only while it is held or awaited."""
         self._tasks: set[asyncio.Task[Result]] = set()
         self._actions: dict[int, Callable[[_LocatedVm], Awaitable[Result]]] = {
-            OFF: self._off, ON: self._on, REBOOT: self._reboot,
+            OFF: self._off, ON: self._on, REBOOT: self._reboot, DISCARD: self._discard,
         }  # fmt: skip
 
     # -- Backend interface -------------------------------------------------------------------------
@@ -308,6 +313,16 @@ class LocalBackend:
             return await self._stopped_result(vm, Stopped(was_stopped=False))
         _, stopped = await self._stop(vm)
         return await self._await_state(vm, is_on=False) or await self._stopped_result(vm, stopped)
+
+    async def _discard(self, vm: _LocatedVm) -> Result:
+        loop, delay = asyncio.get_running_loop(), POLL_SECONDS_MIN
+        deadline = loop.time() + DISCARD_GRACE_SECONDS
+        while vm.machine.uuid in (await self.inventory()).migrating:
+            if loop.time() >= deadline:
+                return await self._off(vm)
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, POLL_SECONDS_MAX)
+        return Result(Outcome.DONE, "the migration has ended")
 
     async def _on(self, vm: _LocatedVm) -> Result:
         if vm.has_process:

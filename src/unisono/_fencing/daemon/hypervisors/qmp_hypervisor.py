@@ -145,13 +145,7 @@ class QmpHypervisor:
             return False
         with suppress(HypervisorError):  # the caller falls back to `stop`
             async with _monitor(processes[0]) as monitor:
-                if await _await_handover(monitor) in MIGRATED_STATES:
-                    return False
-                await monitor.execute("system_reset")
-                await monitor.await_event("RESET")
-                if not (await monitor.execute("query-status")).get("running"):  # paused or panicked
-                    await monitor.execute("cont")
-                return True
+                return await _reset(monitor)
         return False
 
     def watch(self, changed: Callable[[], None]) -> None:
@@ -206,6 +200,8 @@ class QmpHypervisor:
         """Return the UUIDs of the VMs whose processes here await their memory or have sent it.
 
         A reboot must reset the end of a migration that runs the VM, and terminate the other.
+        A process whose state is unknown counts as migrating, so that it never displaces one that
+        is known to run the VM.
         """
         running = [process for process in self._known.values() if process.is_running]
         for process in running:
@@ -217,7 +213,7 @@ class QmpHypervisor:
         if queries:
             await asyncio.wait(queries.values(), timeout=STATE_SECONDS_MAX)
         migrating = {
-            process for process, query in queries.items() if query.done() and query.result()
+            process for process, query in queries.items() if not query.done() or query.result()
         }
         settled = {process.machine.uuid for process in running if process not in migrating}
         return frozenset(process.machine.uuid for process in migrating) - settled - {""}
@@ -372,11 +368,27 @@ async def _await_handover(monitor: Qmp) -> object:
     return state
 
 
+async def _reset(monitor: Qmp) -> bool:
+    """Reset the VM and let it run; return False if it has migrated away."""
+    before = await _await_handover(monitor)
+    if before in MIGRATED_STATES:
+        return False
+    await monitor.execute("system_reset")
+    await monitor.await_event("RESET")
+    after = await _await_handover(monitor)  # a migration may have started in the meantime
+    if after == "running":
+        return True
+    if after in MIGRATED_STATES or (before, after) == ("running", "prelaunch"):
+        return False  # a reset turns postmigrate into prelaunch
+    await monitor.execute("cont")  # it was paused or had panicked
+    return True
+
+
 async def _is_migrating(process: _Process) -> bool:
     with suppress(HypervisorError):
         async with _monitor(process) as monitor:
             return await _run_state(monitor) in MIGRATED_STATES
-    return False
+    return True
 
 
 async def _run_state(monitor: Qmp) -> object:
