@@ -63,4 +63,4 @@ def test_refused_node_is_named_and_does_not_disturb_the_ring(
     [finding] = observed.doctor(1).findings
     assert (finding.cause, finding.nodes) == ("version_mismatch", (3,))
     assert VERSION in finding.text and "9.0.0" in finding.text
-    assert observed.doctor(3).findings[0].cause == "version_mismatch"
+    assert [item.cause for item in observed.doctor(3).findings] == ["version_mismatch", "no_quorum"]

@@ -21,6 +21,7 @@ from unisono._base.config.settings import Failover, KnetSettings, QuorumSettings
 from unisono._base.crypto.keys import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
+from unisono._base.log_events import LogEvent
 from unisono._base.wire import batch
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.announcement import RING_LEVELS, Announcement
@@ -206,6 +207,11 @@ def list_status_keys() -> Iterator[str]:
     yield from (family.name for family in metric_table.FAMILIES)
 
 
+def list_events() -> Iterator[str]:
+    """Yield the log events, whose numbers are stored in blackbox dumps."""
+    return (f"{event.value} {event.name}" for event in LogEvent)
+
+
 Describe = Callable[[], Iterator[str]]
 LAYOUTS: dict[str, Describe] = {
     f"ring-level-{RING_LEVELS.high}.txt": describe_ring_protocol,
@@ -214,7 +220,8 @@ LAYOUTS: dict[str, Describe] = {
 }
 """The formats that must not change at all, by the file that records them."""
 EXTENSIBLE: dict[str, Describe] = {
-    f"status-level-{stream.STREAM_LEVELS.high}.txt": list_status_keys
+    f"status-level-{stream.STREAM_LEVELS.high}.txt": list_status_keys,
+    f"blackbox-{ring.VERSION}-events.txt": list_events,
 }
 """The formats that may gain entries within a level."""
 

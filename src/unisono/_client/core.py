@@ -31,13 +31,12 @@ from unisono._base.errors import (
 )
 from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid
-from unisono._base.levels import describe_mismatch
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import count_batch, decode_batch, single_payload
-from unisono._base.wire.stream_protocol import STREAM_PROTOCOL, THIS_PROCESS
+from unisono._base.wire.stream_protocol import describe_mismatch
 from unisono._client.commits import Commit, CommitTracker
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
@@ -499,15 +498,7 @@ def too_big_error(length: int) -> ClusterError:
 
 def version_error(daemon: Announcement) -> ClusterError:
     """Return the exception for a daemon that has no stream protocol level in common with us."""
-    text = describe_mismatch(
-        STREAM_PROTOCOL,
-        "unisonod",
-        theirs=daemon.levels,
-        ours=THIS_PROCESS.levels,
-        their_release=daemon.release,
-        remedy="Install the same release for both, and restart the one that was not upgraded",
-    )
-    return ClusterError(CsError.VERSION, text)
+    return ClusterError(CsError.VERSION, describe_mismatch("unisonod", daemon))
 
 
 def rejection_error(error: CsError, name: bytes) -> ClusterError:

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.base.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
 from tests.support.cases import one_in
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import LoadedConfig
+from unisono._base.config.load import LoadedConfig, load
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
 from unisono._base.config.settings import AccessSettings, RingSettings, Settings
 from unisono._base.ids import MS, NodeId
@@ -308,6 +309,16 @@ async def test_requests_during_a_reload_share_the_next_one(ring):
     assert reader.reads == 2
     assert [outcome.ticket for outcome in reader.results] == [1, 2, 3]
     assert all(outcome.changes is not None for outcome in reader.results)
+    reader.reloader.close()
+
+
+async def test_read_lists_the_keys_that_this_release_lacks():
+    text = conf("added: 1").replace("nodeid: 1", "added: 2\nnodeid: 1")
+    reader = GatedReloader(load(text, "f", (), RESOLVER, HOST).settings, SECONDS_MAX)
+    reader.gate.set()
+    reader.reloader.read(ReadConfiguration(1))
+    await reader.until(1)
+    assert reader.results[0].unknown == ("nodelist.node.added", "totem.added")
     reader.reloader.close()
 
 

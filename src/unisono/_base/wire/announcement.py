@@ -31,7 +31,9 @@ class Announcement(NamedTuple):
         """Return the highest level that both processes support, or None if there is none."""
         return common((self.levels, other.levels))
 
-    def describe_mismatch(self, what: str, peer: str, theirs: "Announcement") -> str:
+    def describe_mismatch(
+        self, what: str, peer: str, theirs: "Announcement", remedy: str = ""
+    ) -> str:
         """Return the message with which this process refuses `peer` for the format `what`."""
         return describe_mismatch(
             what,
@@ -40,6 +42,7 @@ class Announcement(NamedTuple):
             ours=self.levels,
             their_release=theirs.release,
             our_release=self.release,
+            remedy=remedy,
         )
 
 

@@ -27,7 +27,6 @@ from unisono._base.wire.announcement import (
 STREAM_LEVELS: Final = Levels(1, 1)
 """The levels of the frames, of the JSON documents in them, and of the status socket's document."""
 THIS_PROCESS: Final = Announcement(STREAM_LEVELS)
-STREAM_PROTOCOL: Final = "stream protocol"
 JOIN_TRACK_RINGS: Final = 1
 """JOIN flag that subscribes to RING frames."""
 SEND_SAFE: Final = 1
@@ -263,6 +262,12 @@ ANSWER_BYTES_MAX: Final = STREAM_FRAME_BYTES_MAX - HEADER_BYTES - _ANSWER.size
 """Maximum size of the body of an ANSWER frame."""
 _BATCH_KIND: Final = int(Kind.BATCH)
 """`Kind.BATCH` as a plain int, because the enum comparison would dominate the fast path."""
+
+
+def describe_mismatch(peer: str, theirs: Announcement) -> str:
+    """Return the message with which a client or a daemon refuses the other."""
+    remedy = "Install the same release for both, and restart the one that runs the other release"
+    return THIS_PROCESS.describe_mismatch("stream protocol", peer, theirs, remedy)
 
 
 # -- Framing ---------------------------------------------------------------------------------------

@@ -133,6 +133,10 @@ def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fi
         if any(link["up"] for link in peer["links"])
     }
     explained = {node for finding in findings if finding.end is None for node in finding.nodes}
+    refusals = evidence.episodes(Kind.KEY_MISMATCH, Kind.VERSION_MISMATCH)
+    explained.update(  # their packets do arrive, even if it is this node that gets the blame
+        item.node for item in refusals if item.reporter == evidence.me and item.period.is_ongoing
+    )
     for finding in _check_joining(evidence):
         if explained.isdisjoint(finding.nodes):
             yield finding

@@ -212,7 +212,7 @@ def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
         elif is_truncated:
             reason = "they did not answer or the report was too large"
         elif not status.get("all_unisono"):
-            reason = "Corosync sends none"
+            reason = "Corosync and builds before 0.2.0 send none"
         yield (
             f"there are no reports from {evidence.names(mute)}, because {reason}; their pauses, "
             "disks and clients were not checked"

@@ -255,8 +255,7 @@ class Stream(Service):
         if theirs == UNVERSIONED_BUILD:  # it knows only this reply
             refusal = stream.encode_reply(stream.Kind.HELLO, CsError.VERSION)
         self.context.reply(client.client, refusal)
-        peer = f"process {client.pid}"
-        raise WireError(ours.describe_mismatch(stream.STREAM_PROTOCOL, peer, theirs))
+        raise WireError(stream.describe_mismatch(f"process {client.pid}", theirs))
 
     def _on_join(self, client: StreamClient, frame: memoryview) -> bytes:
         join = stream.decode_join(frame)
