@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
+from tests.support import harness
 from tests.support.cases import examples, in_one_test, one_in
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
@@ -818,18 +819,33 @@ def hold_cancels(ring: Ring) -> int:
     return sum(machine.counters["hold_cancels_sent"] for machine in ring.machines.values())
 
 
-@in_one_test("members", [2, 3, 8])
-def test_senders_that_await_their_own_messages_need_one_rotation_each(members: int) -> None:
-    ring = Ring(members, all_unisono=True)
-    ring.form()
-    ring.run(20)
-    sent, rounds, start = dict.fromkeys(ring.machines, 0), 20, ring.now
+def send_and_wait(ring: Ring, rounds: int) -> None:
+    """Let every node send `rounds` messages, each after the delivery of its previous one."""
+    sent = dict.fromkeys(ring.machines, 0)
     while min(sent.values()) < rounds:
         for number, count in sent.items():
             if ring.deliveries[number].count((number, b"lock")) == count:
                 ring.send(number, b"lock")
                 sent[number] += 1
-        ring.run(HOP_NS / MS)
+        ring.run(harness.HOP_NS / MS)
+
+
+def test_slow_rotation_does_not_cause_repeated_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    ring = Ring(8, all_unisono=True)
+    ring.form()
+    ring.run(20)
+    monkeypatch.setattr(harness, "HOP_NS", 4 * MS)
+    send_and_wait(ring, 10)
+    assert hold_cancels(ring) <= 2 * 8
+
+
+@in_one_test("members", [2, 3, 8])
+def test_senders_that_await_their_own_messages_need_one_rotation_each(members: int) -> None:
+    ring = Ring(members, all_unisono=True)
+    ring.form()
+    ring.run(20)
+    rounds, start = 20, ring.now
+    send_and_wait(ring, rounds)
     assert ring.now - start <= (rounds + 2) * members * HOP_NS
     assert hold_cancels(ring) <= members
     ring.run(5)

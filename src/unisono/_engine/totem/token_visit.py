@@ -40,7 +40,7 @@ from unisono._engine.totem.wire.srp import (
 REQUEST_AFTER_NS: Final = 2 * MS
 """How long to wait for a missing message or for acknowledgements before requesting the token."""
 RETURN_WAIT_NS_MIN: Final = 4 * MS
-RETURN_WAIT_NS_MAX: Final = 2 * BATCH_INTERVAL_NS
+RETURN_WAIT_NS_MAX: Final = 100 * MS
 """Bounds on the wait for a token that should return by itself. A request then recovers its loss."""
 RETURN_WAIT_ROTATIONS: Final = 3
 
@@ -66,7 +66,7 @@ class TokenVisit:
         )
         self._last_visit_at = 0
         self._rotation_ns = 0
-        """How long the token was away before the last visit."""
+        """The duration of the last rotation that followed our messages, and so had no hold."""
         self._ring_start = 0, 0
         """The time and the visit count when the current ring began."""
 
@@ -78,6 +78,7 @@ class TokenVisit:
         self.ordering.begin(members, recovery, now)
         self.sender.begin()
         self._acks.begin()
+        self._rotation_ns = 0
         self.hold.idle_rotations = 0
         self.batching.is_active = False
 
@@ -123,7 +124,8 @@ class TokenVisit:
         assert store is not None, "token accepted while the ring has no message store"
         self._context.counters["token_visits"] += 1
         sender.on_token(now - self._last_visit_at)
-        self._rotation_ns = now - sender.forwarded_at
+        if ordering.sent_bytes:
+            self._rotation_ns = now - sender.forwarded_at
         self._last_visit_at = now
         acks.is_requested = acks.is_token_held = False
         last_seq, arrival_seq, sent_bytes = ordering.last_seq, token.seq, ordering.sent_bytes
@@ -189,7 +191,7 @@ class TokenVisit:
     def _request_delay_ns(self) -> int:
         """Return how long after its departure the token can be expected back without a request."""
         if self.batching.is_active:
-            return RETURN_WAIT_NS_MAX
+            return 2 * BATCH_INTERVAL_NS
         if not self.ordering.sent_bytes:
             return 0
         # No member holds the token on the rotation that follows our messages.
