@@ -56,13 +56,13 @@ for each in /run /dev/shm /var/log; do mount -t tmpfs -o mode=755 node $each; do
 chmod 1777 /dev/shm
 cp -a /etc /run/etc; mount --bind /run/etc /etc
 mkdir -p /run/bin /run/crm /run/lock /run/resource-agents /run/pacemaker
-mkdir -p /var/log/pacemaker /var/log/corosync /etc/systemd/system
+mkdir -p /var/log/pacemaker /var/log/corosync
 mount --bind /run/pacemaker /var/lib/pacemaker
 for each in blackbox cib cores pengine; do mkdir /var/lib/pacemaker/$each; done
 chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
 mount -t overlay overlay -o lowerdir={directory}/agents:/usr/lib/ocf/resource.d \
   /usr/lib/ocf/resource.d
-install {directory}/systemctl /run/bin
+install {directory}/systemctl {directory}/apt /run/bin
 hostname node{n}
 systemctl start corosync pacemaker
 touch {directory}/up{n}
@@ -71,7 +71,7 @@ exec sleep 3000
 RESOURCE: Final = """<primitive id="writer" class="ocf" provider="test" type="Writer">
 <operations><op id="writer-m" name="monitor" interval="2s"/></operations></primitive>"""
 SYSTEMCTL: Final = """#!/bin/sh
-# A systemctl stub with two services. A drop-in file switches corosync to unisonod.
+# A systemctl stub with two services.
 run() {
   name=$1; shift
   setsid "$@" >>/var/log/$name.out 2>&1 </dev/null &
@@ -80,7 +80,7 @@ run() {
 start() {
   case $1 in
   corosync)
-    if [ -f /etc/systemd/system/corosync.service.d/unisono.conf ]; then run corosync unisonod -f
+    if [ -f /run/replaced ]; then run corosync unisonod -f
     else run corosync corosync -f
     fi ;;
   pacemaker) run pacemaker pacemakerd -f ;;
@@ -94,9 +94,13 @@ stop() {
 action=$1; shift
 case $action in
 start | stop) for unit in "$@"; do $action $unit; done ;;
-daemon-reload) ;;
 *) exit 64 ;;
 esac
+"""
+APT: Final = """#!/bin/sh
+# tests/servers/test_packages.py tests the real packages.
+systemctl stop corosync
+touch /run/replaced
 """
 
 
@@ -111,6 +115,7 @@ class Cluster:
         for path, text in (
             (agents / "Writer", WRITER.replace("{disk}", str(self.disk))),
             (directory / "systemctl", SYSTEMCTL),
+            (directory / "apt", APT),
         ):
             path.write_text(text)
             path.chmod(0o755)

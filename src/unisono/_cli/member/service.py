@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import unisono
+import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._cli.http_server import Server
 from unisono._cli.member.health import Health

@@ -14,6 +14,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import unisono
+import unisono._client.cmap_settings  # now, because an upgrade may replace it before its first use
 from unisono._base.crypto.hashing import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
