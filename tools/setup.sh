@@ -201,7 +201,7 @@ case $what in
   libvirt) libvirt ;;
   spin) install_packages spin gcc libc6-dev ;;
   browser) install_packages chromium ;;
-  guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils ;;
+  guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils systemd-container ;;
   postgresql) install_packages postgresql ;;
   *)
     say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, guests or postgresql"

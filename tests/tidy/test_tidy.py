@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -107,6 +108,14 @@ def test_documented_systemd_units_are_packaged() -> None:
     command = re.compile(r"\b(?:systemctl (?:[a-z-]+ |--now )+|journalctl -u )(unisono[a-z-]*)")
     packaged = {path.stem for path in ROOT.glob("packaging/systemd/*.service")}
     assert not [location for location, match in search(command) if match[1] not in packaged]
+
+
+def test_debian_packaging_matches_the_project() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    control = (ROOT / "debian" / "control").read_text()
+    required = re.findall(r"(?m)^ python3-(\S+) \(>= (\S+)\),", control)
+    assert [">=".join(pair) for pair in required] == project["dependencies"]
+    assert (ROOT / "debian" / "changelog").read_text().split()[1] == f"({unisono.__version__})"
 
 
 def test_no_large_files_are_committed() -> None:

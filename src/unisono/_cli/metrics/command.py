@@ -16,6 +16,7 @@ from unisono._runtime.cli_arguments import CommandParser, add_instance
 EXIT_NO_METRICS: Final = 1
 _MISSING_DEPENDENCY: Final = (
     f"the prometheus-client package is required: {sys.executable} -m pip install prometheus-client"
+    " or, with the Debian package, apt install python3-prometheus-client"
 )
 
 

@@ -26,8 +26,8 @@ from unisono._fencing.wire.protocol import KEY_BYTES_MAX
 from unisono._linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
 
 LIBVIRT_MISSING: Final = (
-    "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' (on Debian, this "
-    "needs libvirt-dev, pkg-config and gcc)"
+    "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' or, with the "
+    "Debian package, apt install python3-libvirt"
 )
 DEFAULT_FILE: Final = "/etc/fence_virt.conf"
 NO_KEY: Final = Key("", b"")

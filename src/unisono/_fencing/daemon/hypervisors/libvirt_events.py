@@ -20,7 +20,7 @@ def load_libvirt() -> ModuleType:
     except ImportError as error:
         raise ConfigError(
             f"cannot import the libvirt bindings ({error}): run pip install 'unisono[libvirt]' "
-            "(on Debian, this needs libvirt-dev, pkg-config and gcc)"
+            "or, with the Debian package, apt install python3-libvirt"
         ) from error
     libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
     libvirt.virEventRegisterDefaultImpl()
