@@ -45,7 +45,10 @@ def _bootstrap(tree: Path, packages: Sequence[str]) -> None:
     command = ["mmdebstrap", "--quiet", "--variant=apt", "--dpkgopt=force-unsafe-io"]
     command += ["--skip=cleanup/apt", f"--include={','.join(packages)}"]
     command += [f"--customize-hook={hook}" for hook in hooks]
-    subprocess.run([*command, "trixie", tree, *os.environ.get("MIRROR", "").split()], check=True)
+    command += ["trixie", str(tree), *os.environ.get("MIRROR", "").split()]
+    # With make's PYTHONPYCACHEPREFIX, the packages would leave their Python modules uncompiled.
+    environment = {k: v for k, v in os.environ.items() if not k.startswith("PYTHON")}
+    subprocess.run(command, check=True, env=environment)
 
 
 def build_packages(directory: Path, *options: str) -> Path:
