@@ -44,12 +44,12 @@ class Target:
 
 
 TARGETS: Final = (
-    Target(3, Row(64, 1), "messages_s", 2.5),
-    Target(3, Row(1000, 1), "messages_s", 2.5),
+    Target(3, Row(64, 1, 1.0), "messages_s", 2.5),
+    Target(3, Row(1000, 1, 1.0), "messages_s", 2.5),
     Target(3, Row(64, 1, count=200, gap_us=10_000), "p50_us", 1.0),
     Target(3, Row(64, 1, count=3000, gap_us=0), "p99_us", 1.0),
     Target(3, Row(64, 3, count=2000, gap_us=0), "round_us", 1.0, (SECURE, KNET)),
-    Target(8, Row(64, 8, count=300, gap_us=0), "round_us", 1.0, (SECURE, KNET)),
+    Target(8, Row(64, 8, count=200, gap_us=0), "round_us", 1.0, (SECURE, KNET)),
 )
 
 
