@@ -40,7 +40,8 @@ namespace {
   `see_pid` and `all`.
 * The `logging` section has [the same keys](configuration.md#logging) as for `unisonod`. The audit
   log is the subsystem `AUDIT`.
-* `unisono-aisd -t` validates a file. SIGHUP or `systemctl reload unisono-aisd` reloads it
+* `unisono-aisd -t` validates a file. Run it as the user that owns the key.
+* SIGHUP or `systemctl reload unisono-aisd` reloads the file
   atomically. Only changes to `key_file`, `allow_insecure_ring`, `instance`, `group`, `nodes` and
   the `node` sections require a restart.
 """

@@ -72,6 +72,7 @@ class LogEvent(IntEnum):
     QUORUM_MISSING = 317
     QUORUM_DEVICE_SILENT = 318
     EXPECTED_VOTES_FILE = 319
+    NODE_SHUT_DOWN = 320
 
     # Local clients
     CLIENT_CONNECTED = 400

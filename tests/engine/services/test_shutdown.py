@@ -7,6 +7,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.ipc_interface import Service, ShutDown
+from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import cfg
 from unisono._base.wire.ipc.cfg import ShutdownFlag
 from unisono._base.wire.ipc.cmap import ValueType
@@ -48,6 +49,7 @@ def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     assert shut_down is not None
     assert shut_down.clean
     assert shut_down.status == 0
+    assert all(node.logged(LogEvent.NODE_SHUT_DOWN) for node in bus.nodes.values())
 
 
 @in_one_test(

@@ -1,6 +1,7 @@
 """Determine the condition of each daemon, including one that does not report its status."""
 
 import os
+import pwd
 import subprocess
 import time
 from collections.abc import Callable
@@ -206,6 +207,8 @@ def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]
     command = [program, "-t", daemon.config_option, str(config)]
     command += ["--instance", str(instance)] if instance else []
     command += ["--corosync"] if daemon.unit == "corosync" else []
+    if daemon is AIS and instance is None:
+        command = [*_switch_user(daemon.unit), *command]
     try:
         result = subprocess.run(
             command, capture_output=True, text=True, timeout=CHECK_TIMEOUT_SECONDS, check=False
@@ -216,6 +219,16 @@ def check_file(daemon: Daemon, config: Path, instance: Path | None) -> list[str]
         ]
     lines = [line for line in result.stderr.splitlines() if not line.endswith(NON_ERROR_SUFFIXES)]
     return lines if result.returncode else []
+
+
+def _switch_user(name: str) -> list[str]:
+    """Return the prefix with which root runs a command as a unit's user, who owns the key."""
+    try:
+        user = pwd.getpwnam(name)
+    except KeyError:
+        return []
+    command = ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--init-groups"]
+    return command if os.geteuid() == 0 else []
 
 
 def _find_other_program(daemon: Daemon, instance: Path | None) -> Finding | None:

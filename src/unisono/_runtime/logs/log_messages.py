@@ -148,6 +148,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING, "VOTEQ", "Lost contact with quorum device {text}: its vote no longer counts"
     ),
     LogEvent.EXPECTED_VOTES_FILE: LogMessage(_WARNING, "VOTEQ", "{text}"),
+    LogEvent.NODE_SHUT_DOWN: LogMessage(_NOTICE, "CFG", "Node {a} was shut down by sysadmin"),
     LogEvent.NODE_KILLED: LogMessage(_NOTICE, "CFG", "Killed by node {a}: {text}"),
     LogEvent.GHOST_REMOVED: LogMessage(_DEBUG, "CPG", "Removed stale group member on node {a}"),
     LogEvent.CLIENT_REFUSED: LogMessage(_WARNING, "MAIN", "Refused client with {text}"),

@@ -133,8 +133,9 @@ class Cfg(Service):
             self.context.effects.append(effect)
 
     def on_shutdown(self, event: Delivered) -> None:
-        """Exit cleanly if the shutdown announcement is this node's own."""
+        """Log a shutdown announcement, and exit cleanly if it is this node's own."""
         wire.decode_shutdown(event.payload)
+        self.context.on_log(LogEvent.NODE_SHUT_DOWN, event.origin)
         if event.origin == self.context.node_id:
             self.context.effects.append(_CLEAN_SHUTDOWN)
 

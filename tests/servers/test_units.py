@@ -1,0 +1,91 @@
+"""Unisono's own units, started under a real systemd with their sandboxes."""
+
+import pytest
+
+from tests.servers.service_hosts import (
+    FILE,
+    PACKAGE,
+    append,
+    hosts,
+    journal,
+    outcome,
+    reset,
+    show,
+    wait_for,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
+SET_UP = {
+    "unisono-aisd": """
+        unisono keygen -k /etc/unisono-aisd.key; chown unisono-aisd /etc/unisono-aisd.key
+        printf 'ais {\\nadmit: uid=root\\n}\\n' >/etc/unisono-aisd.conf
+        printf 'logging {\\nto_syslog: yes\\n}' >>/etc/unisono-aisd.conf
+    """,
+    "unisono-fenced": "unisono-fenced -c --listener tcp --backend null --uri web1",
+    "unisono-member": "echo UNISONO_MEMBER_DAEMON=true >/etc/default/unisono-member",
+    "unisono-metrics": "",
+}
+PROBES = {
+    "unisono-aisd": "unisono ais status && unisono ais list",
+    "unisono-fenced": "unisono fence list --ipaddr 127.0.0.1 | grep web1",
+    "unisono-member": "unisono set shop colour red && unisono get shop colour | grep red",
+    "unisono-metrics": "exec 3<>/dev/tcp/127.0.0.1/9166; "
+    "printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; grep '^unisono_up 1' <&3",
+}
+
+
+@pytest.fixture(scope="module")
+def booted():
+    with hosts(PACKAGE, 1) as (host,):
+        host.check("\n".join(SET_UP.values()))
+        yield host
+
+
+@pytest.fixture
+def host(booted):
+    """Provide a host that is configured as a cluster of one."""
+    reset(booted)
+    booted.check(f"sed -i -z 's/ *node {{[^}}]*two[^}}]*}}//' {FILE}")
+    for user in ("hacluster", "unisono-aisd", "unisono-member", "unisono-metrics"):
+        append(booted, f"uidgid {{\nuid: {user}\n}}")
+    return booted
+
+
+def test_ring_unit_serves_reloads_and_reports_failures(host):
+    append(host, "system {\nsched_rr: yes\n}")
+    host.check("systemctl start unisono; runuser -u hacluster -- corosync-cmapctl -g totem.version")
+    assert show(host, "StatusText", "unisono") == "Members[1]: 1; quorate"
+    has_real_time = host.run("systemd-run --wait chrt -r 99 true")[0] == 0
+    assert ("SCHED_RR" in host.check("chrt -p $(cat /run/corosync.pid)")) == has_real_time
+    host.check("systemctl reload unisono")
+    append(host, "logging {")
+    assert host.run("systemctl reload unisono")[0] == 1
+    assert show(host, "ActiveState", "unisono") == "active"
+    host.check("systemctl stop unisono")
+    assert outcome(host, "unisono") == ("success", 0)
+    assert host.check("ls /dev/shm") == ""
+    assert host.run(f"rm {FILE}; systemctl start unisono")[0] == 1
+    assert "No such file" in show(host, "StatusText", "unisono")
+
+
+@pytest.mark.parametrize("unit", SET_UP)
+def test_unit_serves_restarts_after_a_crash_and_stops(host, unit):
+    host.check(f"systemctl start corosync; systemctl start {unit}")
+    host.wait_until(PROBES[unit])
+    lines = journal(host, show(host, "InvocationID", unit))
+    assert len([line for line in lines if "starting up" in line]) <= 1
+    assert not [line for line in lines if "Traceback" in line or "not permitted" in line]
+    if show(host, "CanReload", unit) == "yes":
+        host.check(f"systemctl reload {unit}")
+    host.check(f"systemctl kill --kill-whom=main --signal=KILL {unit}")
+    wait_for(host, "NRestarts", "1", unit)
+    host.wait_until(PROBES[unit])
+    host.check(f"systemctl stop {unit}")
+    assert outcome(host, unit) == ("success", 0)
+
+
+def test_doctor_names_the_unit_that_runs_the_daemon(host):
+    """Starting unisono.service instead would conflict with Pacemaker."""
+    status, output = host.run("unisono doctor")
+    assert status == 1 and "`systemctl start corosync`" in output
+    assert "Fix this error" not in output  # the key of unisono-aisd rightly belongs to its user
