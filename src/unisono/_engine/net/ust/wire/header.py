@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
+from unisono._base.limits import NODES_MAX
 from unisono._base.ring_interface import Buffer
 
 MAGIC: Final = 0x55
@@ -90,11 +91,16 @@ def is_group(packet: Buffer) -> bool:
 
 
 def is_unversioned(packet: Buffer, sender: NodeId | None) -> bool:
-    """Return True for a packet of a build before 0.2.0 that comes from `sender`, if given."""
+    """Return True for a packet of a build before 0.2.0 that comes from `sender`, if given.
+
+    Early builds numbered embedded members from 1, so any small ID passes. Encrypted knet packets
+    look random, and almost never do.
+    """
     if len(packet) < HEADER_BYTES:
         return False
     magic, first, flags, _, claimed, _, _ = _LAYOUT.unpack_from(packet)
-    is_plausible = flags <= _KNOWN_FLAGS[PacketType.GROUP] and sender in (None, claimed)
+    is_sender = sender in (None, claimed) or claimed <= NODES_MAX
+    is_plausible = flags <= _KNOWN_FLAGS[PacketType.GROUP] and is_sender
     return bool(magic == MAGIC and first >> 4 == _UNVERSIONED and is_plausible)
 
 
