@@ -1,0 +1,68 @@
+"""unisono-aisd under clients of both releases on every node."""
+
+import itertools
+from typing import Any, Final
+
+from tests.upgrade.deployment import OnRing
+from tests.upgrade.hosts import NODES, Hosts
+from tests.upgrade.load import AIS_INSTANCE, KEY_FILE
+from tests.upgrade.releases import Release
+
+CONFIGURATION: Final = "/run/aisd.conf"
+
+
+class Ais(OnRing):
+    daemon = "unisono-aisd"
+
+    def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
+        super().__init__(hosts, old, new)
+        self._state_id = ""
+        self._old_level = 0
+        self._level_max = 0
+        for n in NODES:
+            hosts.path(n, AIS_INSTANCE).mkdir()
+        self._configure(0)
+
+    def _configure(self, level_max: int) -> None:
+        self._level_max = level_max
+        text = f"ais {{\n  key_file: {KEY_FILE}\n  max_format_level: {level_max}\n}}\n"
+        for n in NODES:
+            self.hosts.path(n, CONFIGURATION).write_text(text)
+
+    def arguments(self, n: int) -> tuple[str, ...]:
+        return "-f", "-c", CONFIGURATION, "--instance", AIS_INSTANCE
+
+    def start_clients(self) -> None:
+        for n, release in itertools.product(NODES, self.client_releases):
+            name = f"{release.name}-client{n}"
+            self.hosts.start_client(name, n, release, "ais", progress=("written", "locked"))
+
+    def _status(self, n: int) -> Any:
+        return self.hosts.query(
+            n, self.other_release(n), "ais", "status", "--instance", AIS_INSTANCE
+        )
+
+    def check_cluster(self) -> None:
+        statuses = [self._status(n) for n in NODES]
+        self._state_id = self._state_id or statuses[0]["ais"]["state_id"]
+        for n, status in zip(NODES, statuses, strict=True):
+            assert status["daemon"]["version"] == self.installed[n].version
+            assert status["ais"]["state_id"] == self._state_id
+            assert not status["ais"]["voters"]["missing"]
+        level = min(status["ais"]["versions"]["supported_levels"][1] for status in statuses)
+        self._old_level = self._old_level or level
+        level = min(level, self._level_max or level)
+        if any(status["ais"]["versions"]["format_level"] != level for status in statuses):
+            self._wait_for_level(level)
+
+    def _wait_for_level(self, level: int) -> None:
+        self.hosts.wait(
+            f"format level {level}",
+            lambda: all(self._status(n)["ais"]["versions"]["format_level"] == level for n in NODES),
+        )
+
+    def prepare_rollback(self) -> None:
+        self._configure(self._old_level)
+        for n in NODES:
+            self.hosts.reload(self.process(n))
+        self._wait_for_level(self._old_level)

@@ -1,0 +1,83 @@
+"""unisono-fenced in cluster mode, with QEMU VMs and agents of both releases.
+
+Whether a VM is running is determined from its process, never from a daemon.
+"""
+
+import itertools
+from typing import Final
+from uuid import NAMESPACE_DNS, uuid5
+
+from tests.interop.netns import Network
+from tests.upgrade.deployment import OnRing
+from tests.upgrade.hosts import CLIENT_HOST, NODES, SECONDS_MAX, Hosts
+from tests.upgrade.load import KEY_FILE
+from tests.upgrade.releases import Release
+
+CONFIGURATION: Final = """
+fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
+listeners {{ multicast {{ key_file = "{key}"; interface = "eth0"; }} }}
+backends {{ qmp {{ path = "/run/machines"; }} }}
+cluster {{ host_name = "host{n}"; pacemaker = "no"; }}
+"""
+AGENT: Final = "unisono-fence-virt"
+QEMU: Final = ("qemu-system-x86_64", "-m", "16", "-S", "-nodefaults", "-display", "none")
+
+
+class Fencing(OnRing):
+    """Each host has a VM that always runs, and one more VM is fenced at each step."""
+
+    daemon = "unisono-fenced"
+
+    def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
+        super().__init__(hosts, old, new)
+        self._numbers = itertools.count(1)
+        for n in NODES:
+            hosts.path(n, "/run/fenced.conf").write_text(CONFIGURATION.format(key=KEY_FILE, n=n))
+            hosts.path(n, "/run/machines").mkdir()
+            self._start_machine(f"web{n}", n)
+
+    def _start_machine(self, name: str, n: int) -> str:
+        monitor = f"/run/machines/{name}.sock"
+        identity = ("-name", name, "-uuid", str(uuid5(NAMESPACE_DNS, name)))
+        self.hosts.start(name, n, *QEMU, *identity, "-qmp", f"unix:{monitor},server=on,wait=off")
+        self.hosts.wait(f"the monitor of {name}", self.hosts.path(n, monitor).exists)
+        return name
+
+    def arguments(self, n: int) -> tuple[str, ...]:
+        return "-F", "-f", "/run/fenced.conf", "--instance", "/run/fenced"
+
+    def outage_of(self, *nodes: int) -> tuple[int, ...]:
+        return (*nodes, CLIENT_HOST)
+
+    def start_clients(self) -> None:
+        for release in self.client_releases:
+            arguments = ("agent", release.command(AGENT), *(f"web{n}" for n in NODES))
+            name = f"{release.name}-agent"
+            self.hosts.start_client(name, CLIENT_HOST, release, *arguments, progress=("on",))
+
+    def _ask(self, action: str, name: str, *options: str, seconds: int = SECONDS_MAX) -> int:
+        argv = (self.old.command(AGENT), "-k", KEY_FILE, "-t", str(seconds), *options)
+        argv += ("-o", action, "-n", name)
+        return self.hosts.lab.run(CLIENT_HOST, *argv, timeout=2 * SECONDS_MAX).returncode
+
+    def check_absence(self, n: int) -> None:
+        """The other hosts still answer for their VMs, but cannot vouch for the absent host's."""
+        assert self._ask("status", f"web{n % len(NODES) + 1}") == 0
+        assert self._ask("status", f"web{n}", seconds=2) not in (0, 2), "false off"
+
+    def _has_agreed(self) -> bool:
+        argv = ("fence", "versions", "--instance", "/run/fenced")
+        versions = self.hosts.query(1, self.other_release(1), *argv)
+        releases = sorted(release.version for release in self.installed.values())
+        if sorted(versions["releases"].values()) != releases:
+            return False
+        return versions["format_level"] == min(high for _, high in versions["nodes"].values())
+
+    def check_cluster(self) -> None:
+        """Have the hosts take turns to fence a VM of the next one, which may be another release."""
+        self.hosts.wait("the hosts' releases and their highest common level", self._has_agreed)
+        number = next(self._numbers)
+        asked, holder = NODES[number % len(NODES) - 1], NODES[number % len(NODES)]
+        name = self._start_machine(f"victim{number}", holder)
+        assert self._ask("off", name, "--hosts", Network.addresses(asked)[0]) == 0
+        assert self.hosts.has_exited(name), f"false off: {name} is running"

@@ -1,0 +1,91 @@
+"""Embedded members, and `unisono member` under remote clients of both releases."""
+
+import itertools
+from functools import partial
+from typing import Any, Final
+
+from tests.interop.netns import Network
+from tests.upgrade.deployment import Deployment
+from tests.upgrade.hosts import CLIENT_HOST, NODES, Hosts
+from tests.upgrade.load import CREDENTIALS, DATA_DIR, KEY_FILE
+from tests.upgrade.releases import Release
+
+PEERS: Final = [f"{Network.addresses(n)[0]}:7000" for n in NODES]
+SERVED: Final = [f"{Network.addresses(n)[0]}:7001" for n in NODES]
+
+
+class Members(Deployment):
+    """Three members that store objects and locks."""
+
+    def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
+        super().__init__(hosts, old, new)
+        self._ids: dict[int, tuple[str, str]] = {}
+
+    def _status(self, n: int) -> Any:
+        return self.hosts.query(n, self.other_release(n), "store", "status", DATA_DIR)
+
+    def _complete_status(self, n: int) -> Any:
+        """Return a member's status, or None unless it shows all voters as present."""
+        status = self._status(n)
+        states = [(each["role"], each["state"]) for each in status["members"]]
+        return status if states == [("voter", "present")] * len(NODES) else None
+
+    def check_cluster(self) -> None:
+        """A member that does not trust its data directory takes a new ID."""
+        for n in NODES:
+            status = self.hosts.wait("three voters", partial(self._complete_status, n))
+            ids = status["cluster"], status["member"]
+            assert self._ids.setdefault(n, ids) == ids, f"node {n} did not reuse its data directory"
+
+    def finish_upgrade(self) -> None:
+        before = self._status(1)["level"]
+        self.hosts.query(1, self.new, "store", "raise-level", DATA_DIR)
+        self.hosts.wait(
+            "a higher level", lambda: all(self._status(n)["level"] > before for n in NODES)
+        )
+
+
+class EmbeddedMembers(Members):
+    """An application that is its own client, and also uses a process group."""
+
+    def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
+        super().__init__(hosts, old, new)
+        self._starts = itertools.count(1)
+        self._names: dict[int, str] = {}
+
+    def start(self, n: int, release: Release) -> None:
+        name = self._names[n] = f"{release.name}-member{n}.{next(self._starts)}"
+        progress = ("committed", "delivered", "written", "locked")
+        self.hosts.start_client(name, n, release, "embedded", *PEERS, progress=progress)
+
+    def process(self, n: int) -> str:
+        return self._names[n]
+
+    def start_clients(self) -> None:
+        pass
+
+
+class StandaloneMembers(Members):
+    """The clients fail over between the members. None may see an error or lose a lock."""
+
+    def start(self, n: int, release: Release) -> None:
+        options = ("--key-file", KEY_FILE, "--data-dir", DATA_DIR, "--failover-timeout", "0")
+        addresses = ("--peers", *PEERS, "--serve", SERVED[n - 1])
+        self.hosts.start(
+            self.process(n), n, release.command("unisono"), "member", *options, *addresses
+        )
+
+    def process(self, n: int) -> str:
+        return f"member{n}"
+
+    def start_clients(self) -> None:
+        argv = ("credentials", "load", "--key-file", KEY_FILE, "-o", CREDENTIALS)
+        self.hosts.query(CLIENT_HOST, self.old, *argv)
+        for first, release in enumerate(self.client_releases):
+            name = f"{release.name}-client"
+            arguments = ("remote", *SERVED[first:], *SERVED[:first])
+            progress = ("written", "locked")
+            self.hosts.start_client(name, CLIENT_HOST, release, *arguments, progress=progress)
+        self.hosts.start_client(
+            "holder", CLIENT_HOST, self.old, "holder", *SERVED, progress=("kept",)
+        )
