@@ -13,7 +13,8 @@ from tools.pages import REFERENCE, finish
 from unisono.ais._wire import ckpt, clm, evt, identity, lck, msg
 from unisono.ais._wire.messages import MESSAGES
 from unisono.ais._wire.objects import Response
-from unisono.ais._wire.stream import VERSION, FrameKind, Goodbye, Hello, Welcome
+from unisono.ais._wire.stream import FrameKind, Goodbye, Hello, Welcome
+from unisono.ais._wire.versions import CLIENT_LEVELS
 
 TARGET = REFERENCE / "ais-protocol.md"
 FRAMES = {
@@ -36,8 +37,11 @@ HEAD = f"""\
 # Stream protocol of the AIS services
 
 Clients in other languages can use checkpoints, events, queues and locks without a library. They
-connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak version {VERSION} of this
-protocol. The daemon identifies them by their kernel credentials. All integers are little-endian.
+connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak level {CLIENT_LEVELS} of
+this protocol. The daemon identifies them by their kernel credentials. Integers are little-endian.
+
+`Hello` states the lowest and highest [level](formats.md#ais-daemon) that the client supports, and a
+release for error messages, which may be empty. `Welcome` returns the chosen level.
 
 This C program stores a value in a checkpoint:
 

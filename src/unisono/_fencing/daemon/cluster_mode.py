@@ -126,7 +126,7 @@ class ClusterMode:
             "supported_levels": [*roster.own.levels],
             "nodes": {node: [*each.levels] for node, each in versions.items()},
             "releases": {node: each.release for node, each in versions.items()},
-            "mismatches": [*roster.incompatible.values()],
+            "mismatches": self._group.mismatches,
         }
 
     def _on_end(self, task: "asyncio.Task[None]") -> None:

@@ -133,6 +133,12 @@ class HostGroup:
         silence = asyncio.get_running_loop().time() - self._last_message_at
         return not self.unavailable_reason and silence < SILENT_SECONDS
 
+    @property
+    def mismatches(self) -> list[str]:
+        """A description of each daemon whose formats or replication protocol are incompatible."""
+        replication = self._replica.core.mismatches.values() if self._replica else ()
+        return [*self.cluster.roster.incompatible.values(), *replication]
+
     # -- Interface for request handlers ------------------------------------------------------------
 
     async def commit(self, *operations: Operation) -> None:
@@ -262,9 +268,9 @@ class HostGroup:
             await asyncio.sleep(HEARTBEAT_INTERVAL_SECONDS)
             roster.expect(self.cluster.expected_nodes)
             self._compact()
-            mismatches = {*roster.incompatible.values()}
+            mismatches = {*self.mismatches}
             for mismatch in sorted(mismatches - self._logged_mismatches):
-                self.log(f"{mismatch}. Until then, any VM may be running there")
+                self.log(mismatch)
             self._logged_mismatches = mismatches
         raise StorageError(roster.refusal)
 

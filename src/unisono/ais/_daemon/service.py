@@ -284,7 +284,9 @@ class AisService:
     def _list_mismatches(self) -> list[str]:
         if self._unsupported_level is not None:
             return [str(self._unsupported_level)]
-        return self._sealed.mismatches if self._sealed else []
+        driver = self._state.driver if self._state else None
+        replication = driver.core.mismatches.values() if driver else ()
+        return [*(self._sealed.mismatches if self._sealed else ()), *replication]
 
     def work(self) -> int:
         """Return the number of requests received so far."""
