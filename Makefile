@@ -76,6 +76,7 @@ test-all: setup
 	@$(PYTEST) -m "(root or interop or long or hypothesis) and not slow" $(PYTEST_ARGS)
 
 acceptance: setup
+	@bash tools/setup.sh guests
 	@$(BIN)/pytest -v -p no:randomly -m slow --record $(ACCEPTANCE_ARGS)
 
 sim: run
