@@ -190,9 +190,8 @@ def test_all_referenced_units_exist():
         text = (PACKAGING / "systemd" / name).read_text()
         assert {*re.findall(r"unisono[\w-]*\.service", text)} <= unit_names, name
     for page in (PACKAGING.parent / "docs" / "how-to").glob("*.md"):
-        assert {*re.findall(r"unisono/systemd/(\S+\.service)", page.read_text())} <= unit_names, (
-            page.name
-        )
+        for pattern in re.findall(r"unisono/systemd/(\S+\.service)", page.read_text()):
+            assert any((PACKAGING / "systemd").glob(pattern)), page.name
     for file in (PACKAGING.parent / "src" / "unisono").rglob("*.py"):  # units named in messages
         units = re.findall(r"(?:systemctl [a-z-]+|journalctl -u) (unisono[\w-]*)", file.read_text())
         assert {f"{unit}.service" for unit in units} <= unit_names, file
