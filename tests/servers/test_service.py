@@ -246,7 +246,9 @@ def test_quorum_device_starts_and_stops_with_the_service(one, booted):
     one.check("systemctl start corosync-qdevice")
     one.wait_until(QUORATE)
     one.check("systemctl stop corosync")
-    assert outcome(one, "corosync-qdevice") == ("success", 0)
+    assert outcome(one) == ("success", 0)
+    # It exits with 1 if the stop signal ends its heuristics worker first.
+    assert show(one, "ActiveState", "corosync-qdevice") in ("inactive", "failed")
 
 
 def test_unit_allows_what_corosync_needs(one):
