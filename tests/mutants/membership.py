@@ -38,14 +38,6 @@ MEMBERSHIP: Final = (
         "self._consensus = {self._me}",
         "self._consensus = set()",
     ),
-    Mutant(
-        "join-not-repeated",
-        "Joins are not retransmitted during gather.",
-        Ring,
-        "_repeat_join",
-        "self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns",
-        "pass",
-    ),
 )
 
 CONSENSUS_TIMEOUT = (
@@ -67,3 +59,13 @@ CONSENSUS_TIMEOUT = (
     ),
 )
 """Mutants that need a node to stay down, which random runs rarely check. A scenario does."""
+
+JOIN_NOT_REPEATED = Mutant(
+    "join-not-repeated",
+    "Joins are not retransmitted during gather.",
+    Ring,
+    "_repeat_join",
+    "self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns",
+    "pass",
+)
+"""A mutant that needs a long series of lost joins, which only a scenario provides reliably."""

@@ -9,7 +9,7 @@ from tests.mutants.ais import AIS, AIS_GROUP
 from tests.mutants.catalogue import MUTANTS, PACKAGES
 from tests.mutants.cuts import CUTS
 from tests.mutants.fencing import RULES
-from tests.mutants.membership import CONSENSUS_TIMEOUT
+from tests.mutants.membership import CONSENSUS_TIMEOUT, JOIN_NOT_REPEATED
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, is_caught, run_with_mutant
@@ -53,9 +53,16 @@ def test_mutant_is_caught(name: str) -> None:
     )
 
 
-@pytest.mark.parametrize("mutant", CONSENSUS_TIMEOUT, ids=lambda mutant: mutant.name)
-def test_mutant_is_caught_by_crash_scenario(mutant: Mutant) -> None:
-    expected = (Path(__file__).parents[1] / "scenarios" / "groups_over_a_crash.txt").read_text()
+@pytest.mark.parametrize(
+    ("mutant", "scenario"),
+    [
+        *((mutant, "groups_over_a_crash") for mutant in CONSENSUS_TIMEOUT),
+        pytest.param(JOIN_NOT_REPEATED, "joins_lost_for_a_while", marks=pytest.mark.long),
+    ],
+    ids=lambda value: getattr(value, "name", value),
+)
+def test_mutant_is_caught_by_scenario(mutant: Mutant, scenario: str) -> None:
+    expected = (Path(__file__).parents[1] / "scenarios" / f"{scenario}.txt").read_text()
     assert run_script(expected) == expected
     with mutant.applied():
         assert run_script(expected) != expected
