@@ -293,7 +293,7 @@ def unsafe_settings(host):
 def test_failure_does_not_stop_sbd(one, route, fault):
     """systemd ends the daemon, and Pacemaker's restart then fails on the file."""
     setting = "TimeoutStopSec=2"
-    if fault == "watchdog":  # Corosync sends no keep-alives, so it needs time to start Pacemaker
+    if fault == "watchdog":  # Corosync never pings it, so allow time for Pacemaker to start
         setting = "WatchdogSec=60"
     sbd = start_with_sbd(one, f"[Service]\n{setting}")
     assert route == STOCK or unsafe_settings(one) == []
