@@ -7,8 +7,6 @@ from tests.servers.guests.qemu import WAIT_SECONDS_MAX, Lab
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]
 
-PCS = f"pcs --request-timeout={WAIT_SECONDS_MAX}"
-
 
 def _states(lab: Lab) -> set[str]:
     """Return the distinct states of Corosync's and Pacemaker's units on both guests."""
@@ -24,11 +22,11 @@ def test_setup_start_stop_and_destroy(lab: Lab, daemon: str) -> None:
         guest.run("rm -f /etc/corosync/corosync.conf; systemctl start --no-block pcsd")
     for guest in lab.guests:
         guest.run("systemctl start pcsd")
-    lab.one.run(f"{PCS} host auth one two -u hacluster -p hacluster")
-    lab.one.run(f"{PCS} cluster setup lab one two totem token={cluster.TOKEN_MS} --enable")
+    lab.one.run("pcs host auth one two -u hacluster -p hacluster")
+    lab.one.run(f"pcs cluster setup lab one two totem token={cluster.TOKEN_MS} --enable")
     assert _states(lab) == {"inactive enabled"}
 
-    lab.one.run(f"{PCS} cluster start --all --wait={WAIT_SECONDS_MAX}")
+    lab.one.run(f"pcs cluster start --all --wait={WAIT_SECONDS_MAX}")
     assert _states(lab) == {"active enabled"}
     assert [cluster.daemon_of(guest) for guest in lab.guests] == [daemon, daemon]
     lab.one.run(f"""
@@ -37,14 +35,14 @@ def test_setup_start_stop_and_destroy(lab: Lab, daemon: str) -> None:
         crm_attribute --name stonith-enabled --update false""")
     cluster.wait_for_progress(lab, job=lab.one, writers=[])
 
-    lab.two.run(f"{PCS} cluster stop one")
+    lab.two.run("pcs cluster stop one")
     cluster.wait_for_progress(lab, job=lab.two, writers=[])
-    lab.two.run(f"{PCS} cluster start one")
+    lab.two.run("pcs cluster start one")
     cluster.wait_for_progress(lab, job=lab.one, writers=[])
 
-    lab.one.run(f"{PCS} cluster stop --all")
+    lab.one.run("pcs cluster stop --all")
     assert _states(lab) == {"inactive enabled"}
-    lab.one.run(f"{PCS} cluster destroy --all")
+    lab.one.run("pcs cluster destroy --all")
     assert _states(lab) == {"inactive disabled"}
     for guest in lab.guests:
         guest.run("test ! -e /etc/corosync/corosync.conf; test ! -e /run/workload-job.pid")

@@ -11,6 +11,14 @@ find /var/cache/apt/archives -name 'corosync_*.deb' -exec mv {} /root \;
 if [ -n "$(ls install)" ]; then
   apt-get install -y --no-install-recommends ./install/*.deb
 fi
+
+# Prepare pcsd for a slow machine. Not every pcs command accepts --request-timeout.
+echo hacluster:hacluster | chpasswd
+echo PCSD_WORKER_COUNT=1 >>/etc/default/pcsd
+echo 'default_request_timeout = 600' >>/usr/lib/python3/dist-packages/pcs/settings.py
+openssl req -quiet -x509 -newkey rsa:2048 -noenc -subj /CN=guest -days 3650 \
+  -keyout /var/lib/pcsd/pcsd.key -out /var/lib/pcsd/pcsd.crt
+
 python3 -m compileall -q /usr/lib/python3* /usr/share/fence
 mktirfs -o /boot/guest.img -m no -M no --include-modules=virtio_pci,virtio_blk,crc32c_generic,ext4 "$(ls /usr/lib/modules)"
 
@@ -24,8 +32,6 @@ rm -f /etc/hostname /etc/resolv.conf
 echo '/dev/vda / ext4 defaults 0 0' >/etc/fstab
 printf '127.0.0.1 localhost\n192.0.2.1 one\n192.0.2.2 two\n' >/etc/hosts
 printf '%s\n' virtio_net virtio_rng i6300esb >/etc/modules-load.d/guest.conf
-echo hacluster:hacluster | chpasswd
-echo PCSD_WORKER_COUNT=1 >>/etc/default/pcsd
 mkdir -p /etc/systemd/journald.conf.d /etc/systemd/system.conf.d /mnt/shared
 printf '[Journal]\nStorage=volatile\nForwardToConsole=yes\nTTYPath=/dev/hvc0\n' >/etc/systemd/journald.conf.d/guest.conf
 printf '[Manager]\nDefaultTimeoutStartSec=10min\n' >/etc/systemd/system.conf.d/guest.conf
