@@ -12,7 +12,7 @@ import pytest
 
 import unisono
 from tests.client.remote.lab import members
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401
+from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
 from tests.replicated.aio.lease_model import Exclusion
 from unisono import blocking
 from unisono.replicated import LockLost, _limits

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401
+from tests.client.remote.simulation import Members, locks_in_memory  # noqa: F401  # a fixture
 from tests.replicated.core.test_catalog import ANN, BOB, NAME, Log, put
 from tests.replicated.keys.test_key_faults import simulate
 from unisono._base.limits import KIB, MIB
