@@ -87,6 +87,12 @@ class Gateway(Feed):
         configuration = self.member.driver.core.state.executor.configuration
         return configuration.cluster if configuration else b""
 
+    @property
+    def _is_durable(self) -> bool:
+        """Whether the voters have data directories. Until it joins, a member goes by its own."""
+        configuration = self.member.driver.core.state.executor.configuration
+        return configuration.is_durable if configuration else self.member.data_dir is not None
+
     def _encode_status(self) -> bytes:
         session = self._session
         problem = session.explain_unavailability() or str(session.error or "")
@@ -98,7 +104,7 @@ class Gateway(Feed):
             lacks_majority,
             self._cluster_name,
             self.member.namespace,
-            is_durable=self.member.data_dir is not None,
+            is_durable=self._is_durable,
         )
         return wire.encode_frame(status)
 

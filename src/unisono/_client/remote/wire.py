@@ -108,7 +108,7 @@ class Status(_Message, frozen=True, tag=12):
     cluster_name: str
     namespace: str
     is_durable: bool
-    """Whether the member has a data directory."""
+    """Whether the voters have data directories. It is final once the member has joined them."""
 
 
 class Welcome(_Message, frozen=True, tag=13):

@@ -32,6 +32,10 @@ _REMOVED: Final = "its lease expired, or it was broken, while this process was d
 _FORGOTTEN: Final = (
     "the cluster has restarted without its data, so another process may already hold the lock"
 )
+_NOT_DURABLE: Final = (
+    "locks over TCP require members with a data directory, because a cluster that restarts empty "
+    "could grant a lock twice: start them with `data_dir` or --data-dir"
+)
 
 
 class Claim(NamedTuple):
@@ -84,11 +88,8 @@ class Coordinator:
     ) -> LeasedRequest:
         """Submit a request for a lock, or to follow an election."""
         self._check_room()
-        if claim.mode is not Mode.OBSERVER and self._session.may_outlive_locks:
-            raise UsageError(
-                "locks over TCP require members with a data directory, because a cluster that "
-                "restarts empty could grant a lock twice: start them with `data_dir` or --data-dir"
-            )
+        if self._is_unsafe(claim.mode):
+            raise UsageError(_NOT_DURABLE)
         session = self._sessions.get(terms)
         if session is None:
             session = self._sessions[terms] = LeaseSession(self, terms)
@@ -103,6 +104,9 @@ class Coordinator:
         )
         self.channel.send(command, partial(self._on_entered, request, self.now()))
         return request
+
+    def _is_unsafe(self, mode: Mode) -> bool:
+        return mode is not Mode.OBSERVER and self._session.may_outlive_locks
 
     def _on_entered(self, request: LeasedRequest, sent_at: float, is_committed: bool) -> None:
         if is_committed and request.is_queued:  # a refused request has renewed nothing
@@ -235,7 +239,7 @@ class Coordinator:
         """Handle a notification from the table."""
         if isinstance(message, messages.TicketState):
             if request := self._requests.get(message.number):
-                request.on_state(message)
+                self._on_state(request, message)
         elif isinstance(message, messages.TicketEnded):
             if request := self._requests.get(message.number):
                 request.on_ended(message)
@@ -248,6 +252,14 @@ class Coordinator:
         elif message.number in self._pages:
             self._pages[message.number] = message
 
+    def _on_state(self, request: Request, state: messages.TicketState) -> None:
+        """Pass on a ticket's state, unless a failover has taken it to a cluster in memory."""
+        command = request.command if isinstance(request, LeasedRequest) else None
+        if command is not None and not request.token and self._is_unsafe(command.mode):
+            request.lose(_NOT_DURABLE)
+        else:
+            request.on_state(state)
+
     def _on_standing(self, standing: messages.Standing) -> None:
         is_new_cluster = self._cluster not in (b"", standing.cluster)
         self._cluster, self.doubtful_token = standing.cluster, standing.doubtful_token
@@ -256,7 +268,7 @@ class Coordinator:
         states = {each.number: each for each in standing.tickets}
         for number, request in [*self._requests.items()]:
             if number in states:
-                request.on_state(states[number])
+                self._on_state(request, states[number])
             elif request.is_queued:  # the others are still in flight
                 if is_new_cluster and request.token and isinstance(request, LeasedRequest):
                     self._stand_in(request)
