@@ -209,6 +209,12 @@ def test_move_back_is_refused_while_something_needs_the_watchdog(node: Container
     node.check("crm_attribute -n maintenance-mode -v true")
     check_refusal("unmanaged resources")
     node.check("test -e /run/resource; crm_attribute -n maintenance-mode -D")
+    node.check("""units=/run/systemd/system; mkdir -p $units/pacemaker.service.d
+        printf '[Service]\\nExecStopPost=false\\n' >$units/pacemaker.service.d/fail.conf
+        systemctl daemon-reload""")
+    for _ in range(2):  # the second attempt finds Pacemaker already failed
+        check_refusal("not stopped cleanly")
+    node.check("systemctl reset-failed pacemaker")
     node.check("mount -t tmpfs tmpfs /sys/kernel; mkdir -p /sys/kernel/dlm/shared")
     check_refusal("DLM lockspaces")
     node.check("umount /sys/kernel")
