@@ -122,3 +122,10 @@ def test_all_hosts_agree_which_one_stays_out(versions: tuple[HostVersion, ...]) 
 def test_malformed_announcement_raises_wire_error(data: bytes) -> None:
     with pytest.raises(WireError):
         HostVersion.decode(data)
+
+
+def test_daemon_counts_itself_before_its_own_announcement_arrives() -> None:
+    roster = Roster(THIS)
+    roster.on_view([(1, 1), (2, 1)])
+    roster.on_announcement(2, NEXT)
+    assert (roster.refusal, roster.incompatible) == ("", {})

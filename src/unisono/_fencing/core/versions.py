@@ -124,7 +124,9 @@ class Roster:
 
     def _negotiate(self) -> None:
         ours = self.own.levels
-        ranges = [self.versions[node].levels for node in self._announced] or [ours]
+        ranges = [self.versions[node].levels for node in self._announced]
+        if ours not in ranges:  # a peer's announcement can arrive before our own
+            ranges.append(ours)
         best = max(
             sorted(each.high for each in ranges),
             key=lambda level: sum(each.supports(level) for each in ranges),
