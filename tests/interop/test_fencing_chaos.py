@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.fencing_chaos import oracle
+from tests.interop.fencing_chaos import managers, oracle
 from tests.interop.fencing_chaos.__main__ import main
 from tests.interop.fencing_chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing_chaos.evidence import Evidence, File, Process
@@ -110,6 +110,21 @@ def test_vm_that_migrates_just_after_its_reset_survives(
     steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=1),))]
     summary = run(Mode.QMP, 1, Settings(programs, tmp_path), print, steps)
     assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
+
+
+def test_manager_removes_a_source_that_is_slow_to_end_its_migration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """QEMU reports a migration as completed before it leaves the state finish-migrate."""
+    states = {1: ["finish-migrate", "postmigrate", "postmigrate"], 2: ["running"]}
+    manager, migration = QmpManager({}, tmp_path), GuestAction("migrate", VM, 1, "vm1", 2)
+    destroyed: list[GuestAction] = []
+    monkeypatch.setattr(managers, "TAKEOVER_SECONDS", 0)
+    monkeypatch.setattr(QmpManager, "_status", lambda _, host, uuid: states[host].pop(0))
+    monkeypatch.setattr(QmpManager, "_process", lambda _, host, uuid: NEW)
+    monkeypatch.setattr(manager, "destroy", destroyed.append)
+    manager._finish_migration(migration)
+    assert destroyed == [migration]
 
 
 def broken_rules(

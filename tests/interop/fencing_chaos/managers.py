@@ -181,6 +181,7 @@ class QmpManager(Manager):
         with suppress(CommandFailed):
             self._await_memory(action.destination, action.uuid)
         time.sleep(TAKEOVER_SECONDS)
+        wait_until(lambda: self._status(action.host, action.uuid) != "finish-migrate")
         if self._status(action.host, action.uuid) == "postmigrate":
             has_arrived = self._process(action.destination, action.uuid) is not None
             (self.destroy if has_arrived else self.resume)(action)
