@@ -131,12 +131,14 @@ class UdpTransport:
         else:
             self._on_log(Log(LogEvent.LINK_OPENED, 0))
 
-    def _receive_token(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
+    def _receive_token(
+        self, datagrams: Sequence[Buffer], source: NodeId | None, *, has_more: bool = False
+    ) -> None:
         """Pass on a token after the multicasts that are waiting on the other socket."""
         for _ in range(READS_PER_WAKE_UP_MAX):
             if self._multicasts.read() < READS_PER_WAKE_UP_MAX:
                 break
-        self._receive(datagrams, source)
+        self._receive(datagrams, source, has_more=has_more)
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:
         address = self._targets.get(node)
