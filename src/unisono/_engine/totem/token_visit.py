@@ -230,19 +230,12 @@ class TokenVisit:
         if ordering.is_operational:
             if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
                 self._acks.acknowledge(message, store)
-                self._expect_hold()
             self._delivery.deliver(store)
             if store.aru != store.high and ordering.is_optimized and not sender.is_requested:
                 # An earlier message is lost or late, and only the token can request it.
                 self._deadlines[Timer.TOKEN_REQUEST] = min(
                     self._deadlines[Timer.TOKEN_REQUEST], now + REQUEST_AFTER_NS
                 )
-
-    def _expect_hold(self) -> None:
-        """Bring a postponed request forward, as a member holds the token for acknowledgements."""
-        due = self._deadlines[Timer.TOKEN_REQUEST]
-        if due != NEVER and not self.batching.is_active:
-            self._deadlines[Timer.TOKEN_REQUEST] = min(due, self._last_visit_at + REQUEST_AFTER_NS)
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""
