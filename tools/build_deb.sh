@@ -64,8 +64,11 @@ done
 # The version has to be valid for both Debian and Python.
 [[ $suffix =~ ^(\+[a-z0-9]+)?$ ]] || die "invalid suffix $suffix: expected + and lower-case letters or digits, as in +next"
 
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+# The build may run as nobody. The private parent keeps that user's other processes away from the packages.
+private=$(mktemp -d)
+trap 'rm -rf "$private"' EXIT
+work=$private/work
+mkdir "$work"
 copy_sources "$work/unisono"
 build="dpkg-buildpackage --build=binary --no-sign >../log 2>&1 || { tail -n 40 ../log >&2; exit 1; }; $check"
 clean=(env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8)
