@@ -139,7 +139,7 @@ def daemon_of(guest: Guest) -> str:
     executable = guest.run(f"readlink /proc/{MAIN_PID}/exe")
     if executable.startswith("/usr/bin/python3"):
         return "unisono"
-    assert executable == "/usr/sbin/corosync"
+    assert executable == "/usr/sbin/corosync", executable
     return "corosync"
 
 
@@ -156,13 +156,16 @@ def fencing_history(guest: Guest) -> str:
 
 def assert_never_fenced(guest: Guest) -> None:
     """Assert that Pacemaker has no record of any fencing, whether pending, failed or complete."""
-    assert "<fence_event" not in fencing_history(guest)
+    history = fencing_history(guest)
+    assert "<fence_event" not in history, history
 
 
 def assert_safe(lab: Lab, reader: Guest) -> None:
     """Assert that `job` never ran twice, and that `reader` finds every acknowledged line."""
     observed = reports(lab)
-    assert not observer.overlaps(observed)
-    assert not observer.lost_lines(observed, reader.run("cat /mnt/shared/lines"))
+    overlaps = observer.overlaps(observed)
+    assert not overlaps, overlaps
+    lost = observer.lost_lines(observed, reader.run("cat /mnt/shared/lines"))
+    assert not lost, f"acknowledged, but not stored: {lost}"
     lines = sum(report.resource == "writer" for report in observed)
     lab.note(f"job never ran twice, and all {lines} acknowledged lines are stored")

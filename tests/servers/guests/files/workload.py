@@ -16,7 +16,7 @@ PORTS = {"job": 2, "writer": 3}
 
 
 def append(line: bytes) -> None:
-    with open("/mnt/shared/lines", "ab", buffering=0) as file:
+    with open("lines", "ab", buffering=0) as file:
         fcntl.lockf(file, fcntl.LOCK_EX)
         if file.write(line) != len(line):
             sys.exit("short write")
@@ -26,6 +26,10 @@ def append(line: bytes) -> None:
 def main(resource: str) -> None:
     [path] = glob.glob(f"/dev/vport*p{PORTS[resource]}")
     port = os.open(path, os.O_WRONLY)
+    if resource == "writer":
+        # Keep the file system busy. At a shutdown, systemd unmounts it without waiting for
+        # Pacemaker, and later lines would go to the empty mount point.
+        os.chdir("/mnt/shared")
     run = os.urandom(4).hex()
     for number in itertools.count():
         line = f"{resource} {os.uname().nodename} {run} {number}\n".encode()
