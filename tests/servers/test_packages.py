@@ -253,10 +253,11 @@ def test_running_daemons_do_not_need_their_files(node: Container) -> None:
         sed -i 's/version: 2/&\\n token: 4000/; s/sha256/sha512/' /etc/corosync/corosync.conf
         corosync-cfgtool -R; corosync-cfgtool -s; corosync-cfgtool -L; corosync-cmapctl -m stats
         corosync-quorumtool -s; corosync-cpgtool; unisono status
-        corosync-cmapctl -s runtime.blackbox.dump_flight_data str now
+        corosync-blackbox >/run/blackbox
         unisono doctor || true
         systemctl reload unisono-aisd unisono-fenced""")
-    node.wait_until("ls /var/lib/corosync/*.blackbox/*.dump")
+    node.check("ls /var/lib/corosync/*.blackbox/*.dump; test -s /var/lib/corosync/fdata")
+    node.check("qb-blackbox /var/lib/corosync/fdata | grep 'starting up'; test -s /run/blackbox")
     assert states(node, f"corosync {OTHER_DAEMONS}") == {"active"}
     node.check(f"systemctl stop {OTHER_DAEMONS}; systemctl stop corosync")
     assert late_imports(node) == ""

@@ -6,7 +6,8 @@ dump and exits if the daemon exits without sending `end`. Corosync instead write
 inside the crashing process (corosync_segv_handler in exec/main.c).
 
 The libqb version of a dump is written after the native one and never replaces it. The process holds
-only the null device, the ring buffer, the socket, the pidfd and the dump directory open.
+only the null device, the ring buffer, the socket, the pidfd and the dump directory open. It imports
+everything at the start, because an upgrade may replace the modules while it runs.
 """
 
 import os
@@ -17,6 +18,8 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._runtime.blackbox.dump_directory import prune_dumps, write_dump, write_libqb_copy
+from unisono._runtime.blackbox.formatting import format_records
+from unisono._runtime.blackbox.wire.dump import decode_dump
 from unisono._runtime.blackbox.wire.dump_file import (
     CELL_BYTES,
     DIED,
@@ -24,6 +27,7 @@ from unisono._runtime.blackbox.wire.dump_file import (
     RING_HEADER_BYTES,
     encode_dump,
 )
+from unisono._runtime.blackbox.wire.libqb import encode_libqb
 from unisono._runtime.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX
 
 RING: Final = 3
@@ -104,10 +108,6 @@ def render(name: str, dump: bytes) -> None:
     if len(dump) > BLACKBOX_FOR_LIBQB_BYTES_MAX:
         return
     try:
-        from unisono._runtime.blackbox.formatting import format_records
-        from unisono._runtime.blackbox.wire.dump import decode_dump
-        from unisono._runtime.blackbox.wire.libqb import encode_libqb
-
         write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
     except Exception:  # noqa: BLE001  # best effort; the native dump already exists
         return
