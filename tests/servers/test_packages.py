@@ -256,7 +256,7 @@ def test_running_daemons_do_not_need_their_files(node: Container) -> None:
         corosync-blackbox >/run/blackbox
         unisono doctor || true
         systemctl reload unisono-aisd unisono-fenced""")
-    node.check("ls /var/lib/corosync/*.blackbox/*.dump; test -s /var/lib/corosync/fdata")
+    node.check("ls /var/lib/corosync/blackbox-*.dump; test -s /var/lib/corosync/fdata")
     node.check("qb-blackbox /var/lib/corosync/fdata | grep 'starting up'; test -s /run/blackbox")
     assert states(node, f"corosync {OTHER_DAEMONS}") == {"active"}
     node.check(f"systemctl stop {OTHER_DAEMONS}; systemctl stop corosync")
