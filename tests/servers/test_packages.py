@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 
 OTHER_DAEMONS = "unisono-aisd unisono-fenced unisono-member unisono-metrics"
 STACK = "corosync sbd dlm pacemaker"
+NEED_PACEMAKER = "pcs pacemaker-cli-utils"  # if they stayed, apt would fetch pacemaker-remote
 CONFIGURE = """
 cat >/etc/corosync/corosync.conf <<END
 totem {
@@ -257,7 +258,8 @@ def test_running_daemons_do_not_need_their_files(node: Container) -> None:
         unisono doctor || true
         systemctl reload unisono-aisd unisono-fenced""")
     node.check("ls /var/lib/corosync/blackbox-*.dump; test -s /var/lib/corosync/fdata")
-    node.check("qb-blackbox /var/lib/corosync/fdata | grep 'starting up'; test -s /run/blackbox")
+    for reader in ("cat /run/blackbox", "qb-blackbox /var/lib/corosync/fdata"):
+        assert "A new membership" in node.check(reader)
     assert states(node, f"corosync {OTHER_DAEMONS}") == {"active"}
     node.check(f"systemctl stop {OTHER_DAEMONS}; systemctl stop corosync")
     assert late_imports(node) == ""
@@ -277,7 +279,7 @@ def test_daemons_that_wait_for_corosync_do_not_need_their_files(node: Container)
 
 
 def test_new_installation_starts_nothing_and_can_move_to_corosync(node: Container) -> None:
-    apt(node, "purge corosync pcs")
+    apt(node, f"purge corosync {NEED_PACEMAKER}")
     apt(node, "install /debs/*.deb")
     units = f"corosync unisono {OTHER_DAEMONS}"
     assert (states(node, units), states(node, units, "is-enabled")) == ({"inactive"}, {"disabled"})
@@ -297,7 +299,7 @@ def test_removal_leaves_nothing_running(node: Container, engine: str) -> None:
     node.check(f"{CONFIGURE}{CONFIGURE_DAEMONS}\nsystemctl -q enable {engine} {OTHER_DAEMONS}")
     node.check(f"systemctl start {engine}")
     start_other_daemons(node)
-    apt(node, "remove unisono unisono-corosync pcs")
+    apt(node, f"remove unisono unisono-corosync {NEED_PACEMAKER}")
     assert node.run("pgrep -af '[u]nisono|[c]orosync'") == (1, "")
     assert states(node, f"{engine} {OTHER_DAEMONS}") == {"inactive"}
     apt(node, "purge unisono unisono-corosync")
