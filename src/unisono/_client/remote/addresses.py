@@ -32,3 +32,8 @@ def parse_address(address: str) -> TcpAddress | str:
     if is_host and port.isascii() and port.isdigit() and 0 < int(port) <= PORT_MAX:
         return TcpAddress(host, int(port))
     raise UsageError(f"invalid address {address!r}: expected unix:PATH, HOST:PORT or [IPV6]:PORT")
+
+
+def is_tcp(address: str) -> bool:
+    """Return True for HOST:PORT, and False for a Unix socket or a replica in this process."""
+    return ":" in address and not address.startswith(UNIX)

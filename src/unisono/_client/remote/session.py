@@ -19,7 +19,7 @@ from unisono._base.errors import (
 )
 from unisono._base.version import VERSION
 from unisono._client.remote import wire
-from unisono._client.remote.addresses import UNIX
+from unisono._client.remote.addresses import is_tcp
 from unisono._client.remote.cluster_pin import ClusterPin
 from unisono._client.remote.dial import Dial
 from unisono._client.remote.failover import IDLE_TICKS, TICK_SECONDS, MemberMonitor
@@ -125,8 +125,7 @@ class RemoteSession(Session):
         A member in memory keeps that record beside its Unix socket, where it lasts as long as the
         clients on the same host. A client that connects over TCP may outlive the host.
         """
-        is_local = all(address.startswith(UNIX) for address in self._addresses)
-        return not (is_local or self.status.is_durable)
+        return not self.status.is_durable and any(map(is_tcp, self._addresses))
 
     @property
     def is_full(self) -> bool:
