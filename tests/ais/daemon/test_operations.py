@@ -284,6 +284,7 @@ def test_rolling_upgrade_and_rollback_under_load(site: Site) -> None:
             mismatch = f"format level {LEVELS.high + 1}, but this daemon supports level {LEVELS}"
             site.until(2, lambda status: not status["serves"] and mismatch in status["reason"])
             site.daemons[2].wait_until(lambda: mismatch in site.daemons[2].log_tail(), "log it")
+            assert f"Release {VERSION} wrote the state directory" in site.daemons[2].log_tail()
             assert read_files(site.state_dir(2)) == files
             replace(2, is_next=True)
 

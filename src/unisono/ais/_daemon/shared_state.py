@@ -60,7 +60,13 @@ from unisono.ais._wire.objects import (
 )
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
-from unisono.ais._wire.versions import LEVELS, LOCK_DELAY_LEVEL, NO_LEVEL, check_level
+from unisono.ais._wire.versions import (
+    LEVELS,
+    LOCK_DELAY_LEVEL,
+    NO_LEVEL,
+    UnsupportedLevel,
+    check_level,
+)
 from unisono.replicated._aio.driver import ReplicaDriver
 from unisono.replicated._aio.replica import commit
 from unisono.replicated._protocol.executor import SnapshotReceiver
@@ -301,6 +307,8 @@ class SharedState:
                 with suppress(asyncio.CancelledError):
                     await self._send_batches(driver)
             raise asyncio.CancelledError
+        except UnsupportedLevel as error:
+            raise UnsupportedLevel(error.level, error.supported, driver.stored_release) from None
         finally:
             self.driver = None
             self.has_quorum = False

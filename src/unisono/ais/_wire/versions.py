@@ -14,7 +14,7 @@ There are three, and tests/ais/wire/golden records what each of them means:
 from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
-from unisono._base.levels import UNVERSIONED, Levels, common, describe_mismatch
+from unisono._base.levels import UNVERSIONED, Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
 CLIENT_LEVELS: Final = Levels(3, 3)
@@ -33,12 +33,15 @@ LOCK_DELAY_LEVEL: Final = 2
 class UnsupportedLevel(StorageError):
     """The state has a format level that this daemon cannot execute."""
 
-    def __init__(self, level: int, supported: Levels) -> None:
+    def __init__(self, level: int, supported: Levels, writer: str = "") -> None:
+        """`writer` is the release that last wrote the state directory, if that is known."""
+        self.level, self.supported = level, supported
         remedy = "a newer" if level > supported.high else "an older"
+        origin = f"Release {clean_release(writer)} wrote the state directory. " if writer else ""
         super().__init__(
             f"version mismatch: the state has format level {level}, but this daemon supports "
-            f"level {supported} (release {VERSION}). No data was discarded. Run {remedy} release "
-            "on this node"
+            f"level {supported} (release {VERSION}). {origin}No data was discarded. "
+            f"Run {remedy} release on this node"
         )
 
 

@@ -67,6 +67,8 @@ class ReplicaDriver:
         self.core = ReplicaCore(settings, machine, random_bytes, wall_time)
         self.storage_error: StorageError | None = None
         """The error of the last write, while the store is refusing writes."""
+        self.stored_release = ""
+        """The release that had last written the store when it was loaded, or ""."""
         self.on_status: Callable[[], object] = lambda: None
         """Called when `is_synced` or `storage_error` has changed."""
         self.stopped = asyncio.Event()
@@ -276,6 +278,7 @@ class ReplicaDriver:
     async def _load(self, store: Store) -> None:
         contents = await store.open()
         if metadata := contents.metadata:
+            self.stored_release = metadata.release
             check_level(metadata.level, self.core.settings.levels, store.location, metadata.release)
         await run_in_slices(self.core.state.load(contents))
         self._check_contents(contents, store.location)
