@@ -102,12 +102,14 @@ class Client:
         time.sleep(PAUSE_SECONDS)
 
     def ask_status(self, agent: str, *machines: str) -> None:
-        """Ask for the power state of VMs that are running."""
+        """Ask about each running VM until it is reported as on, so progress needs every host."""
         for machine in machines:
             argv = [agent, "-k", KEY_FILE, "-o", "status", "-n", machine]
-            status = subprocess.run(argv, capture_output=True).returncode
-            self.record({0: "on", 2: "off"}.get(status, "interrupted"), value=machine)
-            time.sleep(4 * PAUSE_SECONDS)
+            status = None
+            while status != 0:
+                status = subprocess.run(argv, capture_output=True).returncode
+                self.record({0: "on", 2: "off"}.get(status, "interrupted"), value=machine)
+                time.sleep(4 * PAUSE_SECONDS)
 
     def use_group(self, node: blocking.Node) -> None:
         group = node.group("load")

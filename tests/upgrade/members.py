@@ -39,7 +39,8 @@ class Members(Deployment):
 
     def finish_upgrade(self) -> None:
         before = self._status(1)["level"]
-        self.hosts.query(1, self.new, "store", "raise-level", DATA_DIR)
+        outcome = self.hosts.query(1, self.new, "store", "raise-level", "--yes", DATA_DIR)
+        assert outcome.get("previous_level") == before, outcome
         self.hosts.wait(
             "a higher level", lambda: all(self._status(n)["level"] > before for n in NODES)
         )

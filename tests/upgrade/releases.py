@@ -63,7 +63,9 @@ class Release:
             self._write_command(script.name, str(script))
 
     def _write_command(self, name: str, *arguments: str) -> None:
-        argv = shlex.join(["env", f"PYTHONPATH={self._root / 'src'}", sys.executable, *arguments])
+        """Bytecode is always kept, because compiling would dominate each of the many starts."""
+        environment = ("PYTHONDONTWRITEBYTECODE=", f"PYTHONPATH={self._root / 'src'}")
+        argv = shlex.join(["env", *environment, sys.executable, *arguments])
         path = Path(self.command(name))
         path.write_text(f'#!/bin/sh\nexec {argv} "$@"\n')
         path.chmod(0o755)

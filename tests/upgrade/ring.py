@@ -17,8 +17,11 @@ BURST: Final = (1_000_000, 2_000, 50_000)
 class SecureRing(Deployment):
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
+        self.clients: dict[tuple[int, Release], str] = {}
+        """The name of the latest Python client of each node and release."""
         self._lab = hosts.lab
         self._numbers = itertools.count(1)
+        self._starts = itertools.count(1)
         self._reloads = itertools.count(1)
         self._timeout_ms = self._ring_seq = 0
 
@@ -34,8 +37,12 @@ class SecureRing(Deployment):
 
     def start_clients(self) -> None:
         for n, release in itertools.product(NODES, self.client_releases):
-            name = f"{release.name}-client{n}"
-            self.hosts.start_client(name, n, release, "ring", progress=("committed", "delivered"))
+            self.start_client(n, release)
+
+    def start_client(self, n: int, release: Release) -> None:
+        """Each start has its own name, because a client numbers its messages from 1."""
+        name = self.clients[n, release] = f"{release.name}-client{n}.{next(self._starts)}"
+        self.hosts.start_client(name, n, release, "ring", progress=("committed", "delivered"))
 
     def check_cluster(self) -> None:
         self._check_libcpg()

@@ -9,6 +9,7 @@ from tests.upgrade import releases
 from tests.upgrade.ais import Ais
 from tests.upgrade.deployment import Deployment
 from tests.upgrade.fencing import Fencing
+from tests.upgrade.hosts import Hosts
 from tests.upgrade.members import EmbeddedMembers, StandaloneMembers
 from tests.upgrade.releases import Release
 from tests.upgrade.ring import KnetRing, SecureRing
@@ -18,34 +19,53 @@ pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 Deploy = Callable[..., Deployment]
 
 
+def wait_for_refusal(hosts: Hosts, name: str, *both: Release) -> None:
+    def is_reported() -> bool:
+        lines = re.findall("version mismatch.*", hosts.log(name))
+        return any(all(release.version in line for release in both) for line in lines)
+
+    hosts.wait(f"{name} to report a refusal that names both releases", is_reported)
+
+
+def try_release(deployment: Deployment, refused: Release, running: Release, *clients: str) -> None:
+    """Run `refused` on node 3. It and `clients` must report the mismatch while the others serve."""
+    deployment.start(3, refused)
+    name = deployment.process(3)
+    with deployment.hosts.expendable(name):
+        for each in (name, *clients):
+            wait_for_refusal(deployment.hosts, each, refused, running)
+        deployment.check_absence(3)
+
+
 def assert_refused(deployment: Deployment, refused: Release, running: Release) -> None:
-    """Try `refused` on node 3. The others must keep serving, and the node must recover."""
-    hosts = deployment.hosts
-    with hosts.outage(*deployment.outage_of(3)):
+    """Try `refused` on node 3, which must then recover with the release that it ran before."""
+    with deployment.hosts.outage(*deployment.outage_of(3)):
         deployment.stop(3)
-        deployment.start(3, refused)
-        name = deployment.process(3)
-
-        def is_reported() -> bool:
-            lines = re.findall("version mismatch.*", hosts.log(name))
-            return any(refused.version in line and running.version in line for line in lines)
-
-        with hosts.expendable(name):
-            hosts.wait("a refusal that names both releases", is_reported)
-            deployment.check_absence(3)
+        try_release(deployment, refused, running)
         deployment.start(3, running)
     deployment.check_cluster()
 
 
+@pytest.mark.parametrize("kind", [SecureRing, KnetRing])
+def test_ring_daemon_without_a_common_level_is_refused(
+    deploy: Callable[..., SecureRing], release: Callable[[str], Release], kind: type[SecureRing]
+) -> None:
+    """The node's Python client also refuses the daemon, instead of reconnecting forever."""
+    head, distant = release("head"), releases.distant_release("_base")
+    ring = deploy(kind, head, head)
+    ring.boot()
+    hosts, client = ring.hosts, ring.clients[3, head]
+    with hosts.outage(3):
+        ring.stop(3)
+        with hosts.expendable(client):
+            try_release(ring, distant, head, client)
+        ring.start(3, head)
+        ring.start_client(3, head)
+    ring.check_cluster()
+
+
 @pytest.mark.parametrize(
-    ("kind", "package"),
-    [
-        (SecureRing, "_base"),
-        (KnetRing, "_base"),
-        (Ais, "ais"),
-        (Fencing, "_fencing"),
-        (StandaloneMembers, "replicated"),
-    ],
+    ("kind", "package"), [(Ais, "ais"), (Fencing, "_fencing"), (StandaloneMembers, "replicated")]
 )
 def test_release_without_a_common_level_is_refused(
     deploy: Deploy, release: Callable[[str], Release], kind: type[Deployment], package: str
