@@ -70,9 +70,10 @@ unisono-fenced -c --listener tcp --backend null --uri web1
 printf 'cluster {\\n pacemaker = "no";\\n}\\n' >>/etc/fence_virt.conf
 """
 # Every module that a running daemon imports from now on fails, and says so in the journal. The
-# commands get an intact copy.
+# commands, including the one in ExecStop of corosync.service, get an intact copy.
 BREAK_MODULES = """
 cp -a /usr/lib/python3/dist-packages/unisono /opt/
+systemctl set-environment PYTHONPATH=/opt
 echo 'import os; os.write(2, f"late import of {__name__}\\n".encode()); raise ImportError' >/run/bad
 find /usr/lib/python3/dist-packages/unisono -name '*.py' -exec cp /run/bad {} ';'
 """

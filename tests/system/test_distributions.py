@@ -22,7 +22,8 @@ for module in pkgutil.walk_packages(unisono.__path__, "unisono."):
     try:
         importlib.import_module(module.name)
     except ModuleNotFoundError as error:
-        assert error.name == "prometheus_client", module.name
+        optional = "pytest" if module.name == "unisono.testing.plugin" else "prometheus_client"
+        assert error.name == optional, module.name
 """
 
 
