@@ -71,7 +71,8 @@ class Fencing(OnRing):
         releases = sorted(release.version for release in self.installed.values())
         if sorted(versions["releases"].values()) != releases:
             return False
-        return versions["format_level"] == min(high for _, high in versions["nodes"].values())
+        level: int = versions["format_level"]
+        return level == min(high for _, high in versions["nodes"].values())
 
     def check_cluster(self) -> None:
         """Have the hosts take turns to fence a VM of the next one, which may be another release."""
