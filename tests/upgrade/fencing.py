@@ -71,8 +71,8 @@ class Fencing(OnRing):
         releases = sorted(release.version for release in self.installed.values())
         if sorted(versions["releases"].values()) != releases:
             return False
-        level: int = versions["format_level"]
-        return level == min(high for _, high in versions["nodes"].values())
+        highest = min(high for _, high in versions["nodes"].values())
+        return bool(versions["format_level"] == highest)
 
     def check_cluster(self) -> None:
         """Have the hosts take turns to fence a VM of the next one, which may be another release."""
