@@ -94,7 +94,7 @@ def follow(host: Namespace, machine: Namespace) -> None:
     with ExitStack() as stack:
         for place, command, shown in commands(PAGE.read_text()):
             if command.startswith("systemctl"):
-                assert command.endswith("/systemd/unisono-fenced.service")  # needs the full path
+                assert command == "systemctl enable --now unisono-fenced"
                 stack.enter_context(daemon(host))
             elif command.startswith("scp"):
                 machine.path(KEY).write_bytes(host.path(KEY).read_bytes())
